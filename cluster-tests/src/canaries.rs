@@ -86,6 +86,14 @@ const fn repair_hunt(canary: &'static str) -> Hunt {
     }
 }
 
+/// A hunt for a bug that only the simulation's judges can see.
+const fn simulated_hunt(canary: &'static str, nemeses: &'static [&'static str]) -> Hunt {
+    Hunt {
+        nodes: Some(3),
+        ..light_hunt(canary, &[Workload::Register], nemeses)
+    }
+}
+
 const fn life_story_hunt(canary: &'static str) -> Hunt {
     Hunt {
         needs_archive: true,
@@ -188,7 +196,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     Hunt {
-        quick: (3, 5),
+        quick: (12, 5),
         ..hunt(
             "proposed-again-early",
             &[Workload::Register, Workload::Set],
@@ -202,7 +210,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     ),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
-        quick: (3, 5),
+        quick: (5, 5),
         ..hunt(
             "rights-at-door-only",
             &[Workload::Users],
@@ -220,8 +228,8 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     // A leader that is partitioned still appends to its log for a moment.
-    archive_hunt("archive-uncommitted", &["isolate-leader"]),
-    archive_hunt("archive-skips-at-takeover", &["kill-leader"]),
+    archive_hunt("archive-uncommitted", &["isolate-leader"]).first_seed(4),
+    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(3),
     // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
     life_story_hunt("archive-stop-skips-rest"),
@@ -236,9 +244,18 @@ pub(crate) const HUNTS: &[Hunt] = &[
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
         &["lost-packets-follower"],
-    ),
+    )
+    .first_seed(11),
     repair_hunt("repair-forgets-vote"),
     repair_hunt("repair-ends-early"),
+    repair_hunt("repair-never-resumes"),
+    simulated_hunt("held-call-never-released", &["isolate-follower"]),
+    light_hunt(
+        "stays-cut-off",
+        &[Workload::Register],
+        &["isolate-follower"],
+    ),
+    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(13),
     Hunt {
         nodes: Some(5),
         rate: 20,
@@ -282,6 +299,11 @@ pub struct Arguments {
 }
 
 impl Hunt {
+    const fn first_seed(mut self, seed: u64) -> Self {
+        self.quick.0 = seed;
+        self
+    }
+
     /// The simulator's flags for this hunt's workloads and faults.
     pub(crate) fn sim_arguments(&self, is_quick: bool) -> Vec<String> {
         if self.is_life_story {

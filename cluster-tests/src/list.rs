@@ -59,9 +59,6 @@ fn conditions(nemesis: &Nemesis) -> String {
             nemesis.expects.excuse.unwrap_or_default()
         ),
     }];
-    if nemesis.expects.keeps_clients {
-        conditions.push("keeps its clients".to_owned());
-    }
     if let Some(most) = nemesis.expects.elections_max {
         conditions.push(format!("at most {most} elections"));
     }

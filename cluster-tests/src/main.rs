@@ -90,7 +90,7 @@ enum Command {
     /// Plant bugs one at a time, and check that a judge catches each. Requires quorate-canaries.
     Canaries(canaries::Arguments),
     /// Run deterministic simulations. Each seed determines its own cluster, clients and faults.
-    Sim(sim::command::Arguments),
+    Sim(Box<sim::command::Arguments>),
     /// Run stress tests: hostile input, watchers that don't read, thousands of leases, and fsync counts.
     ///
     /// Use `run` for kills, power failures, snapshots and membership changes, and for the workload that imitates a
@@ -185,12 +185,17 @@ fn passed(passed: bool) -> Result<()> {
     Ok(())
 }
 
-fn run(arguments: Arguments) -> Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+fn two_threads() -> Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
         .worker_threads(2)
         .enable_all()
-        .build();
-    let runtime = runtime.context("start the runtime")?;
+        .build()
+        .context("start the runtime")
+}
+
+fn run(arguments: Arguments) -> Result<()> {
+    let runtime = two_threads()?;
     match arguments.command {
         Command::Partition(command) => command.run(&runtime),
         Command::Canaries(arguments) => {

@@ -86,6 +86,7 @@ impl Observation {
 pub struct Observer {
     inspect: Option<PeerClient<Channel>>,
     client: MemberClient,
+    wants_size: bool,
 }
 
 impl Observer {
@@ -103,14 +104,23 @@ impl Observer {
         Ok(Self {
             inspect,
             client: MemberClient::open(client_url, STATUS_TIMEOUT)?,
+            wants_size: true,
         })
+    }
+
+    /// Leaves out the database's size, which costs a Quorate member a second call.
+    #[must_use]
+    pub fn without_size(mut self) -> Self {
+        self.wants_size = false;
+        self
     }
 
     /// Fetches the member's status. The hash requires a full scan.
     pub async fn observe(&mut self, with_hash: bool, limit: Duration) -> Result<Observation> {
         let answer = match &mut self.inspect {
             Some(inspect) => {
-                timeout(limit, from_inspect(inspect, &mut self.client, with_hash)).await
+                let client = self.wants_size.then_some(&mut self.client);
+                timeout(limit, from_inspect(inspect, client, with_hash)).await
             }
             None => timeout(limit, from_status(&mut self.client, with_hash)).await,
         };
@@ -120,14 +130,13 @@ impl Observer {
 
 async fn from_inspect(
     inspect: &mut PeerClient<Channel>,
-    client: &mut MemberClient,
+    client: Option<&mut MemberClient>,
     with_hash: bool,
 ) -> Result<Observation> {
     let index = |position: Option<Position>| position.map_or(0, |position| position.index);
-    let (answer, status) = tokio::join!(
-        inspect.inspect(InspectRequest { with_hash }),
-        client.status(),
-    );
+    let (answer, status) = tokio::join!(inspect.inspect(InspectRequest { with_hash }), async {
+        client?.status().await.ok()
+    },);
     let answer: InspectResponse = answer.context("inspect")?.into_inner();
     let fingerprint = answer.hashed_at.map(|at| Fingerprint {
         at: at.index,

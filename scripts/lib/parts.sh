@@ -137,14 +137,10 @@ part_etcdctl() { smoke_etcdctl; }
 part simulation full alone "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
 prepare_simulation() { build_optimized; }
 part_simulation() {
-    local seed
     "$OPTIMIZED/quorate-sim" self-test
     "$OPTIMIZED/quorate-sim" fairness
     "$OPTIMIZED_LAB" sim --seeds 0..10 --time 15s --repeat 2
-    # These found a mistake of Quorate's.
-    for seed in 37 149 422 434 1121; do
-        "$OPTIMIZED_LAB" sim --seed "$seed"
-    done
+    "$OPTIMIZED_LAB" sim --regressions
     "$OPTIMIZED_LAB" sim --seed 3 --time 20s --workload serializable,register --nemesis lost-packets-follower --rate 50
     "$OPTIMIZED_LAB" sim --seeds 0..6 --life-story --repeat 2
     "$OPTIMIZED_LAB" sim --seeds 6..50 --life-story
@@ -258,7 +254,9 @@ shipped_lacks_bugs() (
     expect "the names in src/base/canary.rs" "$(grep -c 'Canary::[A-Z].*),$\|^            Canary::[A-Z].*,$' "$ROOT/src/base/canary.rs")" \
         "$(wc -w <<< "$names")"
     [ -n "$names" ] || die "found no planted bugs in src/base/canary.rs"
-    for word in QUORATE_CANARY $names; do
+    marks="$(sed -nE 's/^    "([a-z-]+)",$/\1/p' "$ROOT/cluster-tests/src/schedule/marks.rs")"
+    [ -n "$marks" ] || die "found no coverage marks"
+    for word in QUORATE_CANARY $names $marks; do
         if grep -qaF -- "$word" "$shipped"; then
             printf '%s is in %s\n' "$word" "$shipped"
             exit 1

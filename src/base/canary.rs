@@ -6,8 +6,8 @@
 //!
 //! **The shipped binary has none of them.** They require the cargo feature `canaries`, which is off by default. That
 //! binary is called `quorate-canaries`, and its `--version` names the bug that `QUORATE_CANARY` planted. In every other
-//! build, [`planted`] is a constant `false`, so the buggy code is compiled out. This is the only file in the product
-//! that checks the feature.
+//! build, [`planted`] is a constant `false`, so the buggy code is compiled out. Only this file and
+//! [`mark`](crate::mark) check the feature.
 
 /// The bugs. Each comment describes the mistake and when it becomes visible.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,6 +110,15 @@ pub enum Canary {
     RepairEndsEarly,
     /// A diverged member takes its new state from outside the majority. Seen when two of five members diverge.
     RepairFromDiverged,
+    /// A repair that has had to wait for a copy never looks again. Seen when the member with the copy returns.
+    RepairNeverResumes,
+    /// A held call isn't woken when its member can serve again. Seen by a client without retries, after a partition.
+    HeldCallNeverReleased,
+    /// A member that was cut off doesn't notice that it has caught up. Seen when a partition heals.
+    StaysCutOff,
+    /// A forwarded write waits for the leader's response, although its own member has applied it. Seen when packets from
+    /// the leader are lost for a few seconds.
+    ReplyWaitsForLeader,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -192,6 +201,10 @@ mod choice {
         ("repair-forgets-vote", Canary::RepairForgetsVote),
         ("repair-ends-early", Canary::RepairEndsEarly),
         ("repair-from-diverged", Canary::RepairFromDiverged),
+        ("repair-never-resumes", Canary::RepairNeverResumes),
+        ("held-call-never-released", Canary::HeldCallNeverReleased),
+        ("stays-cut-off", Canary::StaysCutOff),
+        ("reply-waits-for-leader", Canary::ReplyWaitsForLeader),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

@@ -9,6 +9,7 @@ use crate::cluster::members::ClusterMembers;
 use crate::history::timeline::Life;
 use crate::schedule::effect::{Skew, World};
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
+use crate::schedule::marks::Trap;
 use anyhow::{Result, bail, ensure};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -107,7 +108,7 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
         done: &'a mut (dyn FnMut(Transition) + Send),
     ) -> BoxFuture<'a, Result<()>>;
 
-    /// Damages the files of a stopped member. Returns a description of the damage.
+    /// Damages a member's files. Only a simulated member may be running. Returns a description of the damage.
     fn damage<'a>(
         &'a mut self,
         node: usize,
@@ -121,6 +122,19 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
     /// Changes a stopped member's state so that only a comparison with the others can tell. Returns a description.
     fn diverge(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
         Box::pin(async move { bail!("n{node}: only the simulation can edit a state") })
+    }
+
+    /// Makes a sector of a stopped member's state unreadable. Returns a description.
+    fn spoil_sector(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move { bail!("n{node}: only the simulation can fail reads") })
+    }
+
+    /// Replaces the traps. Real processes ignore them.
+    fn set_traps(&mut self, _: &[Trap]) {}
+
+    /// Returns the members that traps have killed since the last call.
+    fn take_trapped(&mut self) -> Vec<(usize, Trap)> {
+        Vec::new()
     }
 
     /// Prepares a new member and returns its number. The caller must add it to the cluster before starting it. Active

@@ -47,6 +47,9 @@ impl ControlledCluster for Cluster {
                 "only Quorate's files can be damaged"
             }
             Fault::Diverge => "only the simulation can edit a state",
+            Fault::DamageRunning { .. } | Fault::BadSector => {
+                "only the simulation has this kind of damage"
+            }
             Fault::Clock { .. } => "only the simulation can change a member's clock",
             _ if fault.needs_supervisor() && self.supervisor(1).is_err() => {
                 "this kernel doesn't let the laboratory intercept system calls"

@@ -14,6 +14,7 @@
 //! | [`operation`] | a call by a client, with its outcome and its time |
 //! | [`watch`] | the responses that watchers received, by stream |
 //! | [`request`] | what a client that knows all endpoints saw, after its retries |
+//! | [`roll_call`] | what each member did when it was asked to serve at the end |
 //! | [`timeline`] | faults, link changes, process states and status samples |
 //! | [`recorder`] | collects the history during a run |
 //! | [`recording`] | the complete history, and its format on disk |
@@ -25,5 +26,6 @@ pub mod recorder;
 pub mod recording;
 pub mod registers;
 pub mod request;
+pub mod roll_call;
 pub mod timeline;
 pub mod watch;

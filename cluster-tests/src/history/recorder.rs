@@ -2,6 +2,7 @@
 
 use super::operation::Operation;
 use super::request::Request;
+use super::roll_call::RollCallAnswer;
 use super::timeline::{Life, LifeChange, LinkChange, Sample, Window};
 use super::watch::WatchStream;
 use parking_lot::{Mutex, MutexGuard};
@@ -22,6 +23,7 @@ pub struct Notes {
     pub operations: Vec<Operation>,
     pub watches: Vec<WatchStream>,
     pub requests: Vec<Request>,
+    pub roll_calls: Vec<RollCallAnswer>,
     pub windows: Vec<Window>,
     pub links: Vec<LinkChange>,
     pub lives: Vec<LifeChange>,

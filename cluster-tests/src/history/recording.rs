@@ -3,6 +3,7 @@
 use super::call::Pair;
 use super::operation::Operation;
 use super::request::Request;
+use super::roll_call::RollCallAnswer;
 use super::timeline::{LifeChange, LinkChange, Sample, Window};
 use super::watch::WatchStream;
 use crate::feature::Feature;
@@ -29,8 +30,9 @@ pub struct Recording {
     /// Sorted by completion time.
     pub operations: Vec<Operation>,
     pub watches: Vec<WatchStream>,
-    /// Sorted by completion time. Only simulations record these, and only under faults that clients must survive.
+    /// Sorted by completion time. Only simulations record these.
     pub requests: Vec<Request>,
+    pub roll_calls: Vec<RollCallAnswer>,
     pub windows: Vec<Window>,
     pub links: Vec<LinkChange>,
     pub lives: Vec<LifeChange>,
@@ -120,6 +122,7 @@ impl Recording {
         lines(dir, "operations.jsonl", &self.operations, gzip)?;
         lines(dir, "watches.jsonl", &self.watches, gzip)?;
         lines(dir, "requests.jsonl", &self.requests, gzip)?;
+        lines(dir, "roll_calls.jsonl", &self.roll_calls, gzip)?;
         lines(dir, "windows.jsonl", &self.windows, gzip)?;
         lines(dir, "links.jsonl", &self.links, gzip)?;
         lines(dir, "lives.jsonl", &self.lives, gzip)?;
@@ -134,14 +137,10 @@ impl Recording {
             dir.display(),
             about.format_version
         );
-        // Older recordings lack this file.
-        let has_requests = ["requests.jsonl", "requests.jsonl.gz"]
-            .iter()
-            .any(|name| dir.join(name).exists());
-        let requests = has_requests.then(|| read_lines(dir, "requests.jsonl"));
         Ok(Self {
             about,
-            requests: requests.transpose()?.unwrap_or_default(),
+            requests: read_newer_lines(dir, "requests.jsonl")?,
+            roll_calls: read_newer_lines(dir, "roll_calls.jsonl")?,
             schedule: read_one(dir, "schedule.json")?,
             final_states: read_one(dir, "final_states.json")?,
             operations: read_lines(dir, "operations.jsonl")?,
@@ -198,6 +197,15 @@ fn open(dir: &Path, name: &str) -> Result<BufReader<Box<dyn Read>>> {
 
 fn read_one<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<T> {
     serde_json::from_reader(open(dir, name)?).with_context(|| format!("read {name}"))
+}
+
+/// Reads a file that older recordings lack.
+fn read_newer_lines<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<Vec<T>> {
+    if dir.join(name).exists() || dir.join(format!("{name}.gz")).exists() {
+        read_lines(dir, name)
+    } else {
+        Ok(Vec::new())
+    }
 }
 
 fn read_lines<T: DeserializeOwned>(dir: &Path, name: &str) -> Result<Vec<T>> {

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 /// The time limit for a request, including its retries.
 pub const DEADLINE: Duration = Duration::from_secs(5);
+/// The key of [`Kind::PlainPut`]. Each value starts with the time at which its put was sent, and a colon.
+pub const PLAIN_KEY: &str = "plain-client/key";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -34,13 +36,23 @@ pub enum Kind {
     Lease,
     /// A watch that has ended permanently. The time counts from its last response.
     Watch,
+    /// A put by another client, which knows one endpoint and never retries.
+    PlainPut,
+}
+
+impl Request {
+    /// Whether it failed because a deadline passed, on either side.
+    pub fn is_timeout(&self) -> bool {
+        let says = |text| self.error.as_ref().is_some_and(|it| it.contains(text));
+        says("timed out") || says("DeadlineExceeded") || says("Timeout expired")
+    }
 }
 
 impl Kind {
     /// What an error means to the application.
     pub fn failure(self) -> &'static str {
         match self {
-            Self::Put => "A put failed",
+            Self::Put | Self::PlainPut => "A put failed",
             Self::Get => "A get failed",
             Self::Event => "A watch fell behind",
             Self::Lease => "A lease was lost",

@@ -75,6 +75,8 @@ pub const JUDGES: &[Judge] = &[
     |case| vec![liveness::recovery(case.recording)],
     |case| vec![liveness::deposed(case.recording)],
     |case| vec![liveness::elections(case.recording)],
+    |case| vec![liveness::members(case.recording)],
+    |case| vec![liveness::answers(case)],
     |case| vec![clients::judge(case.recording)],
     |case| vec![raft::one_leader(case.recording)],
     |case| vec![raft::terms_rise(case.recording)],
@@ -89,6 +91,14 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
     let case = Case::new(recording);
     let mut findings: Vec<Finding> = JUDGES.iter().flat_map(|judge| judge(&case)).collect();
     findings.push(coverage::judges(recording, &findings));
+    if liveness::has_no_copy(recording) {
+        for finding in findings
+            .iter_mut()
+            .filter(|it| it.judge.starts_with("liveness"))
+        {
+            *finding = Finding::not_applicable(&finding.judge, &finding.promise, liveness::NO_COPY);
+        }
+    }
     withheld::withhold(&recording.about, &mut findings);
     findings
 }

@@ -130,15 +130,14 @@ pub fn terms_rise(recording: &Recording) -> Finding {
 
 pub fn order(recording: &Recording) -> Finding {
     let has_damage = recording.windows.iter().any(|it| {
-        matches!(
-            it.fault,
-            Fault::Damage { .. }
-                | Fault::Diverge
-                | Fault::Disk {
+        it.fault.damages().is_some()
+            || matches!(
+                it.fault,
+                Fault::Disk {
                     trouble: DiskFault::ReadError,
                     ..
                 }
-        )
+            )
     });
     let mut violations = Vec::new();
     for (at, sample) in recording.samples.iter().enumerate() {

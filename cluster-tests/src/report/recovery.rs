@@ -47,18 +47,21 @@ pub struct FaultRow {
 /// The fault's family, which selects its color.
 pub fn family(fault: &Fault) -> &'static str {
     match fault {
-        Fault::Partition { .. } | Fault::Flapping { .. } | Fault::Swizzle => "cut",
+        Fault::Partition { .. } | Fault::Flapping { .. } | Fault::Swizzle | Fault::Nothing => "cut",
         Fault::Degrade { .. } | Fault::LargeValues { .. } => "link",
         Fault::Kill { .. }
         | Fault::CrashLoop { .. }
         | Fault::PowerCut { .. }
         | Fault::Damage { .. }
+        | Fault::DamageRunning { .. }
+        | Fault::BadSector
         | Fault::Diverge
         | Fault::RollingRestart
         | Fault::CatchUp { .. } => "crash",
         Fault::Pause { .. }
         | Fault::Throttle { .. }
         | Fault::SlowConsumers { .. }
+        | Fault::Defragment
         | Fault::Disk { .. }
         | Fault::Clock { .. } => "pause",
         Fault::Members { .. } | Fault::Transfer { .. } | Fault::Bounce { .. } => "change",
@@ -153,7 +156,11 @@ pub(super) fn label(window: &Window) -> String {
         Fault::Transfer { .. } | Fault::Bounce { .. } => "transfer".to_owned(),
         Fault::SlowConsumers { .. } => "slow consumers".to_owned(),
         Fault::Disk { .. } => "bad disk".to_owned(),
-        Fault::Damage { .. } | Fault::Diverge => "damage".to_owned(),
+        Fault::Damage { .. } | Fault::DamageRunning { .. } | Fault::BadSector | Fault::Diverge => {
+            "damage".to_owned()
+        }
+        Fault::Defragment => "defragment".to_owned(),
+        Fault::Nothing => "nothing".to_owned(),
         Fault::Clock { .. } => "wrong clock".to_owned(),
     }
 }

@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-    MoveLeaderRequest, WatchCreateRequest, WatchRequest,
+    DefragmentRequest, Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
+    MemberRemoveRequest, MoveLeaderRequest, WatchCreateRequest, WatchRequest,
 };
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
@@ -131,6 +131,10 @@ impl ApiFaults {
             }),
             Fault::SlowConsumers { watchers } => Some(ApiFault {
                 task: tokio::spawn(shared.consume_slowly(watchers)),
+                finite: false,
+            }),
+            Fault::Defragment => Some(ApiFault {
+                task: tokio::spawn(shared.defragment()),
                 finite: false,
             }),
             Fault::LargeValues { bytes, .. } => Some(ApiFault {
@@ -307,6 +311,16 @@ impl Shared {
             .maintenance
             .move_leader(MoveLeaderRequest { target_id })
             .await?;
+        Ok(())
+    }
+
+    /// Failures are ignored, because another fault may have hit the member.
+    async fn defragment(self) -> Result<()> {
+        for (_, url) in self.members.all() {
+            let mut client = MemberClient::open(&url, CLUSTER_TIMEOUT)?;
+            drop(client.maintenance.defragment(DefragmentRequest {}).await);
+            sleep(PAUSE).await;
+        }
         Ok(())
     }
 

@@ -110,11 +110,14 @@ impl FaultApplier {
             .await
     }
 
-    /// Damages the files of a stopped member. Returns a description of the damage.
+    /// Damages a member's files. Returns a description of the damage.
     pub async fn damage(&self, node: usize, fault: &Fault, random: &mut StdRng) -> Result<String> {
         let mut cluster = self.target.ours().await.context("not our cluster")?;
         match *fault {
-            Fault::Damage { what, how, .. } => cluster.damage(node, what, how, random).await,
+            Fault::Damage { what, how, .. } | Fault::DamageRunning { what, how } => {
+                cluster.damage(node, what, how, random).await
+            }
+            Fault::BadSector => cluster.spoil_sector(node).await,
             _ => cluster.diverge(node).await,
         }
     }

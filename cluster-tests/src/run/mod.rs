@@ -10,6 +10,7 @@
 //! | `visit` | a run on a cluster that has other users: its prefix, its login and its cleanup |
 //! | [`sampler`] | polls every member's status |
 //! | [`schedule_runner`] | begins and ends each fault of the schedule when it is due |
+//! | [`roll_call`] | asks each member to serve, in and after the last act |
 //! | [`fault_applier`] | applies the active faults to links, processes, disks and clocks |
 //! | `fault_text` | describes a fault's effect on this cluster |
 //! | [`api_faults`] | faults that use the API: membership changes, transfers, slow consumers |
@@ -35,6 +36,7 @@ pub mod moving;
 pub mod operator;
 pub mod plan;
 pub mod progress;
+pub mod roll_call;
 pub mod sampler;
 pub mod schedule_runner;
 pub mod target_cluster;
@@ -42,6 +44,7 @@ pub mod verdict;
 mod visit;
 
 use crate::history::recording::{About, FinalState, Recording};
+use crate::judge::liveness;
 use crate::namespace;
 use crate::workload::client::{ClientContext, Members};
 use anyhow::{Context as _, Result};
@@ -49,7 +52,7 @@ use load::Load;
 use plan::{Kind, Plan};
 use progress::{Progress, Terminal};
 use sampler::Sampler;
-use schedule_runner::ScheduleRunner;
+use schedule_runner::{ENDED_BY_ITSELF, ScheduleRunner};
 use std::sync::Arc;
 use target_cluster::TargetCluster;
 
@@ -89,6 +92,8 @@ pub async fn run_with(
     progress.begin(&recorder, sampler.leader(), plan.schedule.ends_ms);
 
     let mut runner = ScheduleRunner::new(&target, &load.watching, sampler, plan.seed);
+    let election_timeout_ms = time_unit(&target, plan).await;
+    runner.set_time_unit(election_timeout_ms);
     let watchers = &mut load.watchers;
     let interrupted = runner.run(&plan.schedule, watchers, progress).await;
     let mut errors = runner.take_errors();
@@ -118,7 +123,7 @@ pub async fn run_with(
     let about = About {
         server: target.server().await,
         cannot: target.limits().await,
-        election_timeout_ms: time_unit(&target, plan).await,
+        election_timeout_ms,
         duration,
         healed: healed.unwrap_or(0),
         stopped,
@@ -130,7 +135,16 @@ pub async fn run_with(
         trouble: errors,
         ..about
     };
-    Ok(recorded(plan, &load.context, about, final_states))
+    let mut recording = recorded(plan, &load.context, about, final_states);
+    if liveness::has_no_copy(&recording) {
+        // Such a cluster can't be examined at the end. Its responses are still judged, and its members must stay up.
+        let about = &mut recording.about;
+        about.trouble.retain(|it| it.contains(ENDED_BY_ITSELF));
+        about
+            .cannot
+            .push(format!("Liveness was not judged: {}.", liveness::NO_COPY));
+    }
+    Ok(recording)
 }
 
 /// The unit of the liveness bounds, in milliseconds.
@@ -170,6 +184,7 @@ fn recorded(
         operations,
         watches: notes.watches,
         requests: notes.requests,
+        roll_calls: notes.roll_calls,
         windows: notes.windows,
         links: notes.links,
         lives: notes.lives,

@@ -79,15 +79,21 @@ impl Sampler {
 
     /// Starts polling another member.
     pub async fn add(&mut self, node: usize) -> Result<()> {
-        let mut observer = self.target.observer(node).await?;
-        let samples = Arc::clone(&self.samples);
+        let mut observer = self.target.observer(node).await?.without_size();
+        let (samples, target) = (Arc::clone(&self.samples), Arc::clone(&self.target));
         self.tasks.spawn(async move {
             let mut ticks = interval(PERIOD);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            let mut before = None;
+            let (mut before, mut connected_in) = (None, samples.boots.of(node));
             loop {
                 ticks.tick().await;
                 let boot = samples.boots.of(node);
+                // After a power cut, TCP can keep the old connection silent for seconds.
+                if std::mem::replace(&mut connected_in, boot) != boot
+                    && let Ok(fresh) = target.observer(node).await
+                {
+                    observer = fresh.without_size();
+                }
                 let at = samples.recorder.now();
                 // Record no sample if the member is unresponsive, or is still replaying its log and so has no term to
                 // report.

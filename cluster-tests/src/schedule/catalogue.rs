@@ -2,7 +2,7 @@
 
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
-use super::kind::{BOUNCE, DIVERGE, Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
+use super::kind::{AT_MARKS, DIVERGE, Expectation, Nemesis, REPAIRS, StepPattern};
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -12,7 +12,6 @@ const SERVES: Expectation = Expectation {
     serves_within: Some(8),
     elections_max: None,
     excuse: None,
-    keeps_clients: false,
 };
 const NO_MAJORITY: Expectation = may_be_unavailable("no majority is running");
 const CORRUPT: Expectation = may_be_unavailable("the CORRUPT alarm rejects writes");
@@ -70,7 +69,7 @@ const fn half_broken(
     expects: Expectation,
     make: fn(&mut StdRng) -> Fault,
 ) -> Nemesis {
-    let mut nemesis = keeps_clients(nemesis(name, expects, make));
+    let mut nemesis = nemesis(name, expects, make);
     nemesis.pattern = StepPattern::WithKill;
     nemesis
 }
@@ -80,13 +79,8 @@ const fn freezing(
     expects: Expectation,
     make: fn(&mut StdRng) -> Fault,
 ) -> Nemesis {
-    let mut nemesis = keeps_clients(nemesis(name, expects, make));
+    let mut nemesis = nemesis(name, expects, make);
     nemesis.pattern = StepPattern::Repeated;
-    nemesis
-}
-
-const fn keeps_clients(mut nemesis: Nemesis) -> Nemesis {
-    nemesis.expects.keeps_clients = true;
     nemesis
 }
 
@@ -191,7 +185,7 @@ pub const CATALOGUE: &[Nemesis] = &[
     // The leader survives, so it can keep its term. The outage lasts longer than the TTL of the lease that the workload
     // keeps renewing.
     at_leader(lasting(
-        nemesis(KILL_FOLLOWERS, NO_MAJORITY, |_| Fault::Kill {
+        nemesis("kill-followers", NO_MAJORITY, |_| Fault::Kill {
             who: Who::Followers,
         }),
         9000..11_000,
@@ -270,8 +264,10 @@ pub const CATALOGUE: &[Nemesis] = &[
     at_leader(nemesis("transfer", SERVES, |random| Fault::Transfer {
         every_ms: random.random_range(300..900),
     })),
-    at_leader(simulated(nemesis(BOUNCE, SERVES, |random| Fault::Bounce {
-        delay_ms: random.random_range(200..400),
+    at_leader(simulated(nemesis("bounce", SERVES, |random| {
+        Fault::Bounce {
+            delay_ms: random.random_range(200..400),
+        }
     }))),
     nemesis("cpu", SERVES, |random| Fault::Throttle {
         who: Who::Follower,
@@ -378,6 +374,18 @@ pub const CATALOGUE: &[Nemesis] = &[
         simulated(nemesis(DIVERGE, CORRUPT, |_| Fault::Diverge)),
         12_000..13_000,
     ),
+    simulated(nemesis("damage-running", SERVES, |random| {
+        Fault::DamageRunning {
+            what: Store::ALL[random.random_range(0..Store::ALL.len())],
+            how: Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
+        }
+    })),
+    simulated(nemesis("damage-sector", SERVES, |_| Fault::BadSector)),
+    Nemesis {
+        pattern: StepPattern::Traps,
+        ..simulated(nemesis(AT_MARKS, SERVES, |_| Fault::Kill { who: Who::One }))
+    },
+    simulated(nemesis("defragment", SERVES, |_| Fault::Defragment)),
     simulated(nemesis("clock-jump", SERVES, |random| Fault::Clock {
         who: Who::One,
         offset_ms: random.random_range(-3_600_000..3_600_000),

@@ -69,6 +69,14 @@ pub enum Fault {
         what: Store,
         how: Corruption,
     },
+    /// The files of a running member are damaged.
+    DamageRunning { what: Store, how: Corruption },
+    /// A member is killed, and restarted with an unreadable sector in one of its state's tables.
+    BadSector,
+    /// Each member is asked to defragment, in turn.
+    Defragment,
+    /// Adds nothing to the faults that the last act leaves outside its majority.
+    Nothing,
     /// A minority is killed, and restarted with states that differ from the others' although their checksums are right. The
     /// operator disarms the alarm when the fault ends.
     Diverge,
@@ -172,6 +180,16 @@ impl Fault {
         )
     }
 
+    /// The members whose files the fault changes.
+    pub fn damages(&self) -> Option<Who> {
+        match self {
+            Self::Damage { who, .. } => Some(*who),
+            Self::DamageRunning { .. } | Self::BadSector => Some(Who::One),
+            Self::Diverge => Some(Who::Rest),
+            _ => None,
+        }
+    }
+
     /// Whether processes are restarted at or shortly before the end of the fault.
     pub fn restarts(&self) -> bool {
         match self {
@@ -182,6 +200,8 @@ impl Fault {
             | Self::CatchUp { .. }
             | Self::Members { .. }
             | Self::Damage { .. }
+            | Self::DamageRunning { .. }
+            | Self::BadSector
             | Self::Diverge
             | Self::Disk { .. } => true,
             Self::Partition { .. }
@@ -194,6 +214,8 @@ impl Fault {
             | Self::Transfer { .. }
             | Self::Bounce { .. }
             | Self::SlowConsumers { .. }
+            | Self::Defragment
+            | Self::Nothing
             | Self::Clock { .. } => false,
         }
     }
@@ -250,6 +272,10 @@ pub enum Shape {
     LeaderHalfDeaf,
     /// The members outside a random majority ([`Who::Rest`]) are cut off from it and from each other.
     Rest,
+    /// Those members can send, but not receive.
+    RestDeaf,
+    /// Those members can receive, but not send.
+    RestMute,
     FollowerDeaf,
     FollowerMute,
     /// Other members can't connect to the leader's peer port. Used with [`Cut::Closed`].
@@ -318,6 +344,8 @@ impl fmt::Display for Shape {
             Self::LeaderMute => "the leader can receive, but not send",
             Self::LeaderHalfDeaf => "the leader receives only from a minority",
             Self::Rest => "only a random majority stays connected",
+            Self::RestDeaf => "a random minority can send, but not receive",
+            Self::RestMute => "a random minority can receive, but not send",
             Self::FollowerDeaf => "a follower can send, but not receive",
             Self::FollowerMute => "a follower can receive, but not send",
             Self::LeaderPort => "no member can dial the leader",
@@ -424,6 +452,13 @@ impl fmt::Display for Fault {
                 write!(formatter, "{watchers} watchers do not read")
             }
             Self::Disk { who, trouble } => write!(formatter, "{who} has a disk {trouble}"),
+            Self::DamageRunning { what, how } => {
+                write!(formatter, "one member keeps running, and {how} {what}")
+            }
+            Self::BadSector => formatter
+                .write_str("one member is killed, and a sector of its state becomes unreadable"),
+            Self::Defragment => formatter.write_str("members are defragmented"),
+            Self::Nothing => formatter.write_str("faults stay outside a random majority"),
             Self::Diverge => formatter.write_str("the states of a minority diverge"),
             Self::Damage { who, what, how } => {
                 write!(formatter, "{who} is killed, and {how} {what}")

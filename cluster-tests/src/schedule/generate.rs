@@ -1,8 +1,9 @@
 //! Generates schedules from a seed.
 
 use super::fault::{DiskFault, Fault, Shape, Who};
-use super::half_broken::{QUIET_MS, clear_ms, repeated, with_kill};
-use super::nemesis::{COMBINED, Nemesis, StepPattern, find, fitting};
+use super::half_broken::{repeated, with_kill};
+use super::marks::traps;
+use super::nemesis::{AT_MARKS, COMBINED, DAMAGE, Nemesis, REPAIRS, StepPattern, find, fitting};
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;
@@ -13,17 +14,25 @@ use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use std::time::Duration;
 
-/// The time before the first fault. A run proves nothing unless its clients have made progress.
-const CALM_MS: u64 = 2000;
-/// The minimum time after the last fault, in which liveness is checked.
+/// The time before the first fault, once the clients have made progress.
+const CALM_MS: u64 = 100;
+/// The minimum time after the last fault in a run that lingers.
 const RECOVERY_MS: u64 = 6000;
-/// The shortest fault.
+/// A short run shortens its faults down to this.
 const FAULT_MS_MIN: u64 = 1500;
-/// How many election timeouts an isolated majority runs on its own. The liveness judge allows eight for the first
-/// write, and the remainder shows that the majority keeps making progress.
+/// The shortest fault under which the cluster must serve, in election timeouts. Writes may stall for eight, so a shorter
+/// fault could not fail.
+const JUDGED_TIMEOUTS: u64 = 9;
+const JUDGED_SPREAD_MS: u64 = 1500;
+/// How many election timeouts the last act lasts in a run that lingers, in addition to [`ALONE_START_MS`]. That shows that
+/// the majority keeps making progress.
 const ALONE_TIMEOUTS: u64 = 11;
 /// Extra time for processes that have to start.
 const ALONE_START_MS: u64 = 3500;
+/// How long the last act and the time after it last, if they end on success.
+const BRIEF_MS: u64 = 400;
+/// The last act begins this long before the end of the fault that it leaves in place.
+const OVERLAP_MS: u64 = 50;
 
 /// How dense a schedule is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +41,10 @@ pub struct Pace {
     pub fault_ms: Range<u64>,
     /// The time between two faults.
     pub pause_ms: Range<u64>,
+    /// Whether that pause begins only when every member has recovered. Otherwise a fault can hit a recovery.
+    pub awaits_recovery: bool,
+    /// Whether the last act and the time after it go on after their roll calls have passed, to show late relapses.
+    pub lingers: bool,
 }
 
 impl Default for Pace {
@@ -39,6 +52,8 @@ impl Default for Pace {
         Self {
             fault_ms: 3000..8000,
             pause_ms: 1500..4000,
+            awaits_recovery: false,
+            lingers: true,
         }
     }
 }
@@ -87,9 +102,14 @@ impl<'a> ScheduleSpec<'a> {
         one.saturating_mul(count)
     }
 
-    /// The time after the last fault.
-    fn recovery_ms(&self) -> u64 {
-        RECOVERY_MS.max(self.timeouts_ms(ALONE_TIMEOUTS) + ALONE_START_MS)
+    /// The length of the last act, and the time after it.
+    fn ending_ms(&self) -> (u64, u64) {
+        let alone_ms = self.timeouts_ms(ALONE_TIMEOUTS) + ALONE_START_MS;
+        match (self.has_last_act(), self.pace.lingers) {
+            (true, false) => (BRIEF_MS, BRIEF_MS),
+            (true, true) => (alone_ms, RECOVERY_MS.max(alone_ms)),
+            (false, _) => (0, RECOVERY_MS.max(alone_ms)),
+        }
     }
 
     /// The final liveness test isolates a majority, so it needs a cluster in which a majority isn't every member.
@@ -107,107 +127,108 @@ impl<'a> ScheduleSpec<'a> {
                 nemesis.nodes_min
             );
         }
-        let alone_ms = self.timeouts_ms(ALONE_TIMEOUTS) + ALONE_START_MS;
-        let act_ms = if self.has_last_act() { alone_ms } else { 0 };
-        let recovery_ms = self.recovery_ms();
+        let (act_ms, recovery_ms) = self.ending_ms();
         let end = self.total_ms.saturating_sub(recovery_ms + act_ms);
         let steps = self.steps(end, &mut random)?;
-        let healed = clear_ms(&steps);
+        let healed = steps.iter().map(Step::ends_ms).max().unwrap_or(end);
         let last_act = self
             .has_last_act()
-            .then(|| self.draw_last_act(healed, alone_ms, &mut random));
+            .then(|| self.draw_last_act(healed, act_ms, &mut random));
+        let has_traps = self.nemeses.iter().any(|name| name == AT_MARKS);
         let mut schedule = Schedule {
             seed: self.seed,
             nodes: self.nodes,
             steps,
+            traps: Vec::from_iter(has_traps.then(|| traps(&mut random)).into_iter().flatten()),
             last_act,
             ends_ms: 0,
         };
-        schedule.ends_ms = self.total_ms.max(schedule.healed_ms() + recovery_ms);
+        schedule.ends_ms = schedule.healed_ms() + recovery_ms;
+        if self.pace.lingers || !self.has_last_act() {
+            schedule.ends_ms = schedule.ends_ms.max(self.total_ms);
+        }
         Ok(schedule)
     }
 
     /// Generates steps until `end`, or longer if some nemesis hasn't run yet.
     fn steps(&self, end: u64, random: &mut StdRng) -> Result<Vec<Step>> {
-        let mut steps = Vec::new();
-        let mut at = CALM_MS;
-        let mut round: Vec<&String> = Vec::new();
-        let mut generated = 0;
-        while !self.nemeses.is_empty() {
-            if round.is_empty() {
-                round = self.nemeses.iter().collect();
-                round.shuffle(random);
-            }
-            let Some(name) = round.pop() else { break };
-            if let Some(nemesis) = find(name).filter(|nemesis| nemesis.is_half_broken()) {
-                let begins = if steps.is_empty() { at } else { at + QUIET_MS };
-                let turn = match nemesis.pattern {
-                    StepPattern::Repeated => repeated(nemesis, begins, random),
-                    StepPattern::WithKill | StepPattern::Single => {
-                        with_kill(nemesis, begins, random)
-                    }
-                };
-                at = clear_ms(&turn);
-                if generated >= self.nemeses.len() && at > end {
-                    break;
+        let mut names: Vec<&String> = self.nemeses.iter().filter(|it| *it != AT_MARKS).collect();
+        // A short run gets short faults, so that all of them fit.
+        let share = end.saturating_sub(CALM_MS) / names.len().max(1) as u64;
+        let (mut steps, mut at, mut is_first_round) = (Vec::new(), CALM_MS, true);
+        while !names.is_empty() {
+            names.shuffle(random);
+            for name in &names {
+                let mut turn = self.turn(name, at, share, random)?;
+                let over = turn.iter().map(Step::ends_ms).max().unwrap_or(at);
+                if !is_first_round && over > end {
+                    return Ok(steps);
                 }
-                generated += 1;
+                if let Some(first) = turn.first_mut() {
+                    first.awaits_recovery |= self.pace.awaits_recovery || steps.is_empty();
+                }
                 steps.extend(turn);
-                continue;
+                let pause = random.random_range(self.pace.pause_ms.clone());
+                at = over + pause.min((share / 3).max(500));
             }
-            // A short run gets short faults, so that all of them fit.
-            let turn = end.saturating_sub(CALM_MS) / self.nemeses.len() as u64;
-            let usual = random.random_range(self.pace.fault_ms.clone());
-            let lasts = find(name).and_then(|nemesis| nemesis.lasts_ms.clone());
-            let length = match lasts {
-                Some(lasts) => random
-                    .random_range(lasts.clone())
-                    .min(turn)
-                    .max(lasts.start),
-                None => usual.min(turn * 2 / 3).max(FAULT_MS_MIN),
-            };
-            let again = generated >= self.nemeses.len();
-            if again && at + length > end {
-                break;
-            }
-            generated += 1;
             // Damage can surface much later, so don't damage a second member while the first might still fail.
-            if again && name.starts_with("damage") && steps.iter().any(damages) {
-                if self.nemeses.iter().all(|name| name.starts_with("damage")) {
-                    break;
-                }
-                continue;
-            }
-            self.push_steps(name, at, length, &mut steps, random)?;
-            if super::nemesis::REPAIRS.contains(&name.as_str()) {
-                at += interrupt_repair(at + length, &mut steps, random)?;
-            }
-            at += length
-                + random
-                    .random_range(self.pace.pause_ms.clone())
-                    .min((turn / 3).max(500));
+            names.retain(|name| !name.starts_with(DAMAGE));
+            is_first_round = false;
         }
         Ok(steps)
     }
 
-    /// Draws the final liveness test. It begins either shortly after the last fault ends, or shortly before.
+    /// The steps of one occurrence of a nemesis. `share` is the time that the run has for it.
+    fn turn(&self, name: &str, at_ms: u64, share: u64, random: &mut StdRng) -> Result<Vec<Step>> {
+        let usual = random.random_range(self.pace.fault_ms.clone());
+        let usual = usual.min((share * 2 / 3).max(FAULT_MS_MIN));
+        // It varies, because what happens at a fault's end depends on the timers that have fired by then.
+        let judged = self.timeouts_ms(JUDGED_TIMEOUTS) + random.random_range(0..JUDGED_SPREAD_MS);
+        if name == COMBINED {
+            return Ok(self.combination(at_ms, usual.max(judged), random));
+        }
+        let nemesis = known(name)?;
+        match nemesis.pattern {
+            StepPattern::Repeated => return Ok(repeated(nemesis, at_ms, random)),
+            StepPattern::WithKill => return Ok(with_kill(nemesis, at_ms, random)),
+            StepPattern::Single | StepPattern::Traps => {}
+        }
+        let length = nemesis.lasts_ms.clone().map_or(usual, |lasts| {
+            random
+                .random_range(lasts.clone())
+                .min(share)
+                .max(lasts.start)
+        });
+        let for_ms = match nemesis.expects.serves_within {
+            Some(_) => length.max(judged),
+            None => length,
+        };
+        let mut steps = vec![step(name, at_ms, for_ms, (nemesis.make)(random))];
+        if REPAIRS.contains(&name) {
+            interrupt_repair(at_ms + for_ms, &mut steps, random)?;
+        }
+        Ok(steps)
+    }
+
+    /// Draws the final liveness test. It usually begins just before the last fault ends, so that there is one to leave.
     fn draw_last_act(&self, healed_ms: u64, for_ms: u64, random: &mut StdRng) -> LastAct {
-        let at_ms = if random.random() {
-            healed_ms + random.random_range(500..2000)
+        let leaves_fault = random.random_ratio(3, 4);
+        let at_ms = if leaves_fault {
+            healed_ms.saturating_sub(OVERLAP_MS)
         } else {
-            healed_ms.saturating_sub(random.random_range(0..1000))
+            healed_ms + random.random_range(self.pace.pause_ms.clone()).min(2000)
         };
-        let partition = |how| Fault::Partition {
-            shape: Shape::Rest,
-            how,
-        };
+        let partition = |shape, how| Fault::Partition { shape, how };
         let who = Who::Rest;
-        let fault = match random.random_range(0..if self.simulated { 6 } else { 4 }) {
-            0 => partition(Cut::Drop),
-            1 => partition(Cut::Reset),
+        let fault = match random.random_range(0..if self.simulated { 8 } else { 4 }) {
+            _ if leaves_fault && random.random() => Fault::Nothing,
+            0 => partition(Shape::Rest, Cut::Drop),
+            1 => partition(Shape::Rest, Cut::Reset),
             2 => Fault::Kill { who },
             3 => Fault::Pause { who },
             4 => Fault::PowerCut { who },
+            5 => partition(Shape::RestDeaf, Cut::Drop),
+            6 => partition(Shape::RestMute, Cut::Drop),
             _ => Fault::Disk {
                 who,
                 trouble: DiskFault::Hang,
@@ -220,65 +241,49 @@ impl<'a> ScheduleSpec<'a> {
         }
     }
 
-    fn push_steps(
-        &self,
-        name: &str,
-        at_ms: u64,
-        for_ms: u64,
-        steps: &mut Vec<Step>,
-        random: &mut StdRng,
-    ) -> Result<()> {
-        if name != COMBINED {
-            steps.push(Step {
-                at_ms,
-                for_ms,
-                nemesis: name.to_owned(),
-                fault: (known(name)?.make)(random),
-            });
-            return Ok(());
-        }
-        // Two to four overlapping faults that end independently. Membership changes are excluded, and so is file
-        // damage, which can force a member's replacement. Combined with other faults, either could lose the majority
-        // permanently.
-        let fit: Vec<&Nemesis> = fitting(self.nodes, self.simulated)
-            .filter(|nemesis| nemesis.is_drawn() && !changes_members(nemesis, random))
+    /// Two to four overlapping faults that end independently. Membership changes are excluded, and so is file damage,
+    /// which can force a member's replacement. Combined with other faults, either could lose the majority permanently.
+    fn combination(&self, at_ms: u64, for_ms: u64, random: &mut StdRng) -> Vec<Step> {
+        let faults = fitting(self.nodes, self.simulated)
+            .filter(|it| {
+                it.pattern == StepPattern::Single || (self.simulated && it.is_half_broken())
+            })
+            .map(|nemesis| (nemesis.make)(random));
+        let faults: Vec<Fault> = faults
+            .filter(|it| it.damages().is_none() && !matches!(it, Fault::Members { .. }))
             .collect();
-        let count = random.random_range(2..=4);
-        for nemesis in fit.choose_multiple(random, count) {
+        let (count, mut steps) = (random.random_range(2..=4), Vec::new());
+        for fault in faults.choose_multiple(random, count) {
             let late = random.random_range(0..=for_ms / 3);
-            steps.push(Step {
-                at_ms: at_ms + late,
-                for_ms: random.random_range(for_ms / 3..=for_ms - late),
-                nemesis: COMBINED.to_owned(),
-                fault: (nemesis.make)(random),
-            });
+            let length = random.random_range(for_ms / 3..=for_ms - late);
+            steps.push(step(COMBINED, at_ms + late, length, fault.clone()));
         }
         steps.sort_by_key(|step| step.at_ms);
-        Ok(())
+        steps
     }
 }
 
-/// Adds faults just after damaged members start again at `from_ms`. Returns how long they last.
-fn interrupt_repair(from_ms: u64, steps: &mut Vec<Step>, random: &mut StdRng) -> Result<u64> {
-    let mut at_ms = from_ms;
+fn step(nemesis: &str, at_ms: u64, for_ms: u64, fault: Fault) -> Step {
+    Step {
+        at_ms,
+        for_ms,
+        nemesis: nemesis.to_owned(),
+        fault,
+        awaits_recovery: false,
+    }
+}
+
+/// Adds faults just after damaged members start again at `at_ms`.
+fn interrupt_repair(mut at_ms: u64, steps: &mut Vec<Step>, random: &mut StdRng) -> Result<()> {
     for _ in 0..random.random_range(0..=3) {
         let name =
             ["power-cut", "power-cut", "kill-all", "isolate-follower"][random.random_range(0..4)];
         at_ms += random.random_range(10..150);
         let for_ms = random.random_range(200..1000);
-        steps.push(Step {
-            at_ms,
-            for_ms,
-            nemesis: COMBINED.to_owned(),
-            fault: (known(name)?.make)(random),
-        });
+        steps.push(step(COMBINED, at_ms, for_ms, (known(name)?.make)(random)));
         at_ms += for_ms;
     }
-    Ok(at_ms - from_ms)
-}
-
-fn damages(step: &Step) -> bool {
-    matches!(step.fault, Fault::Damage { .. } | Fault::Diverge)
+    Ok(())
 }
 
 fn known(name: &str) -> Result<&'static Nemesis> {
@@ -288,11 +293,6 @@ fn known(name: &str) -> Result<&'static Nemesis> {
             super::nemesis::names().join(", ")
         )
     })
-}
-
-fn changes_members(nemesis: &Nemesis, random: &mut StdRng) -> bool {
-    let fault = (nemesis.make)(random);
-    matches!(fault, Fault::Members { .. } | Fault::Damage { .. })
 }
 
 #[cfg(test)]
@@ -315,7 +315,8 @@ mod tests {
     fn schedule_fits_every_requested_fault_before_the_recovery_period() {
         for (nodes, seconds) in [(5, 60), (5, 600)] {
             let schedule = generate(3, nodes, seconds * 1000, &all()).unwrap();
-            for name in names() {
+            assert!(!schedule.traps.is_empty());
+            for name in names().into_iter().filter(|name| *name != AT_MARKS) {
                 assert!(
                     schedule.steps.iter().any(|step| step.nemesis == name),
                     "{name}"
@@ -352,13 +353,24 @@ mod tests {
     }
 
     #[test]
+    fn fault_under_which_the_cluster_must_serve_outlasts_the_allowed_stall() {
+        let nemeses = ["isolate-leader", "kill-one", "slow", "kill-all"].map(str::to_owned);
+        let brief = ScheduleSpec {
+            election_timeout: Duration::from_secs(1),
+            ..ScheduleSpec::new(1, 3, 5000, &nemeses)
+        };
+        for step in brief.schedule().unwrap().steps {
+            let allowed = known(&step.nemesis).unwrap().expects.serves_within;
+            let is_judged = allowed.is_some_and(|it| step.for_ms > u64::from(it) * 1000);
+            assert_eq!(is_judged, step.nemesis != "kill-all", "{step:?}");
+        }
+    }
+
+    #[test]
     fn schedule_uses_each_file_damage_fault_only_once() {
         let nemeses = ["damage-log".to_owned(), "kill-one".to_owned()];
         let schedule = generate(5, 3, 300_000, &nemeses).unwrap();
-        assert_eq!(
-            schedule.steps.iter().filter(|step| damages(step)).count(),
-            1
-        );
+        assert_eq!(schedule.faults().filter_map(Fault::damages).count(), 1);
         let alone = generate(5, 3, 300_000, &nemeses[..1]).unwrap();
         assert_eq!(alone.steps.len(), 1);
         let kinds = ["damage-log".to_owned(), "damage-state".to_owned()];

@@ -4,7 +4,7 @@
 
 use super::Step;
 use super::fault::{DiskFault, Fault, Scope, Shape, Who};
-use super::nemesis::{Nemesis, find};
+use super::nemesis::Nemesis;
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -19,11 +19,10 @@ const PHASE_MS: u64 = 10_000;
 /// A long downtime. It exceeds a lease's TTL, and the time that a member with little disk space waits for the other
 /// members.
 const LONG_DOWN_MS: u64 = 13_000;
-/// The fault-free time before and after each of these faults. It is needed because the clients judge doesn't check a
-/// cluster that is recovering from another fault.
-pub(super) const QUIET_MS: u64 = 6000;
+/// The time between two freezes, once the cluster has recovered.
+const PAUSE_MS: u64 = 1000;
 
-fn log_uniform(range: RangeInclusive<u64>, random: &mut StdRng) -> u64 {
+pub fn log_uniform(range: RangeInclusive<u64>, random: &mut StdRng) -> u64 {
     let (least, most) = range.into_inner();
     // Rejection sampling needs no floating point, so every machine draws the same values.
     loop {
@@ -128,7 +127,10 @@ pub(super) fn with_kill(nemesis: &Nemesis, at_ms: u64, random: &mut StdRng) -> V
     };
     vec![
         step(nemesis, at_ms, alone_ms + down_ms + back_ms, fault),
-        step(nemesis, at_ms + alone_ms, down_ms, Fault::Kill { who }),
+        Step {
+            awaits_recovery: false,
+            ..step(nemesis, at_ms + alone_ms, down_ms, Fault::Kill { who })
+        },
     ]
 }
 
@@ -138,7 +140,7 @@ pub(super) fn repeated(nemesis: &Nemesis, mut at_ms: u64, random: &mut StdRng) -
     for _ in 0..3 {
         let for_ms = log_uniform(300..=8000, random);
         steps.push(step(nemesis, at_ms, for_ms, (nemesis.make)(random)));
-        at_ms += for_ms + QUIET_MS;
+        at_ms += for_ms + PAUSE_MS;
     }
     steps
 }
@@ -149,20 +151,8 @@ fn step(nemesis: &Nemesis, at_ms: u64, for_ms: u64, fault: Fault) -> Step {
         for_ms,
         nemesis: nemesis.name.to_owned(),
         fault,
+        awaits_recovery: true,
     }
-}
-
-/// The earliest time for the next fault. A half-broken fault is followed by a fault-free period, in which the cluster
-/// must recover.
-pub(super) fn clear_ms(steps: &[Step]) -> u64 {
-    let clear = steps.iter().map(|step| {
-        if find(&step.nemesis).is_some_and(Nemesis::is_half_broken) {
-            step.ends_ms() + step.fault.aftermath_ms() + QUIET_MS
-        } else {
-            step.ends_ms()
-        }
-    });
-    clear.max().unwrap_or(0)
 }
 
 #[cfg(test)]

@@ -4,15 +4,16 @@ use super::fault::Fault;
 use rand::rngs::StdRng;
 use std::ops::Range;
 
-/// The simulator adds this fault to every eighth seed. See [`Nemesis::is_drawn`].
-pub const KILL_FOLLOWERS: &str = "kill-followers";
+/// The names of faults that damage files start with this.
+pub const DAMAGE: &str = "damage";
 
-/// Damage whose repair is interrupted by further faults. The simulator adds one of them to some seeds.
+/// Damage whose repair is interrupted by further faults.
 pub const REPAIRS: [&str; 2] = ["damage-any", "damage-majority"];
 
-/// The simulator gives this fault to some seeds as their only one.
 pub const DIVERGE: &str = "damage-silently";
-pub const BOUNCE: &str = "bounce";
+
+/// The fault that sets [traps](super::marks::Trap).
+pub const AT_MARKS: &str = "kill-at-marks";
 
 /// What must hold while a fault lasts, in addition to safety, which must always hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +25,6 @@ pub struct Expectation {
     pub elections_max: Option<u32>,
     /// Why the cluster may be unavailable. Set if and only if `serves_within` is `None`.
     pub excuse: Option<&'static str>,
-    /// Whether the simulation applies the [clients judge](crate::judge::clients) to this fault. That judge determines
-    /// by itself when no majority can write, so this can also be set for a fault that may make the cluster unavailable.
-    pub keeps_clients: bool,
 }
 
 /// The steps that one occurrence of a nemesis consists of.
@@ -38,6 +36,8 @@ pub enum StepPattern {
     WithKill,
     /// A few steps of very different lengths.
     Repeated,
+    /// No steps, but traps.
+    Traps,
 }
 
 /// A named kind of fault.
@@ -60,15 +60,7 @@ pub struct Nemesis {
 impl Nemesis {
     /// Whether it is one of the [slow and half-broken](super::half_broken) faults, which take half a minute each.
     pub fn is_half_broken(&self) -> bool {
-        self.pattern != StepPattern::Single
-    }
-
-    /// Whether a seed's main random stream can draw this fault, alone or in a combination. The set of such faults must
-    /// never change, because that would alter the seeds that serve as regression tests.
-    pub fn is_drawn(&self) -> bool {
-        !self.is_half_broken()
-            && ![KILL_FOLLOWERS, DIVERGE, BOUNCE].contains(&self.name)
-            && !REPAIRS.contains(&self.name)
+        matches!(self.pattern, StepPattern::WithKill | StepPattern::Repeated)
     }
 }
 

@@ -17,6 +17,7 @@
 //! | [`catalogue`] | the list of all named faults |
 //! | [`nemesis`] | looks up faults by name and by cluster size |
 //! | [`half_broken`] | the sizes and steps of faults that only slow a cluster down, or half break it |
+//! | [`marks`] | the product's coverage marks, and kills at them |
 //! | [`generate`] | schedules from a seed |
 
 pub mod catalogue;
@@ -25,11 +26,13 @@ pub mod fault;
 pub mod generate;
 pub mod half_broken;
 pub mod kind;
+pub mod marks;
 pub mod nemesis;
 pub mod roles;
 
 use anyhow::{Context as _, Result, ensure};
 use fault::Fault;
+use marks::Trap;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::path::Path;
@@ -41,23 +44,26 @@ pub struct Schedule {
     pub nodes: usize,
     /// Sorted by start time.
     pub steps: Vec<Step>,
+    /// They are set until the last act.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub traps: Vec<Trap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_act: Option<LastAct>,
     /// When clients stop. This leaves time to check liveness after the last step.
     pub ends_ms: u64,
 }
 
-/// The final liveness test, as in TigerBeetle's VOPR. All active faults end when it begins, but only a random majority
-/// is healed. That majority must make progress without the other members and their data. Then the others are healed
-/// too, and all must converge.
+/// The final liveness test, as in TigerBeetle's VOPR. A random majority is healed, and outside it the active faults stay
+/// as they are. Each member of that majority must pass a [roll call](crate::run::roll_call). Then the others are healed
+/// too, and all must pass one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct LastAct {
     /// The planned start. Membership changes in progress finish first.
     pub at_ms: u64,
-    /// How long the majority is isolated.
+    /// The shortest length. The act goes on until its roll call is over.
     pub for_ms: u64,
-    /// The fault that keeps the other members away. It uses [`fault::Who::Rest`] or [`fault::Shape::Rest`].
+    /// A further fault for the members outside the majority.
     pub fault: Fault,
 }
 
@@ -73,6 +79,7 @@ impl LastAct {
             for_ms: self.for_ms,
             nemesis: nemesis::LAST_ACT.to_owned(),
             fault: self.fault.clone(),
+            awaits_recovery: false,
         }
     }
 }
@@ -85,6 +92,9 @@ pub struct Step {
     /// The fault's name in the catalogue.
     pub nemesis: String,
     pub fault: Fault,
+    /// Whether the schedule's clock stops before this step, until every member has recovered from the earlier ones.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_recovery: bool,
 }
 
 impl Step {
@@ -115,9 +125,10 @@ impl Schedule {
         steps.chain(self.last_act.iter().map(|act| &act.fault))
     }
 
-    /// The distinct nemeses of the steps.
+    /// The distinct nemeses.
     pub fn names(&self) -> Vec<String> {
-        let mut names: Vec<String> = Vec::new();
+        let mut names =
+            Vec::from_iter((!self.traps.is_empty()).then(|| nemesis::AT_MARKS.to_owned()));
         for step in &self.steps {
             if !names.contains(&step.nemesis) {
                 names.push(step.nemesis.clone());
@@ -142,6 +153,10 @@ impl fmt::Display for Schedule {
                 "{from:>6} to {to:>6} s  {}: {}",
                 step.nemesis, step.fault
             )?;
+        }
+        if !self.traps.is_empty() {
+            let traps: Vec<String> = self.traps.iter().map(Trap::to_string).collect();
+            writeln!(formatter, "traps: {}", traps.join(", "))?;
         }
         if let Some(act) = &self.last_act {
             let (from, to) = (seconds(act.at_ms), seconds(act.ends_ms()));

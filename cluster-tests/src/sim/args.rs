@@ -1,11 +1,13 @@
 //! A run's arguments other than its seed, shared by `cluster-tests sim` and the simulator process.
 
+use super::saved::{SavedRun, Settings};
 use super::swarm::{Overrides, draw};
 use super::world::Setup;
-use crate::run::plan::Plan;
+use crate::run::plan::{Kind, Plan};
 use crate::schedule::Schedule;
+use crate::schedule::nemesis::fitting;
 use crate::workload::Workload;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::path::{Path, PathBuf};
 
 /// Settings that override what the seed would choose.
@@ -23,13 +25,14 @@ pub struct RunArgs {
     /// Total operations per second across all clients (default: chosen by the seed).
     #[arg(long)]
     pub rate: Option<u32>,
-    /// Give the members an archive, and restore from it (default: every fourth seed).
+    /// Give the members an archive, and restore from it (default: one seed in four).
     #[arg(long)]
     pub archive: bool,
     /// Play a life story instead: clusters are lost and restored from their archive, one after another.
     #[arg(long, conflicts_with_all = ["nodes", "workload", "nemesis", "rate", "archive", "schedule"])]
     pub life_story: bool,
-    /// Replay the fault schedule in this file instead of generating one. It can come from a simulated or a real run.
+    /// Replay the fault schedule in this file instead of generating one. It can come from a simulated or a real run, and
+    /// its settings are used if it has any.
     #[arg(long, conflicts_with = "nemesis")]
     pub schedule: Option<PathBuf>,
 }
@@ -60,31 +63,79 @@ impl RunArgs {
         words
     }
 
-    /// The recorded schedule, if one was asked for.
-    pub fn recorded(&self) -> Result<Option<Schedule>> {
-        let recorded = self.schedule.as_ref();
-        recorded
-            .map(|file| Schedule::read(file, self.nodes))
-            .transpose()
+    /// The saved run or recorded schedule, if one was asked for.
+    pub fn recorded(&self) -> Result<Option<SavedRun>> {
+        let Some(file) = &self.schedule else {
+            return Ok(None);
+        };
+        let saved = SavedRun::read(file)?;
+        let nodes = saved.schedule.nodes;
+        ensure!(
+            self.nodes.is_none_or(|wanted| wanted == nodes),
+            "{} is for {nodes} members",
+            file.display()
+        );
+        Ok(Some(saved))
     }
 
-    /// Builds the plan from the seed and these arguments. Everything that isn't overridden is drawn from the seed as
-    /// usual, so replaying a drawn schedule from a file gives the same run. The members' real files go under `root`.
-    pub fn plan(&self, seed: u64, seconds: u64, root: &Path) -> Result<(Plan, Setup)> {
-        let recorded = self.recorded()?;
-        let wishes = Overrides {
-            nodes: self.nodes.or(recorded.as_ref().map(|it| it.nodes)),
+    /// The schedule and the settings. These arguments come first, then the file, and the seed draws the rest. So replaying a
+    /// drawn schedule from a file gives the same run.
+    pub fn draw(&self, seed: u64, seconds: u64) -> Result<(Schedule, Settings)> {
+        let mut wishes = Overrides {
+            nodes: self.nodes,
             workloads: self.workload.clone(),
             nemeses: self.nemesis.clone(),
             rate: self.rate,
             archive: self.archive,
         };
-        let (mut plan, setup) = draw(seed, seconds, &wishes, root)?;
-        if let Some(schedule) = recorded {
-            plan.nemeses = schedule.names();
-            plan.schedule = schedule;
-            plan.schedule_file.clone_from(&self.schedule);
+        let Some(saved) = self.recorded()? else {
+            return draw(seed, seconds, &wishes);
+        };
+        wishes.nodes = Some(saved.schedule.nodes);
+        wishes.nemeses = saved.schedule.names();
+        // The file can name faults that no longer exist, or that suit only another cluster.
+        wishes
+            .nemeses
+            .retain(|name| fitting(saved.schedule.nodes, true).any(|it| it.name == name));
+        let (_, drawn) = draw(seed, seconds, &wishes)?;
+        let mut settings = saved.settings.unwrap_or_else(|| drawn.clone());
+        if !self.workload.is_empty() {
+            settings.workloads = drawn.workloads;
         }
+        settings.rate = self.rate.unwrap_or(settings.rate);
+        if self.archive {
+            settings.setup.archive = settings.setup.archive.or(drawn.setup.archive);
+        }
+        Ok((saved.schedule, settings))
+    }
+
+    /// Builds the plan from the seed and these arguments. The members' real files go under `root`.
+    pub fn plan(&self, seed: u64, seconds: u64, root: &Path) -> Result<(Plan, Setup)> {
+        let (schedule, settings) = self.draw(seed, seconds)?;
+        let setup = Setup {
+            seed,
+            nodes: schedule.nodes,
+            root: root.to_owned(),
+            ..settings.setup
+        };
+        let plan = Plan {
+            cluster: Kind::Simulation,
+            nodes: schedule.nodes,
+            workloads: settings.workloads,
+            lacks: Vec::new(),
+            nemeses: schedule.names(),
+            schedule,
+            schedule_file: self.schedule.clone(),
+            seconds,
+            rate: settings.rate,
+            seed,
+            timeout_factor: 1,
+            upgrade_from: None,
+            canary: None,
+            data: PathBuf::new(),
+            started: String::new(),
+            again: None,
+        };
         Ok((plan, setup))
     }
 }
@@ -138,6 +189,25 @@ mod tests {
             run.again(Some("stale-read")),
             "scripts/simulate --seed 7 --time 30s --schedule target/a.json --canary stale-read"
         );
+    }
+
+    #[test]
+    fn saved_run_keeps_its_settings_under_any_seed() {
+        let dir = tempfile::tempdir().unwrap();
+        let (schedule, settings) = RunArgs::default().draw(3, 30).unwrap();
+        let saved = SavedRun {
+            settings: Some(settings.clone()),
+            schedule: schedule.clone(),
+            ..SavedRun::default()
+        };
+        let file = dir.path().join("saved.json");
+        saved.write(&file).unwrap();
+        assert_eq!(Schedule::read(&file, None).unwrap(), schedule);
+        let args = RunArgs {
+            schedule: Some(file),
+            ..RunArgs::default()
+        };
+        assert_eq!(args.draw(4, 30).unwrap(), (schedule, settings));
     }
 
     #[test]

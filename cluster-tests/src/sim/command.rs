@@ -1,16 +1,18 @@
 //! The command line of the simulation: one seed, or many.
 
 use super::args::RunArgs;
-use super::ledger::Ledger;
+use super::ledger::{Ledger, Total};
 use super::minimize::FailingRun;
 use super::process::Simulator;
+use super::regressions::{self, Regressions};
 use super::summary::Summary;
 use super::sweep::{DETERMINISM, Sweep, SweepResult};
 use crate::report::text::counted;
 use crate::run::command::duration;
+use crate::schedule::marks::MARKS;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
@@ -23,7 +25,10 @@ pub struct Arguments {
     /// Run a range of seeds: A..B excludes B, A..=B includes it, and A.. is open-ended and requires --budget.
     #[arg(long, value_parser = seeds)]
     seeds: Option<Seeds>,
-    /// The simulated length of each run, including recovery, such as 30s or 5m.
+    /// Replay the saved runs in cluster-tests/regressions.
+    #[arg(long, conflicts_with_all = ["seed", "seeds", "schedule"])]
+    regressions: bool,
+    /// The simulated length of each run, without the waits for recovery, such as 30s or 5m.
     #[arg(long, default_value = "30s", value_parser = duration)]
     time: Duration,
     /// With --seeds, run every twentieth seed for this long instead.
@@ -64,6 +69,8 @@ pub struct Arguments {
 }
 
 const REPORTS: &str = "target/sim";
+/// A sweep of this many unrestricted seeds must have reached every coverage mark.
+const LONG_SWEEP_RUNS: u64 = 1500;
 
 /// The first seed and the exclusive end, if any.
 type Seeds = (u64, Option<u64>);
@@ -94,7 +101,10 @@ impl Arguments {
             (Some(seeds), _) => seeds,
             (None, Some(seed)) => (seed, Some(seed.saturating_add(1))),
             (None, None) => match self.args.recorded()? {
-                Some(schedule) => (schedule.seed, Some(schedule.seed.saturating_add(1))),
+                Some(saved) => (
+                    saved.schedule.seed,
+                    Some(saved.schedule.seed.saturating_add(1)),
+                ),
                 None => bail!("which seed? --seed N or --seeds A..B"),
             },
         };
@@ -106,9 +116,7 @@ impl Arguments {
             seeds,
             seconds: self.time.as_secs(),
             long_seconds: self.long.filter(|_| !verbose).map_or(0, |it| it.as_secs()),
-            jobs: self
-                .jobs
-                .unwrap_or_else(|| available_parallelism().map_or(1, usize::from)),
+            jobs: self.jobs(),
             repeat: self.repeat,
             budget: self.budget,
             wishes: self.args.words(),
@@ -116,7 +124,13 @@ impl Arguments {
             verbose,
             reports: REPORTS.into(),
             report: self.report.clone(),
+            regressions: Regressions::read(Path::new(regressions::DIR))?,
         })
+    }
+
+    fn jobs(&self) -> usize {
+        self.jobs
+            .unwrap_or_else(|| available_parallelism().map_or(1, usize::from))
     }
 }
 
@@ -124,6 +138,10 @@ impl Arguments {
 /// must have passed, either now or according to the ledger.
 pub async fn run(arguments: &Arguments) -> Result<bool> {
     let simulator = Simulator::find(arguments.simulator.as_deref(), arguments.canary.as_deref())?;
+    if arguments.regressions {
+        let saved = Regressions::read(Path::new(regressions::DIR))?;
+        return saved.replay(&simulator, arguments.jobs()).await;
+    }
     let sweep = arguments.sweep()?;
     let mut ledger = Ledger::open(arguments.ledger.as_deref(), &simulator.build)?;
     let before = sweep.green(&ledger);
@@ -142,7 +160,22 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
     }
     let green = swept.failures.is_empty() && ledger.owed().is_empty();
     let any = swept.runs > 0 || before > 0;
-    Ok(green && any && !swept.interrupted)
+    let lacks_marks = sweep.wishes.is_empty() && lacks_marks(&ledger.here);
+    if lacks_marks {
+        println!("FAILED: a sweep of {LONG_SWEEP_RUNS} seeds or more must reach every mark");
+    }
+    Ok(green && any && !swept.interrupted && !lacks_marks)
+}
+
+fn unreached(total: &Total) -> Vec<&'static str> {
+    let marks = MARKS.iter().copied();
+    marks
+        .filter(|mark| !total.marks.contains_key(*mark))
+        .collect()
+}
+
+fn lacks_marks(total: &Total) -> bool {
+    total.runs >= LONG_SWEEP_RUNS && !unreached(total).is_empty()
 }
 
 fn introduce(sweep: &Sweep, simulator: &Simulator, ledger: &Ledger) {
@@ -239,6 +272,15 @@ fn sum_up(sweep: &Sweep, swept: &SweepResult, ledger: &Ledger, before: usize) {
     };
     by_name("faults", &ledger.here.struck);
     by_name("faults that cannot be simulated", &ledger.here.impossible);
+    by_name("runs that reached each mark", &ledger.here.marks);
+    let unreached = unreached(&ledger.here);
+    if ledger.here.runs > 0 && !unreached.is_empty() {
+        println!("marks that no run reached: {}", unreached.join(", "));
+    }
+    by_name(
+        "runs that met an open failure, and don't count as failed",
+        &ledger.here.known,
+    );
     if ledger.ever.runs > ledger.here.runs {
         println!("with other builds: {}", ledger.ever);
     }
@@ -315,6 +357,18 @@ mod tests {
         assert!(line("--seeds 0.. --budget 5m").unwrap().sweep().is_ok());
         assert!(line("").is_err() || line("").unwrap().sweep().is_err());
         assert!(line("--seed 1 --seeds 0..4").is_err());
+    }
+
+    #[test]
+    fn only_a_long_sweep_fails_for_a_mark_that_it_has_not_reached() {
+        let total = |runs, marks: &[&str]| Total {
+            runs,
+            marks: marks.iter().map(|it| ((*it).to_owned(), 1)).collect(),
+            ..Total::default()
+        };
+        assert!(lacks_marks(&total(LONG_SWEEP_RUNS, &MARKS[1..])));
+        assert!(!lacks_marks(&total(LONG_SWEEP_RUNS - 1, &MARKS[1..])));
+        assert!(!lacks_marks(&total(LONG_SWEEP_RUNS, MARKS)));
     }
 
     #[test]

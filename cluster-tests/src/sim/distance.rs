@@ -58,12 +58,9 @@ impl Distance {
             latency_us: (0, JITTER_US),
             disk_us: (1000, 2000),
             snapshot_count: 10_000,
-            heartbeat_ms: 0,
-            election_ms: 0,
-            piece_bytes_max: None,
             flags: self.flags.clone(),
-            archive: None,
             root: root.to_owned(),
+            ..Setup::default()
         };
         let mut world = World::new(setup, set_clock)?;
         world.fabric().set_links(&self.links());

@@ -68,12 +68,8 @@ pub fn simulate(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<()> {
         // Every batch and every list takes this long, so the flood waits in the member and not in the network.
         disk_us: (50_000, 60_000),
         snapshot_count: 10_000,
-        heartbeat_ms: 0,
-        election_ms: 0,
-        piece_bytes_max: None,
-        flags: Vec::new(),
-        archive: None,
         root: root.to_owned(),
+        ..Setup::default()
     };
     let mut world = World::new(setup, set_clock)?;
     channels::connect_through(Arc::new(world.network()))?;

@@ -4,15 +4,17 @@
 //! Everything else, from cluster size to disk speed, is drawn from the seed. With `--swarm`, workloads and faults are
 //! drawn too, which shows how many seeds a normal sweep would need.
 //!
-//! A bug counts as caught only when a judge finds a violation. Hangs, crashes, runs with nothing to judge and undecided
-//! judges don't count. As a control, every run that caught a bug is repeated without the bug, and must pass.
+//! A bug counts as caught only when a judge finds a violation. Hangs, crashes, runs with nothing to judge, undecided
+//! judges and open failures don't count. As a control, every run that caught a bug is repeated without the bug, and must pass.
 
 use super::args::Run;
 use super::process::{RunOutput, Simulator};
+use super::regressions::{self, Regressions};
 use super::summary::Summary;
 use crate::canaries::{HUNTS, canaries_of, known_to};
 use anyhow::{Context as _, Result};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
 use std::time::Instant;
 use tokio::task::JoinSet;
 
@@ -92,12 +94,13 @@ impl Hunt {
             .collect();
         let mut running = JoinSet::new();
         let mut rows = BTreeMap::new();
+        let open = Regressions::read(Path::new(regressions::DIR))?;
         loop {
             while running.len() < self.jobs.max(1)
                 && let Some(at) = waiting.pop_front()
             {
-                let (hunt, simulator) = (self.clone(), simulator.clone());
-                running.spawn(async move { (at, hunt.hunt_down(&simulator, at).await) });
+                let (hunt, simulator, open) = (self.clone(), simulator.clone(), open.clone());
+                running.spawn(async move { (at, hunt.hunt_down(&simulator, &open, at).await) });
             }
             let Some(ended) = running.join_next().await else {
                 return Ok(rows.into_values().collect());
@@ -112,7 +115,7 @@ impl Hunt {
     }
 
     /// Runs seeds until one catches the canary.
-    async fn hunt_down(&self, simulator: &Simulator, at: usize) -> Row {
+    async fn hunt_down(&self, simulator: &Simulator, open: &Regressions, at: usize) -> Row {
         let mut row = Row {
             canary: HUNTS[at].canary,
             catch: None,
@@ -141,7 +144,7 @@ impl Hunt {
             row.simulated_ms += summary.simulated_ms;
             row.cpu_ms += summary.cpu_ms;
             let judges = caught_by(&summary);
-            if !judges.is_empty() {
+            if !judges.is_empty() && open.known(&summary).is_none() {
                 row.catch = Some(Catch {
                     run,
                     judges,

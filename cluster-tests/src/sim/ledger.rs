@@ -44,6 +44,10 @@ pub struct Total {
     pub struck: BTreeMap<String, u64>,
     /// Faults that can't be simulated, by nemesis.
     pub impossible: BTreeMap<String, u64>,
+    /// The runs that reached each coverage mark.
+    pub marks: BTreeMap<String, u64>,
+    /// The runs that met each open failure.
+    pub known: BTreeMap<String, u64>,
 }
 
 impl Total {
@@ -60,6 +64,12 @@ impl Total {
         self.slowest_recovery_ms = self.slowest_recovery_ms.max(one.slowest_recovery_ms);
         for (name, times) in &one.struck {
             *self.struck.entry(name.clone()).or_default() += times;
+        }
+        for mark in one.marks.keys() {
+            *self.marks.entry(mark.clone()).or_default() += 1;
+        }
+        if let Some(name) = &one.known {
+            *self.known.entry(name.clone()).or_default() += 1;
         }
         for (name, times) in &one.impossible {
             *self.impossible.entry(name.clone()).or_default() += times;
@@ -82,7 +92,7 @@ impl fmt::Display for Total {
             formatter,
             "{}, {hours:.2} cluster-hours, {} faults of {} kinds, {} operations, {} watch events, {} \
              terms with a leader, {} snapshots installed, slowest recovery {} ms; {:.1} cluster-seconds a \
-             CPU-second",
+             CPU-second, {} faults a CPU-hour",
             counted(self.runs, "run", "runs"),
             self.faults,
             self.struck.len(),
@@ -91,7 +101,8 @@ impl fmt::Display for Total {
             self.terms_led,
             self.snapshots_installed,
             self.slowest_recovery_ms,
-            self.speed()
+            self.speed(),
+            self.faults * 3_600_000 / self.cpu_ms.max(1)
         )
     }
 }
@@ -134,17 +145,17 @@ impl Ledger {
     }
 
     fn know(&mut self, one: Summary) {
-        let run = one.run();
+        let (run, is_settled) = (one.run(), one.passed || one.known.is_some());
         self.ever.add(&one);
         if one.build == self.build {
             self.here.add(&one);
-            if one.passed {
+            if is_settled {
                 self.passed.insert(run.clone());
             } else {
                 self.passed.remove(&run);
             }
         }
-        if !one.passed {
+        if !is_settled {
             self.owed.insert(run, one);
         } else if one.build == self.build {
             self.owed.remove(&run);

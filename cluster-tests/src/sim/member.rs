@@ -4,9 +4,10 @@ use super::archive::SimBucket;
 use super::disk::{Caller, Now, Operation, SimDisk};
 use super::env::{WallClock, member};
 use super::host::Host;
-use super::logs;
 use super::net::{Fabric, HostCrash};
+use super::{logs, marks};
 use crate::schedule::fault::DiskFault;
+use crate::schedule::marks::Trap;
 use anyhow::Result;
 use parking_lot::Mutex;
 use quorate::config::Config;
@@ -14,6 +15,7 @@ use quorate::env::network::BoxFuture;
 use quorate::env::threads::Pause;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -47,6 +49,34 @@ struct Process {
     stop: watch::Sender<bool>,
     /// The error that the process exited with.
     exit_error: Arc<Mutex<Option<String>>>,
+    /// The disk as it was when a trap killed the process.
+    left: Arc<Mutex<Option<io::Result<SimDisk>>>>,
+}
+
+/// Why a process has ended.
+pub(super) enum Exit {
+    Clean,
+    Failed(String),
+    Trapped(Trap),
+}
+
+/// Takes a member's network and disk away, and returns the disk of its next boot. With a seed, the machine loses power.
+fn crash(
+    fabric: &Fabric,
+    node: usize,
+    disk: &SimDisk,
+    boot: u64,
+    luck: Option<u64>,
+) -> io::Result<SimDisk> {
+    fabric.crash_host(
+        node,
+        luck.map_or(HostCrash::Process, |_| HostCrash::Machine),
+    );
+    let root = disk.root().with_file_name(format!("n{node}.{boot}"));
+    match luck {
+        Some(luck) => disk.power_cut(&root, &mut StdRng::seed_from_u64(luck)),
+        None => disk.kill(&root),
+    }
 }
 
 /// Waits for the latency of one disk job, and then for as long as the disk hangs.
@@ -134,61 +164,59 @@ impl Member {
             host,
             stop,
             exit_error,
+            left: Arc::default(),
         });
     }
 
-    /// Runs one tick. Returns `Some` if the process has exited, with its error if it had one.
-    pub(super) fn tick(&mut self, now: u64) -> Option<Option<String>> {
+    /// Runs one tick. If the process has ended, this cleans up after it and says why.
+    pub(super) fn tick(&mut self, now: u64, fabric: &Fabric) -> Result<Option<Exit>> {
         let share = self.share.map_or(100, u64::from);
-        let process = self.process.as_mut()?;
+        let Some(process) = self.process.as_mut() else {
+            return Ok(None);
+        };
         if now % PERIOD_US >= PERIOD_US * share / 100 {
             process.host.miss();
-            return None;
+            return Ok(None);
         }
         let _turn = logs::Turn::of(self.node);
-        match process.host.tick() {
-            Ok(false) => None,
-            Err(panic) => Some(Some(panic)),
-            Ok(true) => {
-                let exit_error = process.exit_error.lock();
-                Some(exit_error.clone())
-            }
-        }
+        let kill = || -> marks::Kill {
+            let (fabric, disk, left) = (fabric.clone(), self.disk.clone(), process.left.clone());
+            let (node, boots) = (self.node, self.boots);
+            Box::new(move || *left.lock() = Some(crash(&fabric, node, &disk, boots + 1, None)))
+        };
+        let exit = match marks::with_traps(kill, || process.host.tick()) {
+            (_, Some(trap)) => Exit::Trapped(trap),
+            (Ok(false), None) => return Ok(None),
+            (Err(panic), None) => Exit::Failed(panic),
+            (Ok(true), None) => process
+                .exit_error
+                .lock()
+                .take()
+                .map_or(Exit::Clean, Exit::Failed),
+        };
+        self.kill(fabric, false)?;
+        Ok(Some(exit))
     }
 
-    /// Cleans up after the process has exited, and passes its files to the next boot.
-    pub(super) fn reap(&mut self, fabric: &Fabric) -> Result<()> {
-        self.end(fabric, HostCrash::Process, |disk, root, _| disk.kill(root))
-    }
-
-    /// Kills the process if it is running. With `power`, the machine loses power too, and unsynced data is lost.
+    /// Kills the process if it is running, and passes its files to the next boot. With `power`, the machine loses power too,
+    /// and unsynced data is lost.
     pub(super) fn kill(&mut self, fabric: &Fabric, power: bool) -> Result<()> {
-        if power {
-            self.end(fabric, HostCrash::Machine, |disk, root, random| {
-                disk.power_cut(root, random)
-            })
-        } else if self.process.is_some() {
-            self.reap(fabric)
-        } else {
-            Ok(())
+        if !power && self.process.is_none() {
+            return Ok(());
         }
-    }
-
-    fn end(
-        &mut self,
-        fabric: &Fabric,
-        crash_kind: HostCrash,
-        crash: impl FnOnce(&SimDisk, &std::path::Path, &mut StdRng) -> std::io::Result<SimDisk>,
-    ) -> Result<()> {
-        fabric.crash_host(self.node, crash_kind);
         self.boots += 1;
-        let root = self
-            .disk
-            .root()
-            .with_file_name(format!("n{}.{}", self.node, self.boots));
-        let mut random = StdRng::seed_from_u64(self.seed ^ self.boots);
-        let next = crash(&self.disk, &root, &mut random)?;
-        let old = std::mem::replace(&mut self.disk, next);
+        let next = match self.process.as_ref().and_then(|it| it.left.lock().take()) {
+            Some(left) => {
+                // It may have listened or dialed in the rest of its last tick.
+                fabric.crash_host(self.node, HostCrash::Process);
+                left
+            }
+            None => {
+                let luck = power.then_some(self.seed ^ self.boots);
+                crash(fabric, self.node, &self.disk, self.boots, luck)
+            }
+        };
+        let old = std::mem::replace(&mut self.disk, next?);
         // Drop the process before removing its old root directory, because its destructors still write there.
         drop(self.process.take());
         old.remove_root()?;

@@ -3,6 +3,7 @@
 
 use super::args::{Run, RunArgs};
 use super::process::{RunOutput, Simulator};
+use super::saved::{SavedRun, Settings};
 use super::schedule_reducer::{Case, RECOVERY_MS, Reducer};
 use super::summary::{Summary, is_coverage};
 use anyhow::{Context as _, Result};
@@ -44,12 +45,11 @@ impl FailingRun<'_> {
         }
         println!("shrinking seed {seed}, which breaks {property}");
         std::fs::create_dir_all(&self.dir).context("a place for what is left")?;
-        let (plan, _) = self
-            .args
-            .plan(seed, self.failure.asked_seconds, &self.dir)?;
+        let (schedule, settings) = self.args.draw(seed, self.failure.asked_seconds)?;
         let whole = Case {
-            schedule: plan.schedule,
-            workloads: plan.workloads,
+            schedule,
+            workloads: settings.workloads,
+            setup: settings.setup,
         };
         let begun = Instant::now();
         let mut tries = Tries::new(self, property);
@@ -95,8 +95,7 @@ impl FailingRun<'_> {
     /// Reruns the smallest case to produce its recording and report.
     async fn report_smallest(&self, smallest: &Case) -> Result<()> {
         let file = self.dir.join(SHRUNK);
-        write(&file, smallest)?;
-        let run = self.run_of(smallest, &file);
+        let run = self.save(smallest, &file)?;
         let output = RunOutput {
             lines: true,
             report: Some(self.dir.join(SHRUNK_DIR)),
@@ -117,27 +116,30 @@ impl FailingRun<'_> {
         Ok(())
     }
 
-    fn run_of(&self, case: &Case, file: &Path) -> Run {
-        let args = RunArgs {
-            nodes: None,
-            workload: case.workloads.clone(),
-            nemesis: Vec::new(),
-            rate: self.args.rate,
-            archive: self.args.archive,
-            life_story: false,
-            schedule: Some(file.to_owned()),
+    /// Saves the case with its settings, and returns the run that replays the file.
+    fn save(&self, case: &Case, file: &Path) -> Result<Run> {
+        let (seed, seconds) = (self.failure.seed, self.failure.asked_seconds);
+        let settings = Settings {
+            workloads: case.workloads.clone(),
+            rate: self.args.draw(seed, seconds)?.1.rate,
+            setup: case.setup.clone(),
         };
-        Run {
-            seed: self.failure.seed,
-            seconds: self.failure.asked_seconds,
+        let saved = SavedRun {
+            settings: Some(settings),
+            schedule: case.schedule.clone(),
+            ..SavedRun::default()
+        };
+        saved.write(file)?;
+        let args = RunArgs {
+            schedule: Some(file.to_owned()),
+            ..RunArgs::default()
+        };
+        Ok(Run {
+            seed,
+            seconds,
             wishes: args.words(),
-        }
+        })
     }
-}
-
-fn write(file: &Path, case: &Case) -> Result<()> {
-    let text = serde_json::to_string_pretty(&case.schedule).context("a schedule")?;
-    std::fs::write(file, text).with_context(|| format!("write {}", file.display()))
 }
 
 /// Caches the result of each candidate, so that none runs twice.
@@ -162,7 +164,7 @@ impl<'a> Tries<'a> {
 
     /// Whether the case breaks the same property. Once the budget is spent, untried cases count as passing.
     async fn fails(&mut self, case: &Case) -> Result<bool> {
-        let key = format!("{:?}", (&case.schedule, &case.workloads));
+        let key = format!("{case:?}");
         if let Some(known) = self.known.get(&key) {
             return Ok(*known);
         }
@@ -170,8 +172,7 @@ impl<'a> Tries<'a> {
             return Ok(false);
         }
         let file = self.failing.dir.join(TRIED);
-        write(&file, case)?;
-        let run = self.failing.run_of(case, &file);
+        let run = self.failing.save(case, &file)?;
         let simulator = self.failing.simulator;
         let (summary, _) = simulator.run(&run, &RunOutput::default()).await?;
         self.count += 1;

@@ -11,9 +11,12 @@
 //! | `roster` [`simulated_cluster`] | state shared by the test harness and the driver; the cluster as a run sees it |
 //! | `channels` | gRPC over the simulated network |
 //! | `go_client` | a model of etcd's Go client, for the [clients judge](crate::judge::clients) |
+//! | `plain_client` | a model of clients with one endpoint and no retries |
+//! | [`marks`] | counts coverage marks, and kills members at them |
 //! | [`logs`] | the members' logs, with simulated time |
 //! | [`trace`] | a hash of all events |
 //! | [`swarm`] | draws a run's configuration from its seed |
+//! | [`saved`] [`regressions`] | a run as a file; the runs that have found a fault |
 //! | [`archive`] | an unreliable bucket, the judge that restores from it, and life stories |
 //! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
 //! | [`fairness`] | checks that no client starves during a flood |
@@ -37,12 +40,16 @@ pub mod host;
 pub mod hunt;
 pub mod ledger;
 pub mod logs;
+pub mod marks;
 mod member;
 pub mod minimize;
 pub mod net;
+mod plain_client;
 pub mod process;
+pub mod regressions;
 mod roster;
 pub mod run_seed;
+pub mod saved;
 pub mod schedule_reducer;
 pub mod simulated_cluster;
 pub mod summary;

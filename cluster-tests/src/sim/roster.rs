@@ -8,6 +8,7 @@ use super::disk::{Damage, Part};
 use crate::cluster::controlled::Transition;
 use crate::schedule::effect::Skew;
 use crate::schedule::fault::DiskFault;
+use crate::schedule::marks::Trap;
 use anyhow::Result;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +32,7 @@ pub(super) enum Order {
     Clocks(BTreeMap<usize, Skew>),
     Damage(usize, Part, Damage),
     Diverge(usize),
+    SpoilSector(usize),
 }
 
 /// An order and the sender for its result. The result is a description, which is empty for most orders.
@@ -53,6 +55,8 @@ pub(super) struct State {
     pub(super) running: BTreeSet<usize>,
     /// The error of each process that exited by itself.
     pub(super) ended: BTreeMap<usize, String>,
+    /// The members that traps have killed, until the test harness has taken note.
+    pub(super) trapped: Vec<(usize, Trap)>,
     /// The archive's final state. Set at the end of a run that has an archive.
     pub(super) ending: Option<Ending>,
 }

@@ -1,7 +1,7 @@
 //! Runs one seed's cluster, clients and schedule, and records the run.
 
 use super::world::{Setup, World};
-use super::{archive, channels, go_client, logs};
+use super::{archive, channels, go_client, logs, plain_client};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
@@ -18,8 +18,10 @@ use std::time::Duration;
 
 /// The run fails if the cluster doesn't start within this time, before any fault.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
-/// A run counts as hung if it exceeds its schedule by this much.
-const OVERTIME_MS: u64 = 120_000;
+/// A run counts as hung if it exceeds its schedule by this much, and by [`STEP_OVERTIME_MS`] for each step.
+const OVERTIME_MS: u64 = 240_000;
+/// A step can wait for a recovery.
+const STEP_OVERTIME_MS: u64 = 15_000;
 
 /// The result of one seed's run.
 #[derive(Debug)]
@@ -42,13 +44,14 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let result: Arc<Mutex<Option<Result<Recording>>>> = Arc::default();
     let (place, plan_of_it) = (result.clone(), plan.clone());
     let mut cluster: Box<dyn ControlledCluster> = Box::new(world.cluster());
-    let network = go_client::is_needed(&plan.schedule).then(|| world.network());
+    let (network, padding_max) = (Arc::new(world.network()), world.setup().padding_bytes_max);
     let extend = move |load: &mut Load| {
         logs::run_is_at(load.recorder().now());
-        if let Some(network) = network {
-            let client = go_client::work(Arc::new(network), load.context.clone());
-            load.clients.spawn(client);
-        }
+        let context = &load.context;
+        load.clients
+            .spawn(go_client::work(network, context.clone()));
+        load.clients
+            .spawn(plain_client::work(context.clone(), padding_max));
     };
     world.set_laboratory(async move {
         let nodes = cluster.nodes();
@@ -58,7 +61,8 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         };
         *place.lock() = Some(recording);
     });
-    let limit_us = (plan.schedule.ends_ms + OVERTIME_MS) * 1000;
+    let waits_ms = STEP_OVERTIME_MS * plan.schedule.steps.len() as u64;
+    let limit_us = (plan.schedule.ends_ms + waits_ms + OVERTIME_MS) * 1000;
     while !world.tick()? {
         if world.now() > limit_us {
             bail!(

@@ -1,6 +1,7 @@
 //! The simulated cluster as a run sees it.
 
 use super::archive::{Ending, SimBucket};
+use super::marks;
 use super::net::{Fabric, HostNetwork};
 use super::roster::{Order, Roster};
 use super::world::{client_url, node_of, peer_url};
@@ -10,6 +11,7 @@ use crate::cluster::members::ClusterMembers;
 use crate::observe::Observer;
 use crate::schedule::effect::{Skew, World};
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
+use crate::schedule::marks::Trap;
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -175,6 +177,18 @@ impl ControlledCluster for SimulatedCluster {
 
     fn diverge(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
         Box::pin(self.order(Order::Diverge(node)))
+    }
+
+    fn spoil_sector(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
+        Box::pin(self.order(Order::SpoilSector(node)))
+    }
+
+    fn set_traps(&mut self, traps: &[Trap]) {
+        marks::set_traps(traps);
+    }
+
+    fn take_trapped(&mut self) -> Vec<(usize, Trap)> {
+        std::mem::take(&mut self.roster.lock().trapped)
     }
 
     fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {

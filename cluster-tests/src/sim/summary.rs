@@ -49,6 +49,12 @@ pub struct Summary {
     pub struck: BTreeMap<String, u64>,
     /// Faults that can't be simulated, by nemesis.
     pub impossible: BTreeMap<String, u64>,
+    /// How often each coverage mark was reached.
+    pub marks: BTreeMap<String, u64>,
+    /// The descriptions of a failed run's faults.
+    pub fault_texts: BTreeSet<String>,
+    /// The open failure that explains this run's. Such a run doesn't fail a sweep.
+    pub known: Option<String>,
 }
 
 /// Classifies an error by its first clause, with numbers replaced by `#`.
@@ -134,6 +140,11 @@ impl Summary {
         Self {
             seed: about.seed,
             passed: failed.is_empty(),
+            fault_texts: done
+                .clone()
+                .filter(|_| !failed.is_empty())
+                .map(|it| it.text.clone())
+                .collect(),
             failed,
             trace: format!("{trace:016x}"),
             events,

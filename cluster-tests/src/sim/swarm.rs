@@ -1,39 +1,40 @@
 //! Draws a different cluster, load and set of faults for each seed ("swarm testing", Groce et al. 2012). Many runs that
 //! each omit most features find more bugs than runs that use a little of everything.
 //!
+//! Each fault and each setting has its own random stream. So any two can meet, and a new one leaves the others as they are.
+//!
 //! | setting | range |
 //! |---|---|
 //! | members | 3 (70%), 5 (25%) or 7 |
-//! | faults | one to four from the catalogue, with random length and density; one run in four adds combinations |
-//! | workloads | two to four, at 30 to 120 operations a second; about one run in four has `users`, which enables auth |
-//! | links | one data center (up to 6 ms), or in one run in eight, several cities (up to 45 ms) |
-//! | disks | 50 us to 5 ms per job, or in one run in ten, up to 25 ms |
+//! | faults | about three from the catalogue; one run in three adds combinations, and one in three kills at marks |
+//! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
+//! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
+//! | links | one data center (up to 6 ms), or in one run in ten, several cities (up to 45 ms) |
+//! | disks | 50 us to 5 ms per job, or in one run in ten, up to 25 ms; one in eight has no hard links |
 //! | timers | an election timeout of 300 ms, less often 500 or 1000; always 1000 between cities |
 //! | snapshots | every 50 to 500 entries; every 10 to 50 in one run in five, and with snapshot faults |
-//! | snapshot rate | at most six a second in the whole cluster |
 //! | writes | in one run in five, a connection accepts only 100 to 1460 bytes at a time |
-//! | checks | in one run in four, members compare their states every few seconds |
-//! | half-broken | every fourth seed from 1001 on also has one of the slow and half-broken faults |
-//! | archive | every fourth seed (3, 7, 11, ...) has one; half of those keep only a few seconds |
+//! | values | in one run in four, some have up to 48 kB |
+//! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention |
+//! | archive | one run in four has one; half of those keep only a few seconds |
 
 use super::archive::ArchiveSettings;
+use super::saved::Settings;
 use super::world::Setup;
-use crate::run::plan::{Kind, Plan};
+use crate::schedule::Schedule;
 use crate::schedule::generate::{Pace, ScheduleSpec};
-use crate::schedule::nemesis::{self, COMBINED, KILL_FOLLOWERS};
+use crate::schedule::nemesis::{self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, Nemesis};
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use std::path::{Path, PathBuf};
 use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The one nemesis that can't be simulated. See [`super::simulated_cluster`].
 const IMPOSSIBLE: &str = "duplicate";
-/// A run draws at most one nemesis with this prefix, so that the majority is never lost permanently.
-const DAMAGE: &str = "damage";
 
 /// Faults with this prefix need frequent snapshots, because they test nothing if a returning member can catch up from
 /// the log.
@@ -41,7 +42,9 @@ const AMIDST_SNAPSHOTS: &str = "snapshot-";
 
 /// The maximum snapshot rate of the whole cluster. A snapshot takes about 20 ms of CPU, so one every ten entries would
 /// dominate a run's cost.
-const SNAPSHOTS_A_SECOND: usize = 6;
+const SNAPSHOTS_A_SECOND: u64 = 4;
+/// The entries per second that the probes and the models of applications add to the workloads'.
+const OTHER_ENTRIES: u64 = 30;
 
 /// Settings that override what the seed would draw.
 #[derive(Clone, Debug, Default)]
@@ -53,187 +56,183 @@ pub struct Overrides {
     pub archive: bool,
 }
 
-/// Draws a run of `seconds` for `seed`. The members' real files go under `root`.
-pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<(Plan, Setup)> {
-    // Use a different random sequence from the schedule, which has the same seed.
-    let mut random = StdRng::seed_from_u64(seed ^ 0x5377_6172_6d21);
-    let drawn = match random.random_range(0..100) {
-        0..70 => 3,
-        70..95 => 5,
-        _ => 7,
-    };
-    let nodes = wishes.nodes.unwrap_or(drawn);
-    let drawn = few(&Workload::ALL, 2..=4, &mut random);
-    let workloads = or(&wishes.workloads, drawn);
-    let mut drawn = nemeses(nodes, &mut random);
-    if seed.is_multiple_of(8) {
-        drawn.push(KILL_FOLLOWERS.to_owned());
+/// The random streams of one seed.
+#[derive(Clone, Copy)]
+struct Streams(u64);
+
+impl Streams {
+    fn of(self, name: &str) -> StdRng {
+        StdRng::seed_from_u64(xxh3_64_with_seed(name.as_bytes(), self.0))
     }
-    drawn.extend(half_broken(seed));
-    if seed >= 1000 && seed % 4 == 2 {
-        drawn.retain(|name| !name.starts_with(DAMAGE));
-        drawn.push(nemesis::REPAIRS[usize::from(seed % 8 == 2)].to_owned());
+
+    /// A stream for the details of a feature, if this run is the one in `runs` that has it.
+    fn one_in(self, runs: u32, name: &str) -> Option<StdRng> {
+        let mut random = self.of(name);
+        random.random_ratio(1, runs).then_some(random)
     }
-    if seed >= 1000 && seed % 32 == 4 {
-        drawn = vec![nemesis::DIVERGE.to_owned()];
+
+    fn has(self, runs: u32, name: &str) -> bool {
+        self.one_in(runs, name).is_some()
     }
-    if seed >= 1000 && seed % 32 == 20 {
-        drawn = vec![crate::schedule::kind::BOUNCE.to_owned()];
-    }
-    let nemeses = or(&wishes.nemeses, drawn);
-    let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
-    let mut setup = setup(seed, nodes, root, &mut random);
-    // Decide from the seed's number instead of a random draw. An extra draw would change the behavior of the seeds that
-    // serve as regression tests.
-    setup.archive = (wishes.archive || seed % 4 == 3).then(|| ArchiveSettings::draw(seed));
-    if nemeses
-        .iter()
-        .any(|name| nemesis::REPAIRS.contains(&name.as_str()))
-    {
-        setup.flags.push("--scrub-interval=1s".to_owned());
-    }
-    if nemeses.iter().any(|name| name == nemesis::DIVERGE) {
-        setup
-            .flags
-            .retain(|it| !it.starts_with("--corrupt-check-time"));
-        setup.flags.push("--corrupt-check-time=1s".to_owned());
+}
+
+/// Draws a run of `seconds` for `seed`.
+pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Settings)> {
+    let streams = Streams(seed);
+    let nodes = wishes
+        .nodes
+        .unwrap_or(match streams.of("members").random_range(0..100) {
+            0..70 => 3,
+            70..95 => 5,
+            _ => 7,
+        });
+    let mut random = streams.of("workloads");
+    let count = random.random_range(2..=4);
+    let drawn = Workload::ALL.choose_multiple(&mut random, count).copied();
+    let workloads = or(&wishes.workloads, drawn.collect());
+    let nemeses = or(&wishes.nemeses, nemeses(streams, nodes));
+    let rate = wishes
+        .rate
+        .unwrap_or(streams.of("rate").random_range(20..=100));
+    let mut setup = setup(streams);
+    setup.archive =
+        (wishes.archive || streams.has(4, "archive")).then(|| ArchiveSettings::draw(seed));
+    setup.flags = flags(streams, &nemeses, &workloads);
+    if nemeses.iter().any(|name| name == DIVERGE) {
         // Catching up through a snapshot would undo the fault.
         setup.snapshot_count = 500;
-    }
-    if workloads.contains(&Workload::Users) {
-        setup.flags.push(CHEAP_PASSWORDS.to_owned());
-    }
-    if nemeses
+    } else if nemeses
         .iter()
         .any(|name| name.starts_with(AMIDST_SNAPSHOTS))
     {
         // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
-        setup.snapshot_count = random.random_range(10..=50);
+        setup.snapshot_count = setup.snapshot_count.min(10 + setup.snapshot_count % 40);
     }
-    let entries = usize::try_from(rate)? * nodes;
-    let least = u64::try_from(entries / SNAPSHOTS_A_SECOND)?;
-    setup.snapshot_count = setup.snapshot_count.max(least);
-    let brief = ScheduleSpec {
+    let entries = (u64::from(rate) / 2 + OTHER_ENTRIES) * nodes as u64;
+    setup.snapshot_count = setup.snapshot_count.max(entries / SNAPSHOTS_A_SECOND);
+    let spec = ScheduleSpec {
         simulated: true,
-        pace: pace(&mut random),
+        pace: pace(streams),
         election_timeout: Duration::from_millis(setup.election_ms),
         last_act: true,
         ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
     };
-    let schedule = brief.schedule()?;
-    let plan = Plan {
-        cluster: Kind::Simulation,
-        nodes,
+    let settings = Settings {
         workloads,
-        lacks: Vec::new(),
-        nemeses,
-        schedule,
-        schedule_file: None,
-        seconds,
         rate,
-        seed,
-        timeout_factor: 1,
-        upgrade_from: None,
-        canary: None,
-        data: PathBuf::new(),
-        started: String::new(),
-        again: Some(format!("cluster-tests sim --seed {seed} --time {seconds}s")),
+        setup,
     };
-    Ok((plan, setup))
+    Ok((spec.schedule()?, settings))
 }
 
-fn nemeses(nodes: usize, random: &mut StdRng) -> Vec<String> {
-    let all = nemesis::fitting(nodes, true).filter(|one| one.is_drawn() && one.name != IMPOSSIBLE);
-    let all: Vec<String> = all.map(|one| one.name.to_owned()).collect();
-    let mut drawn = few(&all, 1..=4, random);
-    let mut damages = 0;
-    drawn.retain(|name| {
-        damages += usize::from(name.starts_with(DAMAGE));
-        !name.starts_with(DAMAGE) || damages == 1
-    });
-    if one_in(4, random) {
-        drawn.push(COMBINED.to_owned());
+/// One run in this many has the fault. Those that take long are rare.
+fn rarity(nemesis: &Nemesis) -> u32 {
+    match nemesis.name {
+        AT_MARKS => 3,
+        _ if nemesis.is_half_broken() => 150,
+        _ if nemesis.lasts_ms.as_ref().is_some_and(|it| it.start >= 8000) => 40,
+        _ => 18,
     }
-    drawn
 }
 
-/// Draws a slow or half-broken fault for some seeds. It uses a separate random stream, so that all other seeds keep
-/// their behavior.
-fn half_broken(seed: u64) -> Option<String> {
-    if seed < 1000 || seed % 4 != 1 {
-        return None;
+fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
+    let all = nemesis::fitting(nodes, true).filter(|it| it.name != IMPOSSIBLE);
+    let mut drawn: Vec<&str> = all
+        .filter(|it| streams.has(rarity(it), it.name))
+        .map(|it| it.name)
+        .collect();
+    // Two kinds of damage could destroy the last copy, which no store survives.
+    let damages: Vec<&str> = drawn
+        .extract_if(.., |name| name.starts_with(DAMAGE))
+        .collect();
+    let has_steps = drawn.iter().any(|name| *name != AT_MARKS);
+    drawn.extend(damages.choose(&mut streams.of(DAMAGE)));
+    if !has_steps || streams.has(3, COMBINED) {
+        drawn.push(COMBINED);
     }
-    let all = nemesis::CATALOGUE.iter().filter(|one| one.is_half_broken());
-    let names: Vec<&str> = all.map(|one| one.name).collect();
-    let name = names.choose(&mut StdRng::seed_from_u64(seed ^ 0x536c_6f77));
-    name.map(|name| (*name).to_owned())
+    drawn.into_iter().map(str::to_owned).collect()
 }
 
-fn pace(random: &mut StdRng) -> Pace {
-    match random.random_range(0..10) {
-        0..6 => Pace::default(),
-        6..9 => Pace {
-            fault_ms: 1500..4000,
-            pause_ms: 300..1500,
+fn flags(streams: Streams, nemeses: &[String], workloads: &[Workload]) -> Vec<String> {
+    let mut flags = Vec::new();
+    if nemeses.iter().any(|name| name == DIVERGE) {
+        flags.push("--corrupt-check-time=1s".to_owned());
+    } else if let Some(mut random) = streams.one_in(4, "corrupt-check") {
+        flags.push(format!(
+            "--corrupt-check-time={}s",
+            random.random_range(2..10)
+        ));
+    }
+    let has_damage = nemeses.iter().any(|name| name.starts_with(DAMAGE));
+    if streams.has(if has_damage { 2 } else { 8 }, "scrub") {
+        flags.push("--scrub-interval=1s".to_owned());
+    }
+    if streams.has(4, "memory") {
+        flags.push(format!("--memory-limit-bytes={}", 64 << 20));
+    }
+    if let Some(mut random) = streams.one_in(4, "undo") {
+        flags.push(format!("--undo-retention={}s", random.random_range(2..20)));
+    }
+    if workloads.contains(&Workload::Users) {
+        flags.push(CHEAP_PASSWORDS.to_owned());
+    }
+    flags
+}
+
+fn pace(streams: Streams) -> Pace {
+    let awaits_recovery = !streams.has(4, "hasty");
+    Pace {
+        fault_ms: if streams.has(8, "long-faults") {
+            6000..15_000
+        } else {
+            300..3000
         },
-        _ => Pace {
-            fault_ms: 6000..15_000,
-            pause_ms: 1000..3000,
-        },
+        pause_ms: if awaits_recovery { 20..300 } else { 100..1500 },
+        awaits_recovery,
+        lingers: streams.has(10, "lingers"),
     }
 }
 
-fn setup(seed: u64, nodes: usize, root: &Path, random: &mut StdRng) -> Setup {
-    let between_cities = one_in(8, random);
-    let least = if between_cities {
-        random.random_range(3000..25_000)
+fn setup(streams: Streams) -> Setup {
+    let (between_cities, mut links) = (streams.has(10, "cities"), streams.of("links"));
+    let least = links.random_range(if between_cities {
+        3000..25_000
     } else {
-        random.random_range(50..500)
-    };
-    let more = random.random_range(50..5000) * if between_cities { 4 } else { 1 };
-    let (heartbeat_ms, election_ms) = match random.random_range(0..10) {
+        50..500
+    });
+    let more = links.random_range(50..5000) * if between_cities { 4 } else { 1 };
+    let (heartbeat_ms, election_ms) = match streams.of("timers").random_range(0..20) {
         _ if between_cities => (100, 1000),
-        0..7 => (50, 300),
-        7..9 => (50, 500),
+        0..16 => (50, 300),
+        16..19 => (50, 500),
         _ => (100, 1000),
     };
-    let slowness = if one_in(10, random) { 5 } else { 1 };
-    let snapshot_count = if one_in(5, random) {
-        random.random_range(10..50)
-    } else {
-        random.random_range(50..=500)
+    let (slowness, mut disk) = (
+        if streams.has(10, "slow-disk") { 5 } else { 1 },
+        streams.of("disk"),
+    );
+    let snapshot_count = match streams.one_in(5, "many-snapshots") {
+        Some(mut random) => random.random_range(10..50),
+        None => streams.of("snapshots").random_range(50..=500),
     };
-    let piece_bytes_max = one_in(5, random).then(|| random.random_range(100..=1460));
-    let mut flags = Vec::new();
-    if one_in(4, random) {
-        let seconds = random.random_range(2..10);
-        flags.push(format!("--corrupt-check-time={seconds}s"));
-    }
     Setup {
-        seed,
-        nodes,
         latency_us: (least, least + more),
         disk_us: (
-            random.random_range(50..2000) * slowness,
-            random.random_range(50..3000) * slowness,
+            disk.random_range(50..2000) * slowness,
+            disk.random_range(50..3000) * slowness,
         ),
         snapshot_count,
         heartbeat_ms,
         election_ms,
-        piece_bytes_max,
-        flags,
-        archive: None,
-        root: root.to_owned(),
+        piece_bytes_max: streams
+            .one_in(5, "pieces")
+            .map(|mut it| it.random_range(100..=1460)),
+        lacks_hard_links: streams.has(8, "hard-links"),
+        padding_bytes_max: streams
+            .one_in(4, "values")
+            .map_or(0, |mut it| it.random_range(4000..48_000)),
+        ..Setup::default()
     }
-}
-
-fn one_in(count: u32, random: &mut StdRng) -> bool {
-    random.random_ratio(1, count)
-}
-
-fn few<T: Clone>(all: &[T], count: std::ops::RangeInclusive<usize>, random: &mut StdRng) -> Vec<T> {
-    let count = random.random_range(count);
-    all.choose_multiple(random, count).cloned().collect()
 }
 
 fn or<T: Clone>(wished: &[T], drawn: Vec<T>) -> Vec<T> {
@@ -249,29 +248,62 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
+    fn drawn(seed: u64) -> (Schedule, Settings) {
+        draw(seed, 30, &Overrides::default()).unwrap()
+    }
+
     #[test]
     fn seeds_give_varied_and_valid_runs() {
-        let mut names = BTreeSet::new();
-        let mut sizes = BTreeSet::new();
-        let mut closed = 0;
-        for seed in 0..2000 {
-            let draw = || draw(seed, 30, &Overrides::default(), Path::new("/"));
-            let (plan, setup) = draw().unwrap();
-            assert_eq!(plan.schedule, draw().unwrap().0.schedule);
-            assert!(!plan.schedule.steps.is_empty());
-            assert!(plan.schedule.last_act.is_some());
-            assert!(setup.election_ms >= 5 * setup.heartbeat_ms);
-            let damages = plan.nemeses.iter().filter(|name| name.starts_with(DAMAGE));
-            assert!(damages.count() <= 1);
-            closed += u32::from(plan.workloads.contains(&Workload::Users));
-            sizes.insert(plan.nodes);
-            names.extend(plan.nemeses);
+        let (mut names, mut sizes) = (BTreeSet::new(), BTreeSet::new());
+        for seed in 0..1500 {
+            let (schedule, settings) = drawn(seed);
+            assert!(!schedule.steps.is_empty() && schedule.last_act.is_some());
+            assert!(settings.setup.election_ms >= 5 * settings.setup.heartbeat_ms);
+            assert!(schedule.faults().filter_map(|it| it.damages()).count() <= 1);
+            sizes.insert(schedule.nodes);
+            names.extend(schedule.names());
         }
+        assert_eq!(drawn(7), drawn(7));
         assert_eq!(sizes, BTreeSet::from([3, 5, 7]));
-        // Clusters with and without auth must both be common.
-        assert!((300..1000).contains(&closed), "{closed}");
         let all = nemesis::names().into_iter();
         let missing: Vec<&str> = all.filter(|name| !names.contains(*name)).collect();
         assert_eq!(missing, [IMPOSSIBLE]);
+    }
+
+    #[test]
+    fn every_feature_meets_every_other() {
+        let runs = (0..1500).map(|seed| {
+            let (
+                schedule,
+                Settings {
+                    setup, workloads, ..
+                },
+            ) = drawn(seed);
+            let names = schedule.names();
+            let has_flag = |flag: &str| setup.flags.iter().any(|it| it.starts_with(flag));
+            [
+                names
+                    .iter()
+                    .filter_map(|it| nemesis::find(it))
+                    .any(Nemesis::is_half_broken),
+                names
+                    .iter()
+                    .any(|it| nemesis::REPAIRS.contains(&it.as_str())),
+                names.iter().any(|it| it == DIVERGE),
+                !schedule.traps.is_empty(),
+                setup.archive.is_some(),
+                setup.padding_bytes_max > 0,
+                has_flag("--memory-limit"),
+                has_flag("--undo-retention"),
+                workloads.contains(&Workload::Users),
+            ]
+        });
+        let runs: Vec<[bool; 9]> = runs.collect();
+        // The two kinds of damage exclude each other.
+        let pairs = (0..9).flat_map(|a| (0..a).map(move |b| (a, b)));
+        for (a, b) in pairs.filter(|pair| *pair != (2, 1)) {
+            assert!(runs.iter().any(|has| has[a] && has[b]), "{a} and {b}");
+            assert!(runs.iter().any(|has| !has[a] && has[b]), "{b} without {a}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 use super::args::Run;
 use super::ledger::Ledger;
 use super::process::{Ended, RunOutput, Simulator};
+use super::regressions::Regressions;
 use super::summary::Summary;
 use crate::report::text::counted;
 use anyhow::{Context as _, Result};
@@ -44,6 +45,8 @@ pub struct Sweep {
     pub reports: PathBuf,
     /// The report directory for a single seed. It is written even if the run passes.
     pub report: Option<PathBuf>,
+    /// Has the open failures, which a sweep counts without failing.
+    pub regressions: Regressions,
 }
 
 /// The result of a sweep.
@@ -152,6 +155,9 @@ impl Sweep {
             if let Some(earlier) = ledger.earlier_trace(&run) {
                 compare(&mut summary, "an earlier run", earlier, None);
             }
+            if !self.verbose && simulator.canary.is_none() {
+                summary.known = self.regressions.known(&summary);
+            }
             end_progress();
             for line in lines {
                 println!("{line}");
@@ -160,7 +166,7 @@ impl Sweep {
             progress.runs += 1;
             progress.seconds += run.seconds;
             ledger.add(&summary)?;
-            if !summary.passed {
+            if !summary.passed && summary.known.is_none() {
                 self.print_failure(&summary, simulator);
                 swept.failures.push(summary);
             }
@@ -326,6 +332,7 @@ mod tests {
             verbose: false,
             reports: PathBuf::from("target/sim"),
             report: None,
+            regressions: Regressions::default(),
         }
     }
 

@@ -28,6 +28,13 @@ pub fn plan(plan: &Plan, setup: &Setup) -> Vec<String> {
             setup.snapshot_count
         ),
     ];
+    lines.push(format!(
+        "an election timeout of {} ms, values of up to {} more bytes, {} hard links; {}",
+        setup.election_ms,
+        setup.padding_bytes_max,
+        if setup.lacks_hard_links { "no" } else { "with" },
+        setup.flags.join(" ")
+    ));
     lines.extend(setup.archive.map(|archive| archive.describe()));
     lines.extend(plan.schedule.to_string().lines().map(str::to_owned));
     lines

@@ -9,7 +9,7 @@ use super::disk::Now;
 use super::disk::SimDisk;
 use super::host::{Host, TICK};
 use super::logs;
-use super::member::Member;
+use super::member::{Exit, Member};
 use super::net::{Fabric, HostNetwork};
 use super::roster::{Order, Ordered, Roster};
 use super::simulated_cluster::SimulatedCluster;
@@ -24,6 +24,7 @@ use quorate::env::Disk;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -31,9 +32,13 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// A cluster's configuration. Each seed draws its own.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
 pub struct Setup {
+    /// A saved run has this and `nodes` in its schedule.
+    #[serde(skip)]
     pub seed: u64,
+    #[serde(skip)]
     pub nodes: usize,
     /// The minimum and maximum one-way latency of a healthy link.
     pub latency_us: (u64, u64),
@@ -45,10 +50,14 @@ pub struct Setup {
     pub election_ms: u64,
     /// The most bytes that one write to a connection accepts. `None` accepts all that fit.
     pub piece_bytes_max: Option<usize>,
+    pub lacks_hard_links: bool,
+    /// The most that the client without retries adds to a value.
+    pub padding_bytes_max: u64,
     /// Additional flags for the members.
     pub flags: Vec<String>,
     pub archive: Option<ArchiveSettings>,
     /// The directory for the members' real files, on an in-memory file system.
+    #[serde(skip)]
     pub root: PathBuf,
 }
 
@@ -331,14 +340,15 @@ impl World {
         let Some(member) = self.members.get_mut(&node) else {
             return Ok(());
         };
-        let Some(end) = member.tick(now) else {
+        let Some(exit) = member.tick(now, &self.fabric)? else {
             return Ok(());
         };
-        member.reap(&self.fabric)?;
         let mut state = self.roster.lock();
         state.running.remove(&node);
-        if let Some(why) = end {
-            state.ended.insert(node, why);
+        match exit {
+            Exit::Clean => {}
+            Exit::Failed(why) => drop(state.ended.insert(node, why)),
+            Exit::Trapped(trap) => state.trapped.push((node, trap)),
         }
         Ok(())
     }
@@ -365,13 +375,13 @@ impl World {
             Order::Disks(disks) => self.set_disks(disks),
             Order::Clocks(clocks) => self.set_clocks(clocks),
             Order::Diverge(node) => return self.member(node)?.disk().diverge(),
+            Order::SpoilSector(node) => {
+                let mut random = StdRng::seed_from_u64(self.random.random());
+                return self.member(node)?.disk().spoil_sector(&mut random);
+            }
             Order::Damage(node, part, damage) => {
                 let mut random = StdRng::seed_from_u64(self.random.random());
-                let member = self.member(node)?;
-                if member.runs() {
-                    bail!("n{node} runs: its files are its own");
-                }
-                let done = member.disk().damage(part, damage, &mut random);
+                let done = self.member(node)?.disk().damage(part, damage, &mut random);
                 return Ok(done.unwrap_or_else(|| "there was nothing to damage".to_owned()));
             }
         }
@@ -386,6 +396,8 @@ impl World {
         let (base, jitter) = self.setup.disk_us;
         disk.faults()
             .set_latency(Duration::from_micros(base), Duration::from_micros(jitter));
+        disk.faults()
+            .set_lacks_hard_links(self.setup.lacks_hard_links);
         let member = Member::new(node, seed, disk, self.now.clone());
         self.members.insert(node, member);
         Ok(())

@@ -25,9 +25,9 @@ pub async fn work(mut client: Client, number: usize) {
     let mut watches: JoinSet<()> = JoinSet::new();
     while client.turn().await {
         while watches.try_join_next().is_some() {}
-        if number == 0 && compacted.elapsed() > COMPACTION_PERIOD && latest > KEPT {
+        if number == 0 && compacted.elapsed() > COMPACTION_PERIOD && latest > KEPT / 5 {
             compacted = Instant::now();
-            let revision = latest - client.random.random_range(KEPT / 2..KEPT);
+            let revision = latest - client.random.random_range(KEPT / 2..KEPT).min(latest / 2);
             client.call(Call::Compact { revision }).await;
             continue;
         }

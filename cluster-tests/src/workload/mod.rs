@@ -195,7 +195,7 @@ pub fn start(workloads: &[Workload], rate: u32, context: &ClientContext) -> Join
         workload.start(context, pace, &mut tasks);
     }
     if !context.lacks.contains(&Feature::Put) {
-        tasks.spawn(probe::work(context.clone()));
+        tasks.spawn(probe::work(context.clone(), rate));
     }
     tasks
 }

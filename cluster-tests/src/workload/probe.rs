@@ -16,15 +16,22 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const PERIOD: Duration = Duration::from_millis(40);
+/// Below this many operations per second, probes come half as often, so that they don't dominate a simulation's cost.
+const LIGHT_RATE: u32 = 150;
 /// The workload name under which probes are recorded.
 pub const PROBE: &str = "probe";
 
-pub async fn work(mut context: ClientContext) {
+pub async fn work(mut context: ClientContext, rate: u32) {
+    let period = if rate < LIGHT_RATE {
+        2 * PERIOD
+    } else {
+        PERIOD
+    };
     let mut probes = JoinSet::new();
     let mut member_clients: BTreeMap<String, MemberClient> = BTreeMap::new();
     let mut next = Instant::now();
     for count in 0_usize.. {
-        next = (next + PERIOD).max(Instant::now());
+        next = (next + period).max(Instant::now());
         if !context.sleep(next).await {
             break;
         }

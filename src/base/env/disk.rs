@@ -48,7 +48,7 @@ pub trait Disk: Send + Sync + 'static {
     fn bytes_freed_with(&self, path: &Path) -> io::Result<u64> {
         self.file_bytes(path)
     }
-    /// The device and inode of a file or directory, or `None` on a simulated disk, which only its member can change.
+    /// The device and inode of a file or directory, or `None` on a disk that only its member can change.
     fn file_id(&self, _path: &Path) -> io::Result<Option<(u64, u64)>> {
         Ok(None)
     }

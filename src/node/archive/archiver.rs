@@ -6,6 +6,7 @@ use anyhow::ensure;
 use parking_lot::Mutex;
 use quorate_base::config::{ArchiveSettings, Config};
 use quorate_base::env::Env;
+use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 use quorate_store::archive::{ArchiveLine, Bucket, CHAPTER_MS_MAX, Point};
 use quorate_store::mvcc::{Archived, FeatureLevel, Head};
@@ -160,6 +161,7 @@ impl Archiver {
             started_ms: chapter.unix_ms,
             random: id.unwrap_or_else(|| self.node.replica.randomness.next_u64()),
         };
+        reached("archive-timeline-started");
         tracing::info!(archive = %self.bucket.url, %line, "starting a new archive timeline");
         line
     }
@@ -186,6 +188,7 @@ impl Archiver {
             .archive
             .update(|status| had_error = status.error.take().is_some());
         if had_error {
+            reached("archive-reachable-again");
             tracing::info!(archive = %self.bucket.url, "the archive is reachable again");
         }
     }

@@ -9,6 +9,7 @@ use super::{entries, origin};
 use crate::{Backup, NodeError};
 use anyhow::{Context, ensure};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_store::archive::{ArchiveLine, Keys, Point, names, retention};
 use quorate_store::mvcc::{Archived, Head};
 use std::pin::pin;
@@ -147,6 +148,7 @@ impl Sender {
     }
 
     fn want_base(&mut self, reason: &str) {
+        reached("archive-needs-base");
         tracing::info!(reason, "starting a new base in the archive");
         (self.base.due, self.is_base_urgent) = (Instant::now(), true);
     }
@@ -351,6 +353,7 @@ impl Sender {
         self.archiver.node.archive.set_base_error(error);
         self.base = match uploaded {
             Ok(bytes) => {
+                reached("archive-base-uploaded");
                 tracing::info!(bytes, "uploaded a base to the archive");
                 (self.is_restorable, self.is_base_urgent) = (true, false);
                 self.note_held();

@@ -7,6 +7,7 @@ use super::verdict::{Verdict, WriteFault};
 use super::{AvailabilityWatch, Relayed};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
+use quorate_base::mark::reached;
 use quorate_base::types::Position;
 use quorate_raft::{DiskSpace, Lane, LeaderHint, Links, Stopwatch};
 use std::pin::pin;
@@ -34,7 +35,9 @@ impl AvailabilityWatch {
                 tokio::select! {
                     () = sleep(interval) => {}
                     took = &mut probe, if state != Serving => {
-                        health.probed(took, &self.observe(&health));
+                        if !(planted(Canary::StaysCutOff) && state == CutOff) {
+                            health.probed(took, &self.observe(&health));
+                        }
                         self.publish(health.verdict());
                         probe.set(self.probe(Some(PROBE_INTERVAL)));
                     }
@@ -105,6 +108,12 @@ impl AvailabilityWatch {
                         .to_owned(),
                 ),
             };
+            match to {
+                Relaying => reached("member-relays"),
+                CutOff if verdict.is_starved() => reached("member-starved"),
+                CutOff => reached("member-cut-off"),
+                Starting | Stranded | Serving => {}
+            }
             tracing::info!(?from, ?to, reason, "availability changed");
         }
         self.verdict

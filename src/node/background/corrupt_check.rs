@@ -12,6 +12,7 @@
 use crate::majority::{Agreement, HASH_TIMEOUT, agreement};
 use crate::{Node, NodeError};
 use futures_util::future::join_all;
+use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position, Revision};
 use quorate_raft::{HashUnknown, MemberNode};
 use quorate_store::mvcc::hash::deep_hash::DeepHash;
@@ -173,6 +174,7 @@ impl Check<'_> {
             Agreement::Split => vec![0],
         };
         for member in members {
+            reached("corrupt-alarm-raised");
             let alarm = Alarm {
                 kind: AlarmKind::Corrupt,
                 member,

@@ -18,6 +18,7 @@ use super::disk_reserve::{Load, Space};
 use crate::membership::hand_over;
 use crate::{Node, NodeError};
 use quorate_base::env::Worker;
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Role};
 use std::time::Duration;
@@ -157,6 +158,11 @@ impl DiskWatch {
         };
         if disk_space != before {
             consensus.set_disk_space(disk_space);
+            match disk_space {
+                DiskSpace::Enough => reached("disk-space-recovered"),
+                DiskSpace::LowButNeeded => reached("disk-low-but-needed"),
+                DiskSpace::Standby => reached("disk-low-standby"),
+            }
             let (free, wanted) = (space.free, space.wanted_for_recovery());
             match disk_space {
                 DiskSpace::Enough if free < node.compactor.snapshots.free_bytes_last_wanted() => {

@@ -12,6 +12,7 @@
 //! [`undo_space`](super::undo_space) drops history earlier if space is short.
 
 use crate::{Node, NodeError};
+use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 use quorate_store::mvcc::{UndoRetention, feature_level};
 use quorate_store::state_machine::Command;
@@ -69,6 +70,7 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
         {
             Ok(reply) => match reply.result {
                 Ok(_) if history.past.is_none() => {
+                    reached("undo-retention-enabled");
                     tracing::info!(?retention, "undo retention enabled");
                 }
                 Ok(_) if retention.is_zero() => {

@@ -8,6 +8,7 @@ use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::Worker;
+use quorate_base::mark::reached;
 use quorate_base::types::LeaseMark;
 use quorate_raft::{LeaderHint, LeaderWatch};
 use quorate_store::lease::Ended;
@@ -145,17 +146,19 @@ impl Expiry {
             }
         };
         tokio::select! {
-            biased;
-            () = quorum_is_lost => {
-                shared.keeper.lost_quorum(term);
-                sleep(pause).await;
-            }
-            _ = shared.answer(&[], shared.time_limit) => {}
-        }
+                    biased;
+                    () = quorum_is_lost => {
+        reached("lease-clock-stopped");
+                        shared.keeper.lost_quorum(term);
+                        sleep(pause).await;
+                    }
+                    _ = shared.answer(&[], shared.time_limit) => {}
+                }
     }
 
     /// Revokes an expired lease. Always returns true, which lets `serve` distinguish it from a checkpoint.
     async fn revoke(&self, term: u64, ended: Ended) -> bool {
+        reached("lease-expires");
         let Ended { id, granted_at } = ended;
         let fence =
             Some(Fence { term, granted_at }).filter(|_| !planted(Canary::LeaseExpiryByLocalClock));

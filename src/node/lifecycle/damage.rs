@@ -3,6 +3,7 @@
 use super::data_dir::DataDir;
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Clock, Disk, Env};
+use quorate_base::mark::reached;
 use quorate_proto::peer::RepairReport;
 use quorate_raft::{Pins, RepairStatus, StateDir};
 use quorate_store::state_machine::StateOptions;
@@ -142,7 +143,10 @@ impl Journal {
 
     pub(super) fn note_mended(&self, file: &str, source: &str, was_damaged: io::Result<bool>) {
         match was_damaged {
-            Ok(true) => self.record_repair(&format!("{file} is damaged or missing"), source),
+            Ok(true) => {
+                reached("small-file-mended");
+                self.record_repair(&format!("{file} is damaged or missing"), source);
+            }
             Ok(false) => {}
             Err(error) => tracing::warn!(file, %error, "cannot write this file again"),
         }

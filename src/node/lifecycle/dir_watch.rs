@@ -5,6 +5,7 @@
 use super::data_dir::{IDENTITY, LOCK};
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, LostFile, Worker};
+use quorate_base::mark::reached;
 use quorate_raft::{Consensus, Pins, Snapshots, StateDir};
 use quorate_store::state_machine::StateOptions;
 use serde::de::IgnoredAny;
@@ -40,7 +41,7 @@ pub(super) struct DirWatch {
 }
 
 impl DirWatch {
-    /// Returns `None` for a simulated disk, which only its member can change.
+    /// Returns `None` for a disk without file IDs, which only its member can change.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         member_dir: PathBuf,
@@ -101,6 +102,7 @@ impl DirWatch {
                 .await;
             sleep(SNAPSHOT_INTERVAL).await;
             if let Ok(Some(lost)) = lost {
+                reached("snapshot-lost-a-file");
                 match snapshots.build(self.consensus.store().clone()).await {
                     Ok(_) => tracing::warn!(%lost, "replaced a snapshot that had lost a file"),
                     Err(error) => tracing::warn!(%lost, %error, "cannot replace the snapshot"),

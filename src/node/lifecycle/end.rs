@@ -7,6 +7,7 @@ use super::join::claim_own_id;
 use super::removal::{self, Dismissal};
 use crate::membership::hand_over;
 use quorate_base::config::Config;
+use quorate_base::mark::reached;
 use quorate_raft::{Consensus, FatalError, Links, REMOVED};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -129,6 +130,7 @@ impl End {
                         );
                     }
                 }
+                reached("member-learns-of-removal");
                 if let Err(error) = data_dir.mark_removed() {
                     // The other members report the removal again at the next start.
                     tracing::warn!(%error, "cannot mark data directory as removed");

@@ -9,9 +9,11 @@ use super::progress::Progress;
 use super::start_mode::PodCheck;
 use super::state::{open_snapshots, state_dir};
 use anyhow::{Context, bail};
+use quorate_base::canary::{Canary, planted};
 use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker};
+use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_raft::{ArchiveSource, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum};
 use std::io::ErrorKind;
@@ -106,6 +108,7 @@ impl Repair<'_> {
                 }
                 Ok(RepairOutcome::Repaired(donors)) => break self.note_repaired(damage, &donors),
                 Ok(RepairOutcome::NoBetterState) => {
+                    reached("repair-finds-no-copy");
                     tracing::error!(
                         damage,
                         "this member cannot get an intact state, so it serves what it can still read"
@@ -125,10 +128,15 @@ impl Repair<'_> {
                     accepts_loss = self.is_forced(&mender).await?;
                     if !accepts_loss {
                         self.show(port, damage, Some(&(reason + &about_archive)));
+                        reached("repair-waits");
+                        if planted(Canary::RepairNeverResumes) {
+                            std::future::pending::<()>().await;
+                        }
                         sleep(RETRY_PAUSE).await;
                     }
                 }
                 Err(error) => {
+                    reached("repair-attempt-failed");
                     self.show(
                         port,
                         damage,
@@ -144,6 +152,7 @@ impl Repair<'_> {
                 }
             }
         }
+        reached("repair-ends");
         self.data_dir
             .mark_damaged(None)
             .context("cannot record the end of the repair")

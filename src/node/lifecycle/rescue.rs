@@ -8,6 +8,7 @@ use super::dir_watch::{DirWatch, Loss};
 use crate::upkeep::Ballast;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
+use quorate_base::mark::reached;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -30,6 +31,7 @@ pub(super) async fn run(
     let Ok(Ok(Err(Loss::File(lost)))) = timeout(patience, check).await else {
         return Ok(());
     };
+    reached("lost-file-saving");
     tracing::warn!(%lost, "saving the data that this member still has; don't kill it");
     let saved = loop {
         let (watch, mut data_dir) = (watch.clone(), data_dir.clone());
@@ -46,6 +48,7 @@ pub(super) async fn run(
     };
     match saved {
         Ok(()) => {
+            reached("lost-file-saved");
             tracing::warn!(%lost, "it has saved all its data; stop the program that did this");
         }
         Err(error) => {

@@ -160,8 +160,7 @@ fn open_directory(
         cluster,
         node,
     )?;
-    // The simulated disk knows only the member's usual files.
-    if !data_dir.identity.bootstrapped && !env.threads.is_inline() {
+    if !data_dir.identity.bootstrapped {
         file_system::check(env.disk.as_ref(), &data_dir.member_dir)?;
     }
     let me = SelfIdentity {

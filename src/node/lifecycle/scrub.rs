@@ -5,6 +5,7 @@ use super::data_dir::DataDir;
 use super::progress::Progress;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_base::env::{Disk, Worker};
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::log::SalvagedLog;
 use quorate_raft::{
@@ -177,6 +178,7 @@ impl Scrubber {
         let text = self.journal.shorten(damage.as_deref().unwrap_or_default());
         let before = std::mem::replace(&mut self.status.lock().state_damage, text.clone());
         if damage.is_some() && before.is_empty() {
+            reached("scrub-finds-damaged-state");
             tracing::error!(
                 damage,
                 "the state is damaged, and will be repaired once there is a copy, and room for it"
@@ -198,6 +200,7 @@ impl Scrubber {
             && current() == Some(dir)
             && self.snapshots.has_room()
         {
+            reached("scrub-finds-damaged-snapshot");
             self.snapshots.build(self.consensus.store().clone()).await?;
             self.with_journal(move |journal| journal.record_repair(&damage, "its state"))
                 .await?;
@@ -210,6 +213,7 @@ impl Scrubber {
             let log = self.consensus.log().clone();
             match self.worker.run(move || log.verify_segment(number)).await? {
                 Err(error) if error.kind() == InvalidData => {
+                    reached("scrub-finds-damaged-log");
                     self.status.lock().log_damage = self.journal.shorten(&error.to_string());
                 }
                 bytes => pace(bytes?).await,

@@ -5,6 +5,7 @@ use super::data_dir::DataDir;
 use super::{file_system, open_files};
 use anyhow::{Context, bail};
 use quorate_base::env::{Env, process};
+use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{Snapshots, StateDir, state_damage};
@@ -82,10 +83,12 @@ pub(super) fn state_dir(
         if options.hash_seed.is_multiple_of(2) {
             options.step_bytes = 1000;
         }
-    } else {
-        // The disk's monitor resumes them once it knows that they fit.
-        let free = env.disk.free_bytes(&data_dir.member_dir);
-        options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);
+    }
+    // The disk's monitor resumes them once it knows that they fit.
+    let free = env.disk.free_bytes(&data_dir.member_dir);
+    options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);
+    if options.engine.starts_paused {
+        reached("start-with-compactions-paused");
     }
     options.engine.stagger_flushes(data_dir.identity.node);
     StateDir::new(data_dir.member_dir.clone(), env.disk.clone(), options)
@@ -99,7 +102,8 @@ pub(super) fn open_snapshots(env: &Env, member_dir: &Path) -> anyhow::Result<Sna
         env.threads.worker("snapshot")?,
     )
     .context("cannot open snapshots")?;
-    if !env.threads.is_inline() && !file_system::has_hard_links(env.disk.as_ref(), member_dir) {
+    if !file_system::has_hard_links(env.disk.as_ref(), member_dir) {
+        reached("start-without-hard-links");
         snapshots.set_copied();
     }
     Ok(snapshots)

@@ -1,5 +1,6 @@
 //! Graceful leadership transfer.
 
+use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
 use quorate_raft::{Consensus, LeaderHint, PeerLiveness, Role, Status};
 use std::time::Duration;
@@ -37,6 +38,7 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
             continue;
         }
         if !std::mem::replace(&mut asked, true) {
+            reached("leader-hands-over");
             tracing::info!(to = %HexId(to), name = consensus.name_of(to), "handing over leadership");
         }
         if let Err(error) = consensus.transfer_leadership(to).await {

@@ -3,6 +3,7 @@
 
 use super::hand_over::hand_over;
 use super::rules::{Reconfiguration, Refused, Rules, Situation};
+use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_raft::{ChangeFailure, Consensus, Member, MemberNode, MembershipChange, Role, Status};
 use std::sync::Arc;
@@ -80,6 +81,7 @@ impl Reconfigurer {
         let changed = self.consensus.change_membership(seen, what);
         match timeout_at(deadline, changed).await {
             Ok(Ok(at)) => {
+                reached("membership-changed");
                 tracing::info!(change = verb, member = %HexId(id), name, peer_urls, "membership changed");
                 Attempt::Changed(self.consensus.members(), at)
             }

@@ -4,6 +4,7 @@ use super::proposer::Proposer;
 use crate::NodeError;
 use crate::read::Reads;
 use crate::replica::Replica;
+use quorate_base::mark::reached;
 use quorate_base::types::HexId;
 use quorate_store::mvcc::{Alarm, AlarmKind, RequestError};
 use quorate_store::state_machine::command::{AlarmChange, Command};
@@ -117,6 +118,7 @@ impl AlarmGuard {
         let reply = self.proposer.propose(caller, command, deadline).await?;
         reply.result?;
         let name = self.replica.consensus.name_of(alarm.member);
+        reached("nospace-alarm-cleared");
         tracing::info!(member = %HexId(alarm.member), name, why, "alarm NOSPACE cleared");
         Ok(())
     }

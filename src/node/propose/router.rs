@@ -7,6 +7,7 @@ use crate::pacing::Pacing;
 use crate::rounds::next_leader;
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{
@@ -60,10 +61,17 @@ impl Router {
             };
             match fate {
                 Fate::Applied(at, replies) => {
+                    reached("write-answered-from-own-log");
                     return batch.answer(Ok(AppliedBatch { at, replies }));
                 }
-                Fate::Unknown => return batch.answer(Err(NodeError::TimeoutLeaderFail)),
-                Fate::Lost => batch.renew(),
+                Fate::Unknown => {
+                    reached("write-outcome-unknown");
+                    return batch.answer(Err(NodeError::TimeoutLeaderFail));
+                }
+                Fate::Lost => {
+                    reached("write-proposed-again");
+                    batch.renew();
+                }
             }
             doubt = self.deliver(batch).await;
         }
@@ -125,12 +133,14 @@ impl Router {
             match attempt {
                 // The leader's term had changed, so the stamp made the commands void.
                 Attempt::Applied(done) if stamp.is_some() && done.at.term != term => {
+                    reached("write-had-stale-stamp");
                     batch.fail_other_members(ProposeFailure::Unknown);
                     batch.renew();
                 }
                 Attempt::Applied(done) => match receipt {
                     Some(receipt) if !leads => {
                         let deadline = batch.deadline;
+                        reached("large-reply-built-by-follower");
                         let left = batch.answer_in_part(done.replies);
                         tokio::spawn(self.clone().answer_from_own_log(left, receipt, deadline));
                         return None;
@@ -246,6 +256,7 @@ impl Router {
             };
             if !is_applied {
                 // The entry may never arrive, so from now on serializable reads need a barrier too.
+                reached("write-acknowledged-before-apply");
                 self.availability.note_relayed();
             }
         }

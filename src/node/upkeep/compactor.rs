@@ -5,6 +5,7 @@ use super::ballast::Ballast;
 use anyhow::Context;
 use quorate_base::env::Worker;
 use quorate_base::env::disk::free_bytes_min;
+use quorate_base::mark::reached;
 use quorate_raft::{SharedStore, Snapshots};
 use quorate_store::mvcc::Store;
 use quorate_store::mvcc::store::compaction::Step;
@@ -82,6 +83,7 @@ impl Compactor {
             match self.worker.run(remove).await {
                 Ok(Ok(Step::Idle | Step::Waiting)) => {}
                 Ok(Ok(Step::Removed)) => {
+                    reached("compaction-finished");
                     tracing::info!("finished scheduled compaction");
                     is_due = true;
                 }
@@ -178,6 +180,7 @@ fn defragment(store: &Store, room: u64) -> anyhow::Result<()> {
     // A recent small value is stored twice: under its key, and as an event.
     if sizes.on_disk.min(2 * sizes.logical_in_use) <= room {
         store.defragment()?;
+        reached("defragment-finished");
         tracing::info!("finished defragment");
     } else {
         tracing::warn!(

@@ -6,6 +6,7 @@
 
 use crate::membership::successor;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_proto::peer::MemberReport;
 use quorate_raft::{Consensus, Role, Status, Stopwatch};
@@ -78,6 +79,7 @@ impl StalledLeader {
                 stalled,
                 "leader is stalled; giving up leadership"
             );
+            reached("stalled-leader-hands-over");
             self.last_handover = Some(Instant::now());
             consensus.transfer_leadership(successor).await?;
         }
@@ -127,6 +129,7 @@ impl StalledLeader {
         if pending > limit
             && let Some(better) = faster_disks(pending)
         {
+            reached("leader-log-stalled");
             return Some(("log", better));
         }
         // A follower whose disk hangs still answers heartbeats, so the leader can keep its majority and yet commit
@@ -134,6 +137,7 @@ impl StalledLeader {
         if uncommitted > limit * STANDSTILL_TIMEOUTS_MAX
             && let Some(better) = faster_disks(uncommitted)
         {
+            reached("leader-commits-stalled");
             return Some(("commits", better));
         }
         // RocksDB blocks writes when the disk can't keep up, so applying can stall while the log still works. Only the

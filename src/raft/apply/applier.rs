@@ -25,6 +25,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::Worker;
+use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::NodeId;
 use quorate_store::mvcc::Store;
@@ -407,6 +408,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
             .skipped_to(expected.map_or(0, |last| last.term));
         self.installs.fetch_add(1, Ordering::Relaxed);
         self.applied.send_replace(applied);
+        reached("snapshot-installed");
         tracing::info!(index = applied, "applied snapshot");
         Ok(())
     }
@@ -433,6 +435,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let snapshot = self.snapshots.build(self.store.clone()).await?;
+        reached("snapshot-built");
         tracing::info!(id = snapshot.snapshot.id(), "saved snapshot");
         Ok(snapshot)
     }

@@ -4,6 +4,7 @@
 //! entry of a later term, it has either applied the batch too, or nobody ever will. Only a snapshot hides which.
 
 use parking_lot::Mutex;
+use quorate_base::canary::{Canary, planted};
 use quorate_base::types::Position;
 use quorate_store::state_machine::codec::{Stamp, Stamped, stamps};
 use quorate_store::state_machine::{Entry, EntryBody, Reply};
@@ -100,6 +101,9 @@ impl Receipt {
     /// Returns once the leader's response is no longer needed: this member has applied the batch, or an entry of a later
     /// term. Can be canceled.
     pub async fn outruns_leader(&mut self) {
+        if planted(Canary::ReplyWaitsForLeader) {
+            return self.proposals.passes(self.stamp.term).await;
+        }
         self.settles().await;
         if self.fate == Fate::Unknown {
             self.proposals.passes(self.stamp.term).await;

@@ -34,6 +34,7 @@ use super::segment::{
 };
 use super::segment_pool::Spare;
 use quorate_base::env::{Disk, DiskFile};
+use quorate_base::mark::reached;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -62,6 +63,7 @@ impl Recovered {
     pub(super) fn keep_doubt(&self, disk: &dyn Disk, dir: &Path, promises: &Promises) -> bool {
         // Without a seal, this is the first start after an upgrade or a repair.
         if self.is_end_in_doubt && promises.seal.segment > 0 {
+            reached("log-end-in-doubt");
             let vote = self.vote.into_iter().chain(promises.copy.map(|it| it.vote));
             note_torn(disk, dir, vote.map(|it| it.term).max().unwrap_or(0));
         }

@@ -28,6 +28,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use std::collections::{BTreeMap, BTreeSet};
@@ -370,6 +371,7 @@ impl Locator {
             && self.find(node, urls, self.move_timeout()).await.is_none()
             && is_reversed();
         if self.links.meters().of(node).note_port(is_closed) {
+            reached("connections-reversed");
             tracing::warn!(peer = %HexId(node), "cannot reach a member's peer port; using connections that it opens");
         }
     }

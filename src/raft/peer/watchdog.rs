@@ -9,6 +9,7 @@ use super::link_times::LinkTimes;
 use super::liveness::PeerLiveness;
 use super::meters::PeerMeter;
 use crate::stopwatch::LATENESS_MAX;
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use std::io;
 use std::pin::Pin;
@@ -81,6 +82,7 @@ impl<S> Watchdog<S> {
                 && silence < dead + PAUSE_GRACE;
             if silence >= dead && !may_wake {
                 self.health.set(LinkState::Down);
+                reached("silent-connection-closed");
                 let reason = format!("nothing received for {silence:.1?}");
                 return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
             }

@@ -15,6 +15,7 @@ use crate::wire::{self, WireError};
 use parking_lot::Mutex as SyncMutex;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_base::env::{Disk, Stream, Traffic};
+use quorate_base::mark::reached;
 use quorate_base::types::Position;
 use quorate_proto::peer;
 use quorate_store::mvcc::Store;
@@ -213,6 +214,9 @@ impl SnapshotReceiver {
             .await
             .map_err(internal)?
             .map_err(internal)?;
+        if held.iter().any(|bytes| *bytes > 0) {
+            reached("snapshot-resumed");
+        }
         let ticket = self.snapshots.fresh_number();
         let (waiting, connection) = oneshot::channel();
         *self.expected.lock() = Some(ExpectedConnection { ticket, waiting });
@@ -265,6 +269,7 @@ impl SnapshotReceiver {
             }
         };
         let snapshots = self.snapshots.clone();
+        reached("snapshot-received");
         let verify = move || verify(&snapshots, receiving, &checksums);
         self.snapshots
             .worker()
@@ -399,6 +404,7 @@ fn carry_over(
         let open = disk.open(&old)?;
         if open.len()? == file.bytes && checksum(open.as_ref(), file.bytes)? == *crc32c {
             drop(open);
+            reached("snapshot-file-carried-over");
             disk.rename(&old, &new)?;
         }
     }

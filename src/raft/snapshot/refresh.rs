@@ -8,6 +8,7 @@
 use super::snapshots::{Snapshot, Snapshots};
 use crate::apply::applier::SharedStore;
 use crate::log::SegmentedLog;
+use quorate_base::mark::reached;
 use quorate_base::types::Position;
 use std::io;
 
@@ -51,6 +52,7 @@ impl Refresher {
         }
         let newer = self.snapshots.build(self.store.clone()).await?;
         let is_newer = newer.meta.last_log_id > snapshot.meta.last_log_id;
+        reached("snapshot-outdated");
         tracing::info!(
             id = newer.snapshot.id(),
             since,

@@ -11,6 +11,7 @@ use super::origin::{Relation, Source};
 use super::requests::Request;
 use super::{CHAPTER_MS_MAX, names};
 use crate::mvcc::{ArchiveLine, Point};
+use quorate_base::mark::reached;
 use std::time::Duration;
 
 type Result<T> = std::result::Result<T, BucketError>;
@@ -127,6 +128,7 @@ impl Own<'_> {
         let (bucket, line) = (self.bucket, timeline.line);
         let mut left = 0;
         for &chapter in &timeline.chapters[..count] {
+            reached("archive-base-expired");
             tracing::info!(%line, base = %chapter, "deleting an expired base and its log from the archive");
             // Delete the base first, so that a partly deleted chapter isn't offered for a restore.
             bucket.delete(vec![names::base(line, chapter)]).await?;

@@ -15,6 +15,7 @@ use cluster_tests::run::verdict;
 use cluster_tests::sim::archive::story;
 use cluster_tests::sim::args::{self, RunArgs};
 use cluster_tests::sim::distance::Distance;
+use cluster_tests::sim::marks;
 use cluster_tests::sim::process::{self, CANARY, Scratch};
 use cluster_tests::sim::run_seed::simulate;
 use cluster_tests::sim::summary::Summary;
@@ -23,6 +24,10 @@ use cluster_tests::sim::world::Setup;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
+
+/// Members allocate as they do in production, which also saves a twentieth of the time.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 #[derive(Parser)]
 #[command(name = "quorate-sim", version)]
@@ -75,6 +80,7 @@ fn main() -> Result<ExitCode> {
     if let Err(unknown) = quorate_base::canary::plant_from_environment() {
         return Ok(quorate::program::fail(&unknown.to_string(), 2));
     }
+    quorate_base::mark::observe(marks::reached);
     match CommandLine::parse().command {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
         Command::Run(run) => {
@@ -121,7 +127,8 @@ fn seeded(
 
 impl Run {
     fn seed(&self) -> Result<u64> {
-        let recorded = || -> Result<Option<u64>> { Ok(self.args.recorded()?.map(|it| it.seed)) };
+        let recorded =
+            || -> Result<Option<u64>> { Ok(self.args.recorded()?.map(|it| it.schedule.seed)) };
         match self.seed {
             Some(seed) => Ok(seed),
             None => recorded()?.context("which seed?"),
@@ -187,7 +194,7 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
             println!("{line}");
         }
     }
-    conclude(&summary)
+    conclude(summary)
 }
 
 fn life_story(seed: u64, run: &Run) -> Result<ExitCode> {
@@ -200,11 +207,12 @@ fn life_story(seed: u64, run: &Run) -> Result<ExitCode> {
     if run.tell {
         println!("{}\nagain:   {}", lines.join("\n"), run.again(seed));
     }
-    conclude(&summary)
+    conclude(summary)
 }
 
-fn conclude(summary: &Summary) -> Result<ExitCode> {
-    println!("{}", serde_json::to_string(summary)?);
+fn conclude(mut summary: Summary) -> Result<ExitCode> {
+    summary.marks = marks::counts();
+    println!("{}", serde_json::to_string(&summary)?);
     Ok(if summary.passed {
         ExitCode::SUCCESS
     } else {

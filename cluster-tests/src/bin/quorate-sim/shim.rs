@@ -27,7 +27,9 @@ use libc::{
     c_char, c_int, c_long, c_uint, c_void, off_t, size_t, ssize_t, time_t, timespec, timeval,
 };
 use std::cell::Cell;
+use std::ffi::{CStr, OsStr};
 use std::ops::RangeInclusive;
+use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// The monotonic clocks' value at simulated time 0, in seconds. It exceeds any real machine's uptime.
@@ -286,6 +288,21 @@ pub(crate) unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: s
     }
 }
 
+/// RocksDB makes its hard links with this call. The simulated disk's own use `linkat`.
+///
+/// # Safety
+/// Both paths must be NUL-terminated.
+#[unsafe(no_mangle)]
+pub(crate) unsafe extern "C" fn link(from: *const c_char, to: *const c_char) -> c_int {
+    // SAFETY: the caller guarantees that the path is valid.
+    let path = OsStr::from_bytes(unsafe { CStr::from_ptr(from) }.to_bytes());
+    match syncs::link(path.as_ref()) {
+        // SAFETY: the call has the same requirements as this function.
+        Ok(()) => unsafe { libc::linkat(libc::AT_FDCWD, from, libc::AT_FDCWD, to, 0) },
+        Err(errno) => fail(errno),
+    }
+}
+
 /// Defines `pread` and `pwrite`. Each has two names, and C code uses either one, depending on how it was compiled.
 macro_rules! positioned {
     ($($name:ident: $pointer:ty, $number:expr, $seen:expr;)*) => {$(
@@ -298,7 +315,7 @@ macro_rules! positioned {
             length: size_t,
             offset: off_t,
         ) -> ssize_t {
-            match $seen(fd, length) {
+            match $seen(fd, length, offset) {
                 // SAFETY: the system call has the same requirements as this function.
                 Ok(()) => unsafe { libc::syscall($number, fd, bytes, length, offset) as ssize_t },
                 Err(errno) => fail(errno) as ssize_t,
@@ -308,10 +325,10 @@ macro_rules! positioned {
 }
 
 positioned! {
-    pwrite: *const c_void, libc::SYS_pwrite64, syncs::write;
-    pwrite64: *const c_void, libc::SYS_pwrite64, syncs::write;
-    pread: *mut c_void, libc::SYS_pread64, |fd, _| syncs::read(fd);
-    pread64: *mut c_void, libc::SYS_pread64, |fd, _| syncs::read(fd);
+    pwrite: *const c_void, libc::SYS_pwrite64, |fd, bytes, _| syncs::write(fd, bytes);
+    pwrite64: *const c_void, libc::SYS_pwrite64, |fd, bytes, _| syncs::write(fd, bytes);
+    pread: *mut c_void, libc::SYS_pread64, |fd, _, offset| syncs::read(fd, offset);
+    pread64: *mut c_void, libc::SYS_pread64, |fd, _, offset| syncs::read(fd, offset);
 }
 
 /// Allocates the next arena slot. Only the simulation thread calls this.

@@ -1,23 +1,20 @@
 //! Exemptions from the client availability check: periods in which client failures are allowed. Times are in
 //! microseconds.
 
-use crate::cluster::link_state::Cut;
+use super::links::BrokenLinks;
 use crate::history::recording::Recording;
 use crate::history::request::{DEADLINE, Kind, Request};
 use crate::history::timeline::{Life, Window};
 use crate::judge::liveness;
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
-use crate::schedule::nemesis;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 const SECOND: u64 = 1_000_000;
 /// How long requests can fail after a change if only one member is faulty. The limit is [`SETTLING_TIMEOUTS`] election
 /// timeouts if that is longer.
 const SETTLING: u64 = 2 * SECOND;
 const SETTLING_TIMEOUTS: u64 = 4;
-/// A connection counts as stuck after three election timeouts. A leader can need that twice: for its entries, and for the
-/// writes that it then forwards to its successor.
-const STUCK_LINK_TIMEOUTS: u64 = 6;
 /// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
 /// reserved for normal latency.
 const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
@@ -57,10 +54,9 @@ impl Excuse {
 pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
     let mut excuses = Vec::new();
     for window in happened(recording) {
-        if nemesis::find(&window.nemesis).is_some_and(|it| it.expects.keeps_clients) {
-            excuses.extend(large_puts(recording, window));
-            excuses.extend(slow_failover(recording, window));
-        } else {
+        excuses.extend(large_puts(recording, window));
+        excuses.extend(slow_failover(recording, window));
+        if window.fault == Fault::Diverge {
             let recovery = liveness::bound(window, recording.election_timeout_us());
             excuses.push(Excuse::total(window.began, window.ended + recovery));
         }
@@ -68,7 +64,11 @@ pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
     let windows = happened(recording).flat_map(|it| [it.began, it.ended]);
     let links = recording.links.iter().map(|it| it.at);
     let lives = recording.lives.iter().map(|it| it.at);
-    let changes: BTreeSet<u64> = windows.chain(links).chain(lives).collect();
+    let nodes: BTreeSet<usize> = recording.samples.iter().map(|it| it.node).collect();
+    let repairs = nodes
+        .iter()
+        .filter_map(|node| Some(damaged(recording, *node)?.end));
+    let changes: BTreeSet<u64> = windows.chain(links).chain(lives).chain(repairs).collect();
     let ends = changes
         .iter()
         .copied()
@@ -107,6 +107,15 @@ pub(super) fn life(recording: &Recording, node: usize, at: u64) -> Life {
     change.map_or(Life::Up, |it| it.life)
 }
 
+/// The time from the damage to a member's files until it has reported a repair, or the clients have stopped.
+pub(super) fn damaged(recording: &Recording, node: usize) -> Option<Range<u64>> {
+    let window =
+        happened(recording).find(|it| it.fault.damages().is_some() && it.struck.contains(&node))?;
+    let mut samples = recording.samples.iter();
+    let repaired = samples.find(|it| it.node == node && it.at > window.began && it.repairs > 0);
+    Some(window.began..repaired.map_or(recording.about.stopped, |it| it.at))
+}
+
 fn delay(window: &Window) -> u64 {
     window.fault.delay_ms() * 1000
 }
@@ -141,10 +150,9 @@ fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
     let times = times.take_while(|at| *at < window.ended);
     if quality.rate.is_none() {
         // A link that drops large packets works normally until the first large value is sent.
-        let noticed = STUCK_LINK_TIMEOUTS * recording.election_timeout_us();
         return times
             .take(1)
-            .map(|at| Excuse::of_requests(at, at + settling(recording, at).max(noticed)))
+            .map(|at| Excuse::of_requests(at, at + settling(recording, at)))
             .collect();
     }
     let too_slow = times.filter(|_| delay(window) > DELAY_MAX).map(|at| {
@@ -184,11 +192,7 @@ fn majority_delay(recording: &Recording, at: u64) -> Option<u64> {
         .iter()
         .filter_map(|node| Some((*node, member_delay(recording, *node, at)?)));
     let able: Vec<(usize, u64)> = able.collect();
-    let links = recording.links.iter().rfind(|it| it.at <= at);
-    let broken = links.iter().flat_map(|it| &it.ways).filter(|(.., way)| {
-        way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
-    });
-    let broken: Vec<(usize, usize)> = broken.map(|(from, to, _)| (*from, *to)).collect();
+    let links = BrokenLinks::at(recording, at);
     let delays = (0..1_usize << able.len()).filter_map(|set| {
         let chosen = || {
             able.iter()
@@ -196,9 +200,8 @@ fn majority_delay(recording: &Recording, at: u64) -> Option<u64> {
                 .filter(|(bit, _)| set >> bit & 1 == 1)
                 .map(|it| it.1)
         };
-        let has = |node: usize| chosen().any(|it| it.0 == node);
         let is_majority = chosen().count() > request.members.len() / 2;
-        let is_connected = !broken.iter().any(|(from, to)| has(*from) && has(*to));
+        let is_connected = chosen().all(|a| chosen().all(|b| links.connects(a.0, b.0)));
         chosen()
             .map(|it| it.1)
             .max()
@@ -220,5 +223,7 @@ fn member_delay(recording: &Recording, node: usize, at: u64) -> Option<u64> {
             _ => {}
         }
     }
-    matches!(life(recording, node, at), Life::Up | Life::Slowed(_)).then_some(slowest)
+    let is_damaged = damaged(recording, node).is_some_and(|it| it.contains(&at));
+    let runs = matches!(life(recording, node, at), Life::Up | Life::Slowed(_));
+    (runs && !is_damaged).then_some(slowest)
 }

@@ -6,14 +6,16 @@
 //!
 //! | condition | what is allowed to fail |
 //! |---|---|
-//! | the fault's nemesis lacks `keeps_clients`, or the cluster is recovering from such a fault | everything |
-//! | no majority is running, connected in both directions, and able to write | everything |
+//! | states have diverged, so the CORRUPT alarm rejects requests | everything |
+//! | no majority is running, connected in both directions, undamaged and able to write | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
-//! | the request was sent to a member that was paused or down | requests and leases |
+//! | the request was sent to a member that was paused, down, damaged or leaving | requests and leases |
+//! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
 
 mod excuses;
+mod links;
 
 use super::finding::{Finding, Violation};
 use super::liveness::seconds;
@@ -26,17 +28,23 @@ const JUDGE: &str = "liveness-clients";
 const PROMISE: &str = "While a majority can write, a client that knows all endpoints keeps its leases and watches, and its requests succeed.";
 /// A connection to a machine that lost power stays silent until TCP's next retransmission, even if the machine is back.
 const RETRANSMISSION_MAX: u64 = 10_000_000;
+/// A kill at a mark is recorded at the next step of the schedule.
+const RECORDING_DELAY: u64 = 30_000;
+/// How long a member can take to find its leader after its links are back.
+const REJOIN: u64 = 1_000_000;
 
 pub fn judge(recording: &Recording) -> Finding {
     if recording.requests.is_empty() {
-        let why = "only the simulation checks this, and only under some faults";
+        let why = "only the simulation checks this";
         return Finding::not_applicable(JUDGE, PROMISE, why);
     }
     let excuses = excuses::all(recording);
     let (mut judged, mut excused_failures) = (0, 0);
     // Group failures by the most recent fault, so that one outage produces only one violation of each kind.
     let mut failures: BTreeMap<(Option<usize>, Kind), Vec<&Request>> = BTreeMap::new();
-    for request in &recording.requests {
+    let requests = recording.requests.iter();
+    let requests: Vec<&Request> = requests.filter(|it| it.kind != Kind::PlainPut).collect();
+    for &request in &requests {
         if excuses.iter().any(|it| it.covers(request)) || was_unreachable(recording, request) {
             excused_failures += u64::from(request.error.is_some());
             continue;
@@ -55,18 +63,34 @@ pub fn judge(recording: &Recording) -> Finding {
     violations.sort_by_key(|violation| violation.at);
     let summary = format!(
         "{judged} of {} requests and renewals had to succeed; {excused_failures} of the others failed",
-        recording.requests.len()
+        requests.len()
     );
     Finding::of(JUDGE, PROMISE, judged, summary, violations)
 }
 
-/// Whether the request waited for a member that couldn't respond. This never applies to a watch, because a watch ends
-/// only when a member responds with a cancellation or an error.
+/// Whether the member lacked links to a majority just before this time.
+fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
+    [request.completed, request.completed.saturating_sub(REJOIN)]
+        .into_iter()
+        .any(|at| {
+            let links = links::BrokenLinks::at(recording, at);
+            let runs = |other: usize| excuses::life(recording, other, at) <= Life::Slowed(100);
+            let reached = request
+                .members
+                .iter()
+                .filter(|other| runs(**other) && links.connects(node, **other));
+            reached.count() <= request.members.len() / 2
+        })
+}
+
+/// Whether the request waited for a member that couldn't respond. A watch ends only when a member responds, which an
+/// isolated one does to say that it has no leader.
 fn was_unreachable(recording: &Recording, request: &Request) -> bool {
     let was = |node: usize, life: Life, before: u64| {
         let from = request.invoked.saturating_sub(before);
         let changes = recording.lives.iter().filter(|it| it.node == node);
-        let mut during = changes.filter(|it| (from..=request.completed).contains(&it.at));
+        let mut during =
+            changes.filter(|it| (from..=request.completed + RECORDING_DELAY).contains(&it.at));
         excuses::life(recording, node, from) == life || during.any(|it| it.life == life)
     };
     // Connections to a killed member are reset immediately, so the client has time to retry on another member. That
@@ -74,11 +98,20 @@ fn was_unreachable(recording: &Recording, request: &Request) -> bool {
     let is_silent = |node: &usize| {
         was(*node, Life::Paused, 0) || was(*node, Life::PowerCut, RETRANSMISSION_MAX)
     };
-    let is_dead = |node: &usize| was(*node, Life::Down, 0) || was(*node, Life::Gone, 0);
+    let is_dead = |node: &usize| {
+        was(*node, Life::Down, 0)
+            || was(*node, Life::Gone, 0)
+            || !request.members.contains(node)
+            || excuses::damaged(recording, *node)
+                .is_some_and(|it| it.start <= request.completed && request.invoked <= it.end)
+    };
     match request.kind {
-        Kind::Watch => false,
+        Kind::Watch => request
+            .asked
+            .last()
+            .is_some_and(|node| was_isolated(recording, request, *node)),
         Kind::Lease | Kind::Event => request.asked.iter().any(is_silent),
-        Kind::Put | Kind::Get => {
+        Kind::Put | Kind::Get | Kind::PlainPut => {
             request.asked.iter().any(is_silent) || request.asked.last().is_some_and(is_dead)
         }
     }

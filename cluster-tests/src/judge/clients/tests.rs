@@ -190,9 +190,38 @@ fn large_value_exempts_requests_only_while_it_blocks_a_needed_link() {
 }
 
 #[test]
-fn check_applies_only_to_opted_in_faults_and_recorded_requests() {
+fn watch_may_end_only_on_a_member_that_reaches_no_majority() {
+    let cut = |others: &[usize]| {
+        let mut recording = under("isolate-follower", Fault::Swizzle, &[2]);
+        let ways = others.iter().map(|to| (2, *to, LinkState::cut(Cut::Drop)));
+        recording.links.push(LinkChange {
+            at: 10 * SECOND,
+            ways: ways.collect(),
+        });
+        recording
+    };
+    assert!(!rejects(&cut(&[1, 3]), Kind::Watch, 2, 20));
+    assert!(rejects(&cut(&[1, 3]), Kind::Watch, 3, 20));
+    assert!(rejects(&cut(&[1]), Kind::Watch, 2, 20));
+}
+
+#[test]
+fn link_that_refuses_new_connections_breaks_when_an_end_restarts() {
+    let mut recording = under("expired-cert-all", Fault::Swizzle, &[]);
+    let ways = [(1, 2), (1, 3), (2, 3)].map(|(a, b)| (a, b, LinkState::cut(Cut::NewRefused)));
+    recording.links.push(LinkChange {
+        at: 10 * SECOND,
+        ways: ways.to_vec(),
+    });
+    set_life(&mut recording, 1, Life::Down, 12, 13);
+    assert!(rejects(&recording, Kind::Put, 3, 40));
+    set_life(&mut recording, 2, Life::Down, 14, 15);
+    assert!(!rejects(&recording, Kind::Put, 3, 40));
+}
+
+#[test]
+fn check_applies_to_every_fault_that_has_recorded_requests() {
     let recording = under(crate::schedule::nemesis::COMBINED, Fault::Swizzle, &[]);
-    assert!(!rejects(&recording, Kind::Lease, 2, 20));
-    assert!(rejects(&recording, Kind::Lease, 2, 60));
+    assert!(rejects(&recording, Kind::Lease, 2, 20));
     assert_eq!(judge(&recording).verdict, Verdict::NotApplicable);
 }

@@ -17,7 +17,7 @@ use crate::workload::probe::PROBE;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The minimum number of acknowledged writes before the first fault.
-const CALM_WRITES: usize = 50;
+pub const CALM_WRITES: usize = 50;
 /// The minimum number of acknowledged writes during a fault that leaves a majority.
 const FAULT_WRITES: usize = 10;
 /// The minimum number of successful operations for each workload.
@@ -37,10 +37,11 @@ fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
         .filter(|window| window.skipped.is_none())
 }
 
-/// Whether the fault forces a leader out. A leader that is only slow, or has a wrong clock, can stay.
+/// Whether the fault forces a leader out. A leader that is only slow, has a wrong clock or hasn't noticed damage can
+/// stay.
 fn deposes(fault: &Fault) -> bool {
     match fault {
-        Fault::Throttle { .. } | Fault::Clock { .. } => false,
+        Fault::Throttle { .. } | Fault::Clock { .. } | Fault::DamageRunning { .. } => false,
         // No member is running to notice.
         Fault::Pause { who: Who::All } => false,
         Fault::Disk { trouble, .. } => trouble.deposes(),

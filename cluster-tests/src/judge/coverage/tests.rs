@@ -60,6 +60,7 @@ fn good() -> Recording {
                 for_ms: 5000,
                 nemesis: "isolate-leader".to_owned(),
                 fault: fault(),
+                awaits_recovery: false,
             }],
             ..Schedule::default()
         },

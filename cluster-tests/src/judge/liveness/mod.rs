@@ -6,14 +6,24 @@
 //! | `liveness-recovery` | after a fault, a write is acknowledged within [`RECOVERS_WITHIN`] |
 //! | `liveness-deposed` | a leader whose disk hangs is replaced within [`DEPOSED_WITHIN`] |
 //! | `liveness-elections` | there are no more leader changes than the nemesis allows, if it sets a limit |
+//! | `liveness-members` | in and after the last act, each healthy member serves and catches up |
+//! | `liveness-answers` | a call doesn't wait on a member that could answer it |
 //!
 //! The cluster has recovered from an event once it acknowledges a write that was sent after that event. The probes send
-//! a write every 40 ms, to each member in turn.
+//! a write every 40 or 80 ms, to each member in turn.
 //!
 //! Bounds are in election timeouts (the maximum of the randomized timeout), which is how operators think of them. On
 //! real machines, the startup time of a restarted process is added. Slow disks, links and name servers add the delay
 //! that they would cause in a correct cluster. All bounds are generous enough for a busy machine, to avoid false
 //! alarms.
+
+mod answers;
+mod copies;
+mod members;
+
+pub use answers::answers;
+pub use copies::{NO_COPY, has_no_copy};
+pub use members::members;
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
@@ -32,6 +42,8 @@ pub const RECOVERS_WITHIN: u64 = 8;
 pub const DEPOSED_WITHIN: u64 = 8;
 /// Microseconds allowed for killed members to restart, if a majority needs them.
 pub(super) const START: u64 = 3_000_000;
+/// In the first election after a power cut, members wait this long for the longest log that answers.
+const TORN_WRITE_WAIT: u64 = 5_000_000;
 
 /// An acknowledged write: (time sent, time acknowledged).
 pub type Write = (u64, u64);
@@ -158,19 +170,20 @@ fn is_still_starting(recording: &Recording, window: &Window) -> bool {
     })
 }
 
-/// In the first election after a power cut, members wait up to five seconds for the longest log that answers. That member
-/// can't win if its disk fails.
-fn torn_write_wait(recording: &Recording, window: &Window) -> u64 {
+/// Whether no member has led between a power cut and the time `at`.
+fn follows_power_cut(recording: &Recording, at: u64) -> bool {
     let has_led = |since: u64| {
-        recording
-            .samples
-            .iter()
-            .any(|it| it.role == "leader" && (since..window.began).contains(&it.at))
+        let mut samples = recording.samples.iter();
+        samples.any(|it| it.role == "leader" && (since..at).contains(&it.at))
     };
-    let follows_cut = happened(recording).any(|it| {
-        matches!(it.fault, Fault::PowerCut { .. }) && it.began < window.began && !has_led(it.ended)
-    });
-    5_000_000 * u64::from(follows_cut && matches!(window.fault, Fault::Disk { .. }))
+    happened(recording)
+        .any(|it| matches!(it.fault, Fault::PowerCut { .. }) && it.began < at && !has_led(it.ended))
+}
+
+/// The member with the longest log can't win if its disk fails.
+fn torn_write_wait(recording: &Recording, window: &Window) -> u64 {
+    let is_disk = matches!(window.fault, Fault::Disk { .. });
+    TORN_WRITE_WAIT * u64::from(is_disk && follows_power_cut(recording, window.began))
 }
 
 pub fn during(recording: &Recording) -> Finding {
@@ -179,7 +192,7 @@ pub fn during(recording: &Recording) -> Finding {
     let timeout = recording.election_timeout_us();
     let writes = acknowledged(recording);
     let mut violations = Vec::new();
-    let mut judged = 0;
+    let (mut judged, mut too_short) = (0, 0);
     let mut worst: Option<(u64, &Window)> = None;
     for window in happened(recording) {
         let (Some((within, bound)), Some(until)) =
@@ -190,6 +203,10 @@ pub fn during(recording: &Recording) -> Finding {
         let bound = bound
             + START * u64::from(is_still_starting(recording, window))
             + torn_write_wait(recording, window);
+        if until - window.began <= bound {
+            too_short += 1;
+            continue;
+        }
         let silence = longest_silence(&writes, window.began, until);
         judged += 1;
         if worst.is_none_or(|(longest, _)| silence > longest) {
@@ -213,8 +230,12 @@ pub fn during(recording: &Recording) -> Finding {
             });
         }
     }
+    let summary = format!(
+        "{judged} faults that left a working majority; {too_short} more were not judged, because they were \
+         shorter than the allowed stall"
+    );
     let Some((silence, window)) = worst else {
-        return Finding::not_applicable(JUDGE, PROMISE, "no fault left a working majority");
+        return Finding::not_applicable(JUDGE, PROMISE, summary);
     };
     let margin = format!(
         "longest write stall {} ({}), during {}",
@@ -222,7 +243,6 @@ pub fn during(recording: &Recording) -> Finding {
         in_timeouts(silence, timeout),
         window.nemesis
     );
-    let summary = format!("{judged} faults that left a working majority");
     Finding::of(JUDGE, PROMISE, judged, summary, violations).with_margin(margin)
 }
 

@@ -90,6 +90,14 @@ fn flags_a_long_stall_but_accepts_a_pause_for_an_election() {
 }
 
 #[test]
+fn fault_that_is_shorter_than_the_allowed_stall_is_not_judged() {
+    let windows = vec![window("isolate-leader", 2 * SECOND, 4 * SECOND)];
+    let finding = during(&recording(windows, &every(40, &[(1000, 12_000)])));
+    assert_eq!(finding.verdict, Verdict::NotApplicable);
+    assert!(finding.summary.contains("1 more were not judged"));
+}
+
+#[test]
 fn fault_that_blocks_raft_is_not_judged() {
     let windows = vec![window("constrained", 2 * SECOND, 8 * SECOND)];
     let finding = during(&recording(windows, &every(40, &[(8100, 12_000)])));

@@ -4,18 +4,24 @@
 //! [`FaultApplier`] applies the difference. So overlapping faults add up, and everything is healed when the last one
 //! ends, whatever happened in between.
 
+mod recovery;
+
 use super::api_faults::{ApiFault, ApiFaults};
 use super::fault_applier::FaultApplier;
 use super::fault_text::{describe, struck};
 use super::operator::Operator;
 use super::progress::Progress;
+use super::roll_call;
 use super::sampler::{Leadership, Sampler};
 use super::target_cluster::TargetCluster;
 use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::history::timeline::Window;
+use crate::judge::liveness::RECOVERS_WITHIN;
 use crate::observe::STATUS_TIMEOUT;
 use crate::schedule::effect::{World, effect};
 use crate::schedule::fault::{Change, Fault, Who};
+use crate::schedule::marks::Trap;
+use crate::schedule::nemesis::AT_MARKS;
 use crate::schedule::roles::Roles;
 use crate::schedule::{LastAct, Schedule, Step};
 use crate::workload::client::ClientContext;
@@ -35,6 +41,8 @@ pub const ENDED_BY_ITSELF: &str = "has ended by itself";
 const TICK: Duration = Duration::from_millis(20);
 /// How long a fault waits for a leader to target.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A roll call gives up this long after its limit in election timeouts. That covers everything that its judge can add.
+const ROLL_CALL_GRACE: Duration = Duration::from_secs(19);
 
 /// A step in progress.
 struct Active {
@@ -47,6 +55,8 @@ struct Active {
     api_fault: Option<ApiFault>,
     /// Whether a damage fault has already been applied.
     damaged: bool,
+    /// What the last act has kept of earlier faults.
+    frozen: World,
 }
 
 impl Active {
@@ -67,7 +77,8 @@ impl Active {
 
     fn world(&self) -> Result<World> {
         let elapsed = u64::try_from(self.begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        effect(&self.step.fault, &self.roles, elapsed, self.step.for_ms)
+        let own = effect(&self.step.fault, &self.roles, elapsed, self.step.for_ms)?;
+        Ok(own.and(self.frozen.clone()))
     }
 }
 
@@ -111,6 +122,10 @@ pub struct ScheduleRunner {
     damaged: BTreeMap<usize, (usize, String)>,
     /// The damaged members that have read all their data without an error.
     verified: BTreeSet<usize>,
+    /// The unit of the liveness bounds. Without it, the runner waits for no recovery and makes no roll call.
+    time_unit_ms: Option<u64>,
+    /// The roll call in progress.
+    roll_call: JoinSet<()>,
     errors: Vec<String>,
 }
 
@@ -134,8 +149,14 @@ impl ScheduleRunner {
             operator: Operator::new(&context.members),
             damaged: BTreeMap::new(),
             verified: BTreeSet::new(),
+            time_unit_ms: None,
+            roll_call: JoinSet::new(),
             errors: Vec::new(),
         }
+    }
+
+    pub fn set_time_unit(&mut self, ms: u64) {
+        self.time_unit_ms = Some(ms);
     }
 
     /// Returns the errors that weren't part of the schedule.
@@ -166,20 +187,33 @@ impl ScheduleRunner {
         let mut interrupted = false;
         let mut interruption = progress.interruption();
         let mut done_since = None;
+        let (mut has_set_traps, mut owes_roll_call) = (false, false);
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
                 () = &mut interruption, if !interrupted => {
                     interrupted = true;
-                    last_act = None;
+                    (last_act, owes_roll_call) = (None, false);
+                    self.roll_call.abort_all();
                     progress.say("interrupted: healing, stopping, judging what there is");
                 }
             }
-            // Pause the clock while a membership change runs late, because an operator would wait for it.
-            let elapsed = clock.elapsed(self.active.iter().any(Active::is_late));
-            while let Some((number, step)) = steps
-                .next_if(|(_, step)| !interrupted && Duration::from_millis(step.at_ms) <= elapsed)
-            {
+            while self.roll_call.try_join_next().is_some() {}
+            let awaits = steps.peek().is_some_and(|(_, step)| step.awaits_recovery);
+            let is_recovering = awaits && self.active.is_empty() && !self.has_recovered();
+            if !has_set_traps && self.has_recovered() {
+                has_set_traps = true;
+                self.set_traps(&schedule.traps).await;
+            }
+            // The clock also stops while a membership change runs late, because an operator would wait for it.
+            let is_late = self.active.iter().any(Active::is_late);
+            let elapsed = clock.elapsed(is_late || is_recovering || !self.roll_call.is_empty());
+            let mut may_begin = !interrupted && !is_recovering;
+            while let Some((number, step)) = steps.next_if(|(_, step)| {
+                let is_blocked = step.awaits_recovery && !self.active.is_empty();
+                may_begin && !is_blocked && Duration::from_millis(step.at_ms) <= elapsed
+            }) {
+                may_begin = !steps.peek().is_some_and(|(_, next)| next.awaits_recovery);
                 self.begin(number, step, LEADER_TIMEOUT).await;
                 // Also exclude the time spent waiting for a leader. Otherwise faults would overlap, and killed members
                 // would get no time to restart between consecutive kills.
@@ -191,9 +225,17 @@ impl ScheduleRunner {
                 && let Some(act) = last_act.take_if(due)
             {
                 self.begin_last_act(schedule.steps.len(), act).await;
+                (has_set_traps, owes_roll_call) = (true, true);
             }
-            self.end(|active| active.is_over() || (interrupted && active.may_end()))
-                .await;
+            let is_calling = !self.roll_call.is_empty();
+            self.end(|active| {
+                (active.is_over() && !is_calling) || (interrupted && active.may_end())
+            })
+            .await;
+            if self.active.is_empty() && std::mem::take(&mut owes_roll_call) {
+                self.call_roll(&self.target.nodes().await);
+            }
+            self.follow_traps(schedule.steps.len() + 1).await;
             self.observe_new_members(watchers).await;
             if let Err(error) = self.apply_faults().await {
                 self.record_error(format!("{error:#}"));
@@ -201,7 +243,8 @@ impl ScheduleRunner {
             if let Err(error) = self.operator.outcome().await {
                 self.record_error(format!("{error:#}"));
             }
-            let done = self.active.is_empty() && !self.operator.is_busy();
+            let done =
+                self.active.is_empty() && !self.operator.is_busy() && self.roll_call.is_empty();
             let over = Duration::from_millis(schedule.ends_ms) <= elapsed;
             let all = steps.peek().is_none() && last_act.is_none();
             if done && (interrupted || (over && all)) {
@@ -216,6 +259,54 @@ impl ScheduleRunner {
                     }
                 }
             }
+        }
+    }
+
+    fn has_recovered(&self) -> bool {
+        let (recorder, members) = (&self.context.recorder, self.context.members.all());
+        let members: Vec<usize> = members.into_iter().map(|(node, _)| node).collect();
+        self.time_unit_ms.is_none_or(|ms| {
+            recovery::is_over(&recorder.notes(), &members, recorder.now(), ms * 1000)
+        })
+    }
+
+    fn call_roll(&mut self, core: &[usize]) {
+        if let Some(ms) = self.time_unit_ms {
+            let patience = Duration::from_millis(RECOVERS_WITHIN * ms) + ROLL_CALL_GRACE;
+            self.roll_call.spawn(roll_call::call(
+                self.context.clone(),
+                core.to_vec(),
+                patience,
+            ));
+        }
+    }
+
+    async fn set_traps(&self, traps: &[Trap]) {
+        if let Some(mut cluster) = self.target.ours().await {
+            cluster.set_traps(traps);
+        }
+    }
+
+    /// Turns each kill by a trap into a fault, which keeps the member down for a moment. Their numbers start at `first`.
+    async fn follow_traps(&mut self, first: usize) {
+        let trapped = self.target.ours().await.map(|mut it| it.take_trapped());
+        for (node, trap) in trapped.unwrap_or_default() {
+            let who = Who::Node(node);
+            let step = Step {
+                at_ms: 0,
+                for_ms: trap.down_ms,
+                nemesis: AT_MARKS.to_owned(),
+                fault: if trap.cuts_power {
+                    Fault::PowerCut { who }
+                } else {
+                    Fault::Kill { who }
+                },
+                awaits_recovery: false,
+            };
+            let number = first + self.context.recorder.notes().windows.len();
+            let mut window = self.window(number, &step, self.leader.borrow().leader);
+            (window.text, window.struck) = (format!("n{node}: {trap}"), vec![node]);
+            self.strike(number, &step, Roles::in_order(vec![node]), window);
         }
     }
 
@@ -302,19 +393,34 @@ impl ScheduleRunner {
             window,
             api_fault,
             damaged: false,
+            frozen: World::default(),
         });
     }
 
-    /// Ends all active faults and, at the same moment, makes all but a majority of the members unavailable.
+    /// Heals a random majority and calls its roll. Outside it, the active faults stay as they are.
     async fn begin_last_act(&mut self, number: usize, act: &LastAct) {
+        self.set_traps(&[]).await;
+        self.follow_traps(number + 1).await;
+        // An error here was already recorded when the faults were applied.
+        let before = self.world().unwrap_or_default();
         self.begin(number, &act.as_step(), Duration::ZERO).await;
-        self.end(|active| active.number != number).await;
-        let last = self.active.last().map(|active| active.window);
-        let began = self.context.recorder.now();
-        let mut notes = self.context.recorder.notes();
-        if let Some(window) = last.and_then(|at| notes.windows.get_mut(at)) {
-            window.began = began;
+        let mut own = None;
+        if let Some(active) = self.active.iter_mut().find(|it| it.number == number) {
+            active.frozen = before.outside(active.roles.quorum());
+            let world = active.world().unwrap_or_default();
+            own = Some((active.window, world, active.roles.clone()));
         }
+        self.end(|active| active.number != number).await;
+        let Some((window, world, roles)) = own else {
+            return;
+        };
+        let began = self.context.recorder.now();
+        if let Some(window) = self.context.recorder.notes().windows.get_mut(window) {
+            window.began = began;
+            window.struck = struck(&world, &roles);
+            window.text = describe(&act.fault, &world, &roles);
+        }
+        self.call_roll(roles.quorum());
     }
 
     /// Ends the matching steps. Heals before recording the end time, so that a window covers its whole fault.
@@ -344,12 +450,14 @@ impl ScheduleRunner {
         }
     }
 
-    /// Applies the combined effect of the active faults.
+    /// The combined effect of the active faults.
+    fn world(&self) -> Result<World> {
+        let mut active = self.active.iter();
+        active.try_fold(World::default(), |world, it| Ok(world.and(it.world()?)))
+    }
+
     async fn apply_faults(&mut self) -> Result<()> {
-        let mut world = World::default();
-        for active in &self.active {
-            world = world.and(active.world()?);
-        }
+        let world = self.world()?;
         let made = self
             .applier
             .apply(&world, &self.api_faults, &mut self.random)
@@ -366,13 +474,11 @@ impl ScheduleRunner {
         self.damage().await
     }
 
-    /// Applies pending damage faults. Their members are down by now.
+    /// Applies pending damage faults. Members that must be down for that are down by now.
     async fn damage(&mut self) -> Result<()> {
         for active in self.active.iter_mut().filter(|active| !active.damaged) {
-            let who = match active.step.fault {
-                Fault::Damage { who, .. } => who,
-                Fault::Diverge => Who::Rest,
-                _ => continue,
+            let Some(who) = active.step.fault.damages() else {
+                continue;
             };
             active.damaged = true;
             for node in active.roles.who(who) {
@@ -384,6 +490,9 @@ impl ScheduleRunner {
                     .await?;
                 let mut notes = self.context.recorder.notes();
                 if let Some(window) = notes.windows.get_mut(active.window) {
+                    if !window.struck.contains(&node) {
+                        window.struck.push(node);
+                    }
                     write!(window.text, "; n{node}: {words}").unwrap_or_default();
                 }
             }
@@ -402,6 +511,7 @@ impl ScheduleRunner {
             fault: Fault::Members {
                 change: Change::Replace,
             },
+            awaits_recovery: false,
         };
         let leader = self.leader.borrow().leader;
         let mut window = self.window(number, &step, leader);

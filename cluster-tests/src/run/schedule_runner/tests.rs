@@ -166,6 +166,7 @@ fn step(for_ms: u64, nemesis: &str, fault: Fault) -> Step {
         for_ms,
         nemesis: nemesis.to_owned(),
         fault,
+        awaits_recovery: false,
     }
 }
 
@@ -269,7 +270,7 @@ async fn damaged_member_that_exits_fails_the_run_and_is_replaced() {
 }
 
 #[tokio::test]
-async fn final_phase_ends_active_faults_and_is_then_healed() {
+async fn last_act_heals_only_a_majority_until_it_ends() {
     let mock = MockCluster::three();
     let mut runner = runner(&mock).await;
     let clock = Fault::Clock {
@@ -297,11 +298,13 @@ async fn final_phase_ends_active_faults_and_is_then_healed() {
     assert!(!interrupted && runner.take_errors().is_empty());
     let commands = mock.commands();
     assert_eq!(commands.iter().filter(|it| it.ends_with("Down")).count(), 3);
-    // Two members restart immediately. The third is paused first.
-    assert_eq!(
-        commands.iter().filter(|it| it.ends_with("Paused")).count(),
-        1
-    );
+    // The third member stays down, which is worse than the act's own pause.
+    assert!(!commands.iter().any(|it| it.ends_with("Paused")));
+    let lives = runner.context.recorder.notes().lives.clone();
+    let [.., second, third] = lives.as_slice() else {
+        panic!("{lives:?}");
+    };
+    assert!(third.at - second.at >= 150_000, "{lives:?}");
     assert_eq!(commands.iter().filter(|it| it.ends_with("Up")).count(), 3);
     let notes = runner.context.recorder.notes();
     let [killed, skipped, last] = notes.windows.as_slice() else {

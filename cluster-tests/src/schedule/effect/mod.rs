@@ -1,6 +1,6 @@
 //! A fault's effect on the world, as a pure function of its roles and the time since it began.
 
-use super::fault::{DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
+use super::fault::{DiskFault, Fault, Interruption, Scope, Shape, Who};
 use super::roles::Roles;
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use crate::cluster::topology::Topology;
@@ -70,6 +70,22 @@ impl World {
             let worst = self.clocks.entry(node).or_default();
             *worst = worst.and(skew);
         }
+        self
+    }
+
+    /// Heals these members, and the links between them.
+    #[must_use]
+    pub fn outside(mut self, core: &[usize]) -> Self {
+        let mut links = LinkStates::clear();
+        for (from, to, link) in self.links.faulty_links() {
+            if !(core.contains(&from) && core.contains(&to)) {
+                links.worsen(from, to, link);
+            }
+        }
+        self.links = links;
+        self.lives.retain(|node, _| !core.contains(node));
+        self.disks.retain(|node, _| !core.contains(node));
+        self.clocks.retain(|node, _| !core.contains(node));
         self
     }
 
@@ -159,12 +175,7 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         }
         Fault::Diverge if elapsed_ms > length_ms / 16 => {}
         Fault::Diverge => down_for_damage(Who::Rest, roles, false, &mut world),
-        // On its own, the majority would purge the entries that the only intact state needs, and leave no copy.
-        Fault::Damage {
-            who: Who::Majority,
-            what: Store::State,
-            ..
-        } if elapsed_ms > length_ms / 4 => {}
+        Fault::BadSector => down_for_damage(Who::One, roles, false, &mut world),
         Fault::Damage { who, .. } => {
             down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world);
         }
@@ -184,8 +195,13 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
                 .collect();
         }
         Fault::Bounce { delay_ms } => world.links = distant_follower(*delay_ms, roles),
-        // These faults are injected through API calls.
-        Fault::Members { .. } | Fault::Transfer { .. } | Fault::SlowConsumers { .. } => {}
+        // These faults are injected through API calls or files.
+        Fault::Members { .. }
+        | Fault::Transfer { .. }
+        | Fault::SlowConsumers { .. }
+        | Fault::Defragment
+        | Fault::DamageRunning { .. }
+        | Fault::Nothing => {}
     }
     Ok(world)
 }
@@ -290,6 +306,8 @@ fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Re
                 cut
             })
         }
+        Shape::RestDeaf => one_way(members, roles.rest()),
+        Shape::RestMute => one_way(roles.rest(), members),
         Shape::FollowerDeaf | Shape::FollowerPort => one_way(members, &[follower]),
         Shape::FollowerMute => one_way(&[follower], members),
         Shape::Exactly(text) => Topology::parse(text, nodes)?,

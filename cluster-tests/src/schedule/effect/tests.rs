@@ -1,4 +1,4 @@
-use super::super::fault::{Corruption, Who};
+use super::super::fault::{Corruption, Store, Who};
 use super::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;

@@ -26,11 +26,13 @@ use quirks::Quirks;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use serde::{Deserialize, Serialize};
 
 const URL: &str = "s3://simulated/archive";
 
 /// The archive settings that are drawn for one seed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct ArchiveSettings {
     pub interval_ms: u64,
     /// The retention in seconds. It is short, so that new base snapshots and deletions occur within a run. `None` uses

@@ -2,11 +2,13 @@
 
 use rand::Rng;
 use rand::rngs::StdRng;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 /// One bucket's quirks. Stalls and short downloads end when the faults are healed. The others belong to the store's
 /// software or its access policy, so they stay.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub struct Quirks {
     /// Some requests and responses hang for seconds, and are then lost.
     pub(super) stalls: bool,

@@ -1,4 +1,4 @@
-//! Damage to the files of a member that is down.
+//! Damage to a member's files.
 
 use super::syncs::unseen;
 use super::{MEMBER, SimDisk};
@@ -10,10 +10,11 @@ use quorate_store::storage::{BackgroundWork, Engine, EngineOptions, Family, keys
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 impl SimDisk {
-    /// Damages one file of a stopped member, and describes the damage. Returns `None` if there is no such file or it
+    /// Damages one file, and describes the damage. Returns `None` if there is no such file or it
     /// can't be read.
     pub fn damage(&self, part: Part, damage: Damage, random: &mut StdRng) -> Option<String> {
         let done = match part {
@@ -26,15 +27,36 @@ impl SimDisk {
         done.ok()?
     }
 
-    /// Changes the digest in a stopped member's state, as if a command had had another effect there.
-    pub fn diverge(&self) -> anyhow::Result<String> {
+    /// Makes the first sector of one of the state's tables unreadable.
+    pub fn spoil_sector(&self, random: &mut StdRng) -> anyhow::Result<String> {
+        let mut tables = Vec::new();
+        for entry in self.state_dir()?.read_dir()? {
+            let entry = entry?;
+            let (name, metadata) = (entry.file_name(), entry.metadata()?);
+            if Path::new(&name).extension().is_some_and(|it| it == "sst") {
+                tables.push((name, metadata.ino()));
+            }
+        }
+        tables.sort();
+        let Some((name, inode)) = tables.choose(random) else {
+            return Ok("there was nothing to damage".to_owned());
+        };
+        self.faults().set_bad_sector(*inode);
+        Ok(format!("the first sector of {}", name.display()))
+    }
+
+    fn state_dir(&self) -> anyhow::Result<PathBuf> {
         let name = self
             .inner
             .memory
             .bytes(&Path::new(MEMBER).join("state.current"))?;
-        let dir = self.root().join(MEMBER).join(str::from_utf8(&name)?.trim());
+        Ok(self.root().join(MEMBER).join(str::from_utf8(&name)?.trim()))
+    }
+
+    /// Changes the digest in a stopped member's state, as if a command had had another effect there.
+    pub fn diverge(&self) -> anyhow::Result<String> {
         let engine = Engine::open(
-            &dir,
+            &self.state_dir()?,
             &EngineOptions {
                 background: BackgroundWork::Awaited,
                 ..EngineOptions::small()

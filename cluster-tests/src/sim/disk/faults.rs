@@ -64,6 +64,9 @@ struct State {
     base: Duration,
     jitter: Duration,
     hangs: bool,
+    lacks_hard_links: bool,
+    /// The inode of a table whose first sector is unreadable. Tables keep theirs across boots.
+    bad_sector: Option<u64>,
 }
 
 impl DiskFaults {
@@ -79,6 +82,8 @@ impl DiskFaults {
                 base: Duration::ZERO,
                 jitter: Duration::ZERO,
                 hangs: false,
+                lacks_hard_links: false,
+                bad_sector: None,
             }),
         }
     }
@@ -127,6 +132,24 @@ impl DiskFaults {
     pub fn set_latency(&self, base: Duration, jitter: Duration) {
         let mut state = self.lock();
         (state.base, state.jitter) = (base, jitter);
+    }
+
+    pub fn set_lacks_hard_links(&self, lacks: bool) {
+        self.lock().lacks_hard_links = lacks;
+    }
+
+    pub(super) fn lacks_hard_links(&self) -> bool {
+        self.lock().lacks_hard_links
+    }
+
+    /// It stays unreadable for as long as the file exists.
+    pub(super) fn set_bad_sector(&self, inode: u64) {
+        super::syncs::arm();
+        self.lock().bad_sector = Some(inode);
+    }
+
+    pub(super) fn bad_sector(&self) -> Option<u64> {
+        self.lock().bad_sector
     }
 
     /// Blocks all operations until the disk is healed.

@@ -42,7 +42,7 @@
 //! # Faults and damage
 //!
 //! The driver uses [`DiskFaults`] to switch errors, lack of space and latency on and off. [`SimDisk::damage`]
-//! corrupts the files of a member that is down.
+//! corrupts a member's files.
 
 mod damage;
 mod faults;
@@ -65,6 +65,7 @@ use rand::rngs::StdRng;
 use shadow::Shadow;
 use std::fs::{self, OpenOptions};
 use std::io;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -323,6 +324,32 @@ impl Disk for SimDisk {
             }
             (Place::Real(from), Place::Real(to)) => fs::rename(from, to),
             _ => Err(io::ErrorKind::CrossesDevices.into()),
+        }
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.admit(Operation::Write)?;
+        match (self.place(from)?, self.place(to)?) {
+            _ if self.inner.faults.lacks_hard_links() => Err(io::ErrorKind::Unsupported.into()),
+            // Members link a file in memory only to see whether they can.
+            (Place::Memory(from), Place::Memory(to)) => {
+                let memory = &self.inner.memory;
+                let bytes = memory.bytes(&from)?;
+                memory.create(&to)?.write_all_at(&bytes, 0)
+            }
+            (Place::Real(from), Place::Real(to)) => fs::hard_link(from, to),
+            _ => Err(io::ErrorKind::CrossesDevices.into()),
+        }
+    }
+
+    /// No fault replaces a file in memory, so all of those can share one ID.
+    fn file_id(&self, path: &Path) -> io::Result<Option<(u64, u64)>> {
+        self.alive()?;
+        match self.place(path)? {
+            Place::Memory(path) if self.inner.memory.exists(&path)? => Ok(Some((0, 0))),
+            Place::Memory(_) => Err(io::ErrorKind::NotFound.into()),
+            Place::Real(path) => fs::metadata(path).map(|it| Some((it.dev(), it.ino()))),
+            Place::Above => Err(above()),
         }
     }
 

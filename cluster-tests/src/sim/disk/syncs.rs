@@ -4,14 +4,17 @@
 //! They run on any thread, including RocksDB's, so they never panic and use no randomness, not even a hash map's. While
 //! no disk is watched, they cost one atomic load.
 
-use super::faults::{DiskFaults, Operation};
+use super::faults::{DiskFaults, EIO, Operation};
 use super::shadow::Shadow;
 use parking_lot::{Mutex, RwLock};
 use std::cell::Cell;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+const SECTOR_BYTES: i64 = 512;
 
 /// The number of watched disks.
 static WATCHED: AtomicUsize = AtomicUsize::new(0);
@@ -103,8 +106,25 @@ pub fn sync(fd: i32) -> Result<(), i32> {
 }
 
 /// Handles a read of `fd`. The result is as for [`sync`].
-pub fn read(fd: i32) -> Result<(), i32> {
+pub fn read(fd: i32, offset: i64) -> Result<(), i32> {
+    if offset < SECTOR_BYTES
+        && ARMED.load(Ordering::Acquire)
+        && let Some(inode) = watched(fd).and_then(|(disk, _)| disk.faults.bad_sector())
+        && fs::metadata(proc_path(fd)).is_ok_and(|it| it.ino() == inode)
+    {
+        return Err(EIO);
+    }
     access(Operation::Read, fd, 0)
+}
+
+/// Handles a hard link to `path`. The result is as for [`sync`].
+pub fn link(path: &Path) -> Result<(), i32> {
+    let disks = DISKS.read();
+    let disk = disks.iter().find(|disk| path.starts_with(&disk.root));
+    match disk {
+        Some(disk) if disk.faults.lacks_hard_links() => Err(libc::ENOTSUP),
+        _ => Ok(()),
+    }
 }
 
 /// Handles a write of `bytes` bytes to `fd`. The result is as for [`sync`].

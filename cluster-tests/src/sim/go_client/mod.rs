@@ -16,7 +16,6 @@ mod streams;
 
 use crate::caller::Caller;
 use crate::history::request::{DEADLINE, Kind, Request};
-use crate::schedule::{Schedule, nemesis};
 use crate::workload::client::ClientContext;
 use balancer::Balancer;
 use bytes::Bytes;
@@ -34,20 +33,10 @@ use tonic::transport::Channel;
 
 const KEY: Bytes = Bytes::from_static(b"go-client/key");
 /// The interval between requests, whether or not the previous one has completed.
-const PERIOD: Duration = Duration::from_millis(50);
+const PERIOD: Duration = Duration::from_millis(80);
 // The Go client's defaults. It backs off after it has tried a majority of the endpoints.
 const ATTEMPTS_MAX: usize = 100;
 const BACKOFF: Duration = Duration::from_millis(25);
-
-/// Whether the schedule has a fault that needs this client. Other runs omit the client, because its traffic would
-/// change the behavior of their seeds.
-pub(super) fn is_needed(schedule: &Schedule) -> bool {
-    let mut nemeses = schedule
-        .steps
-        .iter()
-        .filter_map(|step| nemesis::find(&step.nemesis));
-    nemeses.any(|nemesis| nemesis.expects.keeps_clients)
-}
 
 /// Sends requests until the run is over.
 pub(super) async fn work(network: Arc<dyn Network>, mut context: ClientContext) {

@@ -1,12 +1,14 @@
 //! Finds the smallest schedule that still fails in the same way.
 //!
 //! Schedules are data and runs are deterministic, so a failing schedule can be shrunk by trial. The reducer removes
-//! faults ([`crate::shrink`]), ends the run earlier, removes members and workloads, shortens faults and closes the gaps
+//! faults ([`crate::shrink`]), ends the run earlier, removes members, workloads and settings, shortens faults and closes the gaps
 //! between them. A smaller schedule that still fails replaces the larger one, until a whole round changes nothing.
 //!
 //! This module only chooses the candidates. [`super::minimize`] runs them.
 
+use super::world::Setup;
 use crate::report::text::counted;
+use crate::schedule::marks::Trap;
 use crate::schedule::nemesis;
 use crate::schedule::{LastAct, Schedule, Step, seconds};
 use crate::shrink::shrink;
@@ -29,11 +31,12 @@ const SMALLER_CLUSTERS: [usize; 2] = [3, 5];
 pub struct Case {
     pub schedule: Schedule,
     pub workloads: Vec<Workload>,
+    pub setup: Setup,
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults = self.schedule.faults().count() as u64;
+        let faults = self.parts().len() as u64;
         let workloads = self.workloads.len() as u64;
         write!(
             formatter,
@@ -58,6 +61,7 @@ pub struct Reducer {
 #[derive(Clone)]
 enum Part {
     Step(Step),
+    Trap(Trap),
     LastAct(LastAct),
 }
 
@@ -65,16 +69,19 @@ impl Case {
     fn parts(&self) -> Vec<Part> {
         let steps = self.schedule.steps.iter().cloned().map(Part::Step);
         let last = self.schedule.last_act.iter().cloned().map(Part::LastAct);
-        steps.chain(last).collect()
+        let traps = self.schedule.traps.iter().cloned().map(Part::Trap);
+        traps.chain(steps).chain(last).collect()
     }
 
     fn with_parts(&self, parts: &[Part]) -> Self {
         let mut case = self.clone();
         case.schedule.steps.clear();
+        case.schedule.traps.clear();
         case.schedule.last_act = None;
         for part in parts {
             match part {
                 Part::Step(step) => case.schedule.steps.push(step.clone()),
+                Part::Trap(trap) => case.schedule.traps.push(trap.clone()),
                 Part::LastAct(act) => case.schedule.last_act = Some(act.clone()),
             }
         }
@@ -89,7 +96,7 @@ impl Case {
             later.at_ms -= by_ms;
         }
         if let Some(act) = &mut schedule.last_act {
-            act.at_ms -= by_ms;
+            act.at_ms = act.at_ms.saturating_sub(by_ms);
         }
         schedule.ends_ms -= by_ms;
         case
@@ -111,6 +118,7 @@ impl Reducer {
             case = self.sooner(case, fails).await?;
             case = fewer_members(case, fails).await?;
             case = fewer_workloads(case, fails).await?;
+            case = plainer(case, fails).await?;
             case = shorter(case, fails).await?;
             case = together(case, fails).await?;
             if case == before {
@@ -166,6 +174,36 @@ async fn fewer_workloads(
     });
     let workloads = workloads.await?;
     Ok(with(&workloads))
+}
+
+/// Turns off each optional setting that the failure doesn't need.
+async fn plainer(
+    mut case: Case,
+    fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
+) -> Result<Case> {
+    let changes: [fn(&mut Setup); 4] = [
+        |it| it.archive = None,
+        |it| it.piece_bytes_max = None,
+        |it| it.lacks_hard_links = false,
+        |it| it.padding_bytes_max = 0,
+    ];
+    for change in changes {
+        let mut plainer = case.clone();
+        change(&mut plainer.setup);
+        if plainer != case && fails(&plainer).await? {
+            case = plainer;
+        }
+    }
+    let with = |flags: &[String]| {
+        let mut plainer = case.clone();
+        plainer.setup.flags = flags.to_vec();
+        plainer
+    };
+    let flags = shrink(case.setup.flags.clone(), async |some: &[String]| {
+        fails(&with(some)).await
+    });
+    let flags = flags.await?;
+    Ok(with(&flags))
 }
 
 async fn fewer_members(

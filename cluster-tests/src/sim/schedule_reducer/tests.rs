@@ -15,6 +15,7 @@ fn case(faults: u64, nodes: usize) -> Case {
         for_ms: 8000,
         nemesis: format!("kill-{number}"),
         fault: Fault::Kill { who: Who::One },
+        awaits_recovery: false,
     };
     let last_act = LastAct {
         at_ms: 5000 + faults * 10_000,
@@ -26,11 +27,32 @@ fn case(faults: u64, nodes: usize) -> Case {
             seed: 1,
             nodes,
             steps: (0..faults).map(step).collect(),
+            traps: Vec::new(),
             last_act: Some(last_act),
             ends_ms: faults * 10_000 + 30_000,
         },
         workloads: Workload::ALL.to_vec(),
+        setup: Setup::default(),
     }
+}
+
+#[tokio::test]
+async fn only_the_settings_that_the_failure_needs_are_kept() {
+    let mut whole = case(2, 3);
+    whole.setup.flags = ["--a", "--b", "--c"].map(str::to_owned).to_vec();
+    (whole.setup.lacks_hard_links, whole.setup.padding_bytes_max) = (true, 9000);
+    let mut fails = async |it: &Case| {
+        Ok(it.setup.lacks_hard_links && it.setup.flags.contains(&"--b".to_owned()))
+    };
+    let needed = Setup {
+        flags: vec!["--b".to_owned()],
+        lacks_hard_links: true,
+        ..Setup::default()
+    };
+    assert_eq!(
+        REDUCER.reduce(whole, &mut fails).await.unwrap().setup,
+        needed
+    );
 }
 
 fn names(case: &Case) -> BTreeSet<String> {
@@ -170,6 +192,7 @@ async fn reduced_schedule_is_valid() {
         let names = ["bridge", "kill-leader", "disk-hang", "minority"].map(str::to_owned);
         let schedule = generate(seed, 5, 60_000, &names).unwrap();
         let whole = Case {
+            setup: Setup::default(),
             schedule,
             workloads: vec![Workload::Set],
         };

@@ -46,8 +46,7 @@ impl Lookout {
         files: &Files<'_>,
     ) -> anyhow::Result<Self> {
         let has_archive = matches!(config.archive, Archive::To(_));
-        // Only simulations with an archive replace their cluster. In the others, the calls would just shift every seed.
-        if !files.data_dir.identity.bootstrapped || (peer_env.threads.is_inline() && !has_archive) {
+        if !files.data_dir.identity.bootstrapped {
             return Ok(Self::default());
         }
         let own = files.own_data(has_archive)?;

@@ -8,6 +8,7 @@ use crate::peer::links::Links;
 use crate::repair::fetch::newest_holding;
 use crate::wire::position_from_proto;
 use futures_util::future::join_all;
+use quorate_base::mark::reached;
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use std::time::Duration;
@@ -66,6 +67,9 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
         if is_settled || blocked_since.is_some_and(|it| it.elapsed() > PATIENCE.max(4 * limit)) {
             *consensus.election().log_floor.lock() = None;
             return None;
+        }
+        if longest > own {
+            reached("vote-waits-for-longer-log");
         }
         *consensus.election().log_floor.lock() = longest;
         drop(consensus);

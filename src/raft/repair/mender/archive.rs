@@ -8,6 +8,7 @@ use crate::repair::plan::Step;
 use crate::repair::survey::IntactState;
 use crate::wire::decode_membership;
 use futures_util::future::BoxFuture;
+use quorate_base::mark::reached;
 use quorate_store::mvcc::AlarmKind;
 use std::io;
 use std::path::PathBuf;
@@ -59,6 +60,7 @@ impl Mender {
             return Err(io::Error::other(objection));
         }
         self.install_state(state.dir.clone(), Some(state)).await?;
+        reached("repair-from-archive");
         self.sources.insert("the archive".to_owned());
         Ok(())
     }

@@ -3,6 +3,7 @@
 use super::Mender;
 use crate::apply::state_dir::StateDir;
 use crate::repair::plan;
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_store::state_machine::StateOptions;
 use std::collections::BTreeSet;
@@ -37,6 +38,7 @@ impl Mender {
             };
             self.on_disk(keep).await?;
         }
+        reached("repair-of-diverged-state");
         self.take_state(donor).await.map(|()| true)
     }
 }

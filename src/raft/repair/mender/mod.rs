@@ -17,6 +17,7 @@ use crate::peer::links::{Client, Links};
 use crate::type_config::Membership;
 use crate::wire::{decode_membership, position_from_proto};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_store::storage::StateFile;
 use std::collections::BTreeSet;
@@ -146,6 +147,7 @@ impl Mender {
         if self.end == Fact::Lost
             && let Some(bound) = plan::bound_lost_end(self.survey.log.term, copies)
         {
+            reached("repair-bounds-lost-end");
             self.end = Fact::Known(Some(bound));
         }
         let (Fact::Known(_), Fact::Known(end)) = (self.survey.log.vote, self.end) else {
@@ -245,6 +247,7 @@ impl Mender {
         )
         .await;
         let state = self.note_transfer(node, "the state", fetched)?;
+        reached("repair-fetched-state");
         self.install_state(state.dir.clone(), Some(state)).await
     }
 
@@ -256,6 +259,7 @@ impl Mender {
             dirs.current_or_first()
         };
         let dir = self.on_disk(install).await?;
+        reached("repair-installed-state");
         self.survey.state = state.map(|it| IntactState { dir, ..it });
         self.survey.state_damage = None;
         *self.donor.survey.lock() = Some(self.survey.clone());
@@ -274,6 +278,7 @@ impl Mender {
         };
         if !self.has_intact_state() {
             // The snapshot may be the last copy, so it stays until the end.
+            reached("repair-from-own-snapshot");
             let (state, snapshots) = (self.survey.state.clone(), self.donor.snapshots.clone());
             let copy = move || {
                 let dir = snapshots.temporary();
@@ -287,6 +292,7 @@ impl Mender {
         let snapshots = self.donor.snapshots.clone();
         self.on_disk(move || {
             new_log.map_or(Ok(()), LogBuilder::install)?;
+            reached("repair-installed-log");
             // It may share damaged tables, or be older than the new log's start. Consensus builds a new one.
             snapshots.discard()
         })
@@ -324,6 +330,7 @@ impl Mender {
                     self.on_disk(move || old.entries(span.start(), span.last))
                         .await?
                 } else {
+                    reached("repair-fetches-entries");
                     let fetched = fetch::entries(self.client(node)?, span).await;
                     self.note_transfer(node, "entries", fetched)?
                 };

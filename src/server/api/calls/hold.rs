@@ -9,6 +9,8 @@ use crate::api::messages::status::{self, Library};
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use prost::Message;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::memory::{Pool, SMALL_BYTES};
 use quorate_base::types::HAS_ALTERNATIVES;
 use quorate_raft::RELAYED_FOR;
@@ -77,8 +79,12 @@ impl Call {
     }
 
     async fn may_be_served(&self) {
+        reached("call-held");
         sleep(FIXED_DELAY).await;
         self.node().availability.finds_a_way().await;
+        if planted(Canary::HeldCallNeverReleased) {
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Whether this is a stream that its client wouldn't open again.

@@ -18,6 +18,7 @@ use futures_util::{Stream, stream};
 use http::HeaderMap;
 use http::uri::PathAndQuery;
 use hyper::body::Incoming;
+use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_base::types::OWN_FORMAT;
 use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
@@ -207,6 +208,9 @@ impl EtcdService {
         headers: &HeaderMap,
         questions: impl Stream<Item = Encoded> + Send + 'static,
     ) -> Result<Streaming<Encoded>, Status> {
+        if self.has_detour() {
+            reached("call-takes-detour");
+        }
         let channel = self.inner.node.membership.relay_channel().await;
         let mut leader = Grpc::new(channel.ok_or_else(|| self.not_relayed())?)
             .max_decoding_message_size(usize::MAX);

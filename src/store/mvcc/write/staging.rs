@@ -17,6 +17,7 @@ use crate::mvcc::read::state_cursor::Source;
 use crate::mvcc::store::large_values::{LargeValue, SMALL_VALUE_BYTES_MAX};
 use crate::mvcc::store::row::{Change, Event, LiveValue, put_current, read_event};
 use crate::storage::{Batch, Bounds, Family, Scan, View, keys};
+use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 
 impl Writer {
@@ -28,6 +29,7 @@ impl Writer {
         let mut batch = changes.encode_keys(&self.store.engine, bytes);
         batch.put(Family::Meta, keys::STAGED, &[]);
         self.store.write_unseen(batch)?;
+        reached("batch-step-staged");
         changes.add_spans();
         let overlay = std::mem::take(&mut changes.overlay);
         self.update_cache(&overlay);
@@ -54,6 +56,7 @@ impl Writer {
     /// Undoes the staged events after `revision`, newest first, and returns their hashes. Each goes away in the write that
     /// undoes it, so a second crash does no harm.
     pub(super) fn undo_after(&mut self, revision: Revision) -> Result<Digest, Error> {
+        reached("staged-batch-undone");
         let (engine, mut undone) = (&self.store.engine, Digest::default());
         let (view, mut batch) = (engine.latest(), engine.batch());
         let mut events = view.cursor(Family::Events, Bounds::default(), Scan::Short)?;

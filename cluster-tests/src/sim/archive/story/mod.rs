@@ -107,10 +107,9 @@ impl Story {
             snapshot_count: 10_000,
             heartbeat_ms: 50,
             election_ms: 300,
-            piece_bytes_max: None,
-            flags: Vec::new(),
             archive: Some(archive),
             root: root.to_owned(),
+            ..Setup::default()
         };
         let mut world = World::new(setup, set_clock)?;
         // A member that waits to restore itself names its data directory in errors, and that path differs between runs.

@@ -309,7 +309,7 @@ fn disk_faults_persist_across_restarts_until_healed() {
     assert_eq!(syncs::write(file.as_raw_fd(), 8), Ok(()));
     assert_eq!(syncs::write(file.as_raw_fd(), 8), Err(ENOSPC));
     faults.fail_often(Caller::Engine, Operation::Read, 1.0);
-    assert_eq!(syncs::read(file.as_raw_fd()), Err(EIO));
+    assert_eq!(syncs::read(file.as_raw_fd(), 0), Err(EIO));
     // Faults belong to the disk, so they survive a restart.
     drop((log, file));
     lab.kill();
@@ -322,7 +322,7 @@ fn disk_faults_persist_across_restarts_until_healed() {
     assert_eq!(read_file(&lab.disk, &log).unwrap().unwrap(), b"1");
     let file = lab.engine_append("member/state-000001/MANIFEST-1", b"");
     assert_eq!(syncs::write(file.as_raw_fd(), 8), Ok(()));
-    assert_eq!(syncs::read(file.as_raw_fd()), Ok(()));
+    assert_eq!(syncs::read(file.as_raw_fd(), 0), Ok(()));
 }
 
 #[test]

@@ -1,0 +1,56 @@
+//! Which members could talk to each other at a given time, according to the recorded faults.
+
+use crate::cluster::link_state::{Cut, LinkState};
+use crate::history::recording::Recording;
+use crate::history::timeline::{Life, LinkChange};
+
+/// The pairs of members that lack a working connection in at least one direction.
+pub(super) struct BrokenLinks(Vec<(usize, usize)>);
+
+impl BrokenLinks {
+    pub(super) fn at(recording: &Recording, at: u64) -> Self {
+        let changes = &recording.links[..recording.links.partition_point(|it| it.at <= at)];
+        let ways = changes.last().into_iter().flat_map(|it| &it.ways);
+        let broken = ways.filter(|(from, to, way)| {
+            is_severed(way)
+                || (way.cut.is_some() && must_redial(recording, changes, (*from, *to), at))
+        });
+        Self(broken.map(|(from, to, _)| (*from, *to)).collect())
+    }
+
+    pub(super) fn connects(&self, a: usize, b: usize) -> bool {
+        !self.0.contains(&(a, b)) && !self.0.contains(&(b, a))
+    }
+}
+
+fn is_severed(way: &LinkState) -> bool {
+    way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
+}
+
+/// Whether a link that refuses only new connections has lost its old ones, because of a cut or because an end was away.
+fn must_redial(
+    recording: &Recording,
+    changes: &[LinkChange],
+    (a, b): (usize, usize),
+    at: u64,
+) -> bool {
+    let mut since = at;
+    for change in changes.iter().rev() {
+        let mut ways = change
+            .ways
+            .iter()
+            .filter(|it| [(a, b), (b, a)].contains(&(it.0, it.1)));
+        if ways.clone().any(|it| is_severed(&it.2)) {
+            return true;
+        }
+        if !ways.any(|it| it.2.cut.is_some()) {
+            break;
+        }
+        since = change.at;
+    }
+    [a, b].into_iter().any(|node| {
+        let mut lives = recording.lives.iter().filter(|it| it.node == node);
+        super::excuses::life(recording, node, since) > Life::Slowed(100)
+            || lives.any(|it| (since..=at).contains(&it.at) && it.life > Life::Slowed(100))
+    })
+}

@@ -1,0 +1,88 @@
+//! Checks that a member doesn't keep a client waiting for an answer that it could give.
+//!
+//! The client has one endpoint and no retries, so members hold its calls instead of rejecting them. Only simulations record it.
+
+use super::seconds;
+use crate::history::recording::Recording;
+use crate::history::request::{Kind, PLAIN_KEY, Request};
+use crate::judge::case::Case;
+use crate::judge::finding::{Finding, Violation};
+use crate::workload::probe::PROBE;
+
+const JUDGE: &str = "liveness-answers";
+const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
+/// How long a member can take to notice, in microseconds.
+const NOTICE: u64 = 1_000_000;
+
+pub fn answers(case: &Case<'_>) -> Finding {
+    let requests = case.recording.requests.iter();
+    let puts: Vec<&Request> = requests.filter(|it| it.kind == Kind::PlainPut).collect();
+    if puts.is_empty() {
+        return Finding::not_applicable(JUDGE, PROMISE, "only the simulation checks this");
+    }
+    let violations = puts.iter().filter_map(|put| violation(case, put)).collect();
+    let summary = format!("{} puts by a client without retries", puts.len());
+    Finding::of(JUDGE, PROMISE, puts.len() as u64, summary, violations)
+}
+
+fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
+    let (recording, node, error) = (case.recording, *put.asked.first()?, put.error.as_ref()?);
+    let due = put
+        .completed
+        .checked_sub(NOTICE)
+        .filter(|it| *it > put.invoked)?;
+    // The connection to a member that was paused or lost power can stay silent.
+    let mut lives = recording.lives.iter();
+    if lives.any(|it| {
+        it.node == node && (put.invoked.saturating_sub(NOTICE)..=put.completed).contains(&it.at)
+    }) {
+        return None;
+    }
+    let fact = match revision_of(case, put) {
+        Some(revision) => {
+            has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
+        }
+        // A timeout is the documented answer to a write that was lost on its way.
+        None if put.is_timeout() => None,
+        None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
+    }?;
+    Some(Violation {
+        title: format!(
+            "A put failed at {} although n{node} {fact}: {error}",
+            seconds(put.completed)
+        ),
+        explanation: format!("it began at {}", seconds(put.invoked)),
+        contradicts: format!("n{node} {fact} by {}", seconds(due)),
+        at: Some(put.completed),
+        ..Violation::default()
+    })
+}
+
+fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
+    let (key, prefix) = (case.log.keys.find(PLAIN_KEY)?, format!("{}:", put.invoked));
+    let mut versions = case.log.history(key).iter();
+    let version = versions.find(|it| it.value.is_some_and(|it| it.starts_with(&prefix)))?;
+    Some(version.revision)
+}
+
+/// A member that gets an entry in a snapshot doesn't learn its outcome.
+fn has_applied(recording: &Recording, node: usize, revision: i64, from: u64, by: u64) -> bool {
+    let own = || recording.samples.iter().filter(|it| it.node == node);
+    let (before, then) = (
+        own().rfind(|it| it.at <= from),
+        own().rfind(|it| it.at <= by),
+    );
+    before.zip(then).is_some_and(|(before, then)| {
+        then.revision >= revision && then.snapshots_installed == before.snapshots_installed
+    })
+}
+
+/// Whether the member had acknowledged a probe by `from`, and every later one until `to`.
+fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
+    let operations = recording.operations.iter();
+    let mut probes =
+        operations.filter(|it| it.workload == PROBE && it.node == node && it.call.writes());
+    let last = probes.clone().rfind(|it| it.completed <= from);
+    last.is_some_and(|it| it.is_ok() && it.completed + NOTICE > from)
+        && probes.all(|it| it.is_ok() || !(from..=to).contains(&it.invoked))
+}

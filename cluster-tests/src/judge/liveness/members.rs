@@ -1,0 +1,156 @@
+//! Checks the roll calls: each member of a healthy, connected majority must serve and catch up.
+
+use super::{RECOVERS_WITHIN, START, TORN_WRITE_WAIT, follows_power_cut, happened, seconds};
+use crate::history::recording::Recording;
+use crate::history::roll_call::{Duty, RollCallAnswer};
+use crate::judge::finding::{Finding, Violation};
+
+const JUDGE: &str = "liveness-members";
+const PROMISE: &str =
+    "Each member of a healthy majority serves writes, reads, renewals and watches, and catches up.";
+
+pub fn members(recording: &Recording) -> Finding {
+    if recording.roll_calls.is_empty() {
+        return Finding::not_applicable(JUDGE, PROMISE, "the run had no last act");
+    }
+    let (excused, judged): (Vec<_>, Vec<_>) = recording
+        .roll_calls
+        .iter()
+        .partition(|it| is_late(recording, it) && is_excused(recording, it));
+    let mut late: Vec<_> = judged.iter().filter(|it| is_late(recording, it)).collect();
+    // The summary shows only the first, so put those first that no link can explain.
+    late.sort_by_key(|it| lacks_link_to_leader(recording, it));
+    let violations = late.iter().map(|it| violation(recording, it)).collect();
+    let slowest = judged.iter().map(|it| it.ended - it.asked).max();
+    let summary = format!(
+        "{} duties; {} more were excused, because the member had no link to the leader",
+        judged.len(),
+        excused.len()
+    );
+    Finding::of(JUDGE, PROMISE, judged.len() as u64, summary, violations)
+        .with_margin(format!("slowest member {}", seconds(slowest.unwrap_or(0))))
+}
+
+/// Members may have to start, and to wait for syncs and name lookups that began during a fault.
+fn limit(recording: &Recording, asked: u64) -> u64 {
+    let aftermath = happened(recording).map(|it| {
+        let aftermath = it.fault.aftermath_ms() * 1000;
+        // The last act can prolong a fault up to the second roll call.
+        let mut calls = recording.roll_calls.iter();
+        aftermath * u64::from(calls.any(|call| call.asked <= it.ended + aftermath))
+    });
+    RECOVERS_WITHIN * recording.election_timeout_us()
+        + START
+        + aftermath.max().unwrap_or(0)
+        + TORN_WRITE_WAIT * u64::from(follows_power_cut(recording, asked))
+}
+
+fn is_late(recording: &Recording, answer: &RollCallAnswer) -> bool {
+    answer.error.is_some() || answer.ended - answer.asked > limit(recording, answer.asked)
+}
+
+/// Raft sends entries only from the leader. So a member can't catch up while a leader outside the core keeps its quorum, but
+/// has no working link with that member. Quorate must still serve there through a peer, which etcd can't.
+fn is_excused(recording: &Recording, answer: &RollCallAnswer) -> bool {
+    (answer.duty == Duty::Converge || !recording.about.server.starts_with("quorate"))
+        && lacks_link_to_leader(recording, answer)
+}
+
+fn lacks_link_to_leader(recording: &Recording, answer: &RollCallAnswer) -> bool {
+    let at = answer.asked + limit(recording, answer.asked);
+    let mut peers = recording.samples.iter().filter(|it| it.at <= at);
+    let peer = peers.rfind(|it| it.node != answer.node && answer.core.contains(&it.node));
+    let leader = peer.and_then(|peer| recording.samples.iter().find(|it| it.member == peer.leader));
+    let Some(leader) = leader.map(|it| it.node) else {
+        return false;
+    };
+    let links = recording.links.iter().rfind(|it| it.at <= at);
+    links.iter().flat_map(|it| &it.ways).any(|(from, to, way)| {
+        [(*from, *to), (*to, *from)].contains(&(leader, answer.node))
+            && (way.cut.is_some() || way.largest.is_some())
+    })
+}
+
+fn violation(recording: &Recording, answer: &RollCallAnswer) -> Violation {
+    let core: Vec<String> = answer.core.iter().map(|node| format!("n{node}")).collect();
+    let outcome = answer.error.as_deref().unwrap_or("then it did");
+    let aside = match lacks_link_to_leader(recording, answer) {
+        true => ", which has no link to the leader,",
+        false => "",
+    };
+    Violation {
+        title: format!(
+            "n{}{aside} did not {} for {}: {outcome}",
+            answer.node,
+            answer.duty.text(),
+            seconds(answer.ended - answer.asked)
+        ),
+        explanation: format!(
+            "{} were healthy and connected from {} on",
+            core.join(", "),
+            seconds(answer.asked)
+        ),
+        contradicts: format!("a limit of {}", seconds(limit(recording, answer.asked))),
+        at: Some(answer.asked),
+        ..Violation::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::link_state::{Cut, LinkState};
+    use crate::history::recording::About;
+    use crate::history::timeline::{LinkChange, Sample};
+    use crate::judge::finding::Verdict;
+
+    /// n3 leads, and n1 takes this long for a duty.
+    fn answered(duty: Duty, took_ms: u64, error: Option<&str>) -> Recording {
+        let sample = |node: usize| Sample {
+            node,
+            member: node as u64,
+            leader: 3,
+            ..Sample::default()
+        };
+        Recording {
+            about: About {
+                server: "quorate 0.1.0".to_owned(),
+                election_timeout_ms: 300,
+                ..About::default()
+            },
+            samples: [1, 2, 3].map(sample).to_vec(),
+            roll_calls: vec![RollCallAnswer {
+                core: vec![1, 2],
+                node: 1,
+                duty,
+                asked: 1000,
+                ended: 1000 + took_ms * 1000,
+                error: error.map(str::to_owned),
+            }],
+            ..Recording::default()
+        }
+    }
+
+    #[test]
+    fn one_late_or_failing_member_fails_the_run() {
+        for duty in Duty::ALL {
+            let verdict = |ms, error| members(&answered(duty, ms, error)).verdict;
+            assert_eq!(verdict(5300, None), Verdict::Passed);
+            assert_eq!(verdict(5500, None), Verdict::Failed);
+            assert_eq!(verdict(100, Some("no leader")), Verdict::Failed);
+        }
+    }
+
+    #[test]
+    fn cut_link_to_the_leader_excuses_only_catching_up() {
+        let verdict = |duty, from, to| {
+            let mut recording = answered(duty, 9000, Some("no answer"));
+            let ways = vec![(from, to, LinkState::cut(Cut::Drop))];
+            recording.links.push(LinkChange { at: 0, ways });
+            members(&recording).verdict
+        };
+        assert_eq!(verdict(Duty::Converge, 3, 1), Verdict::Passed);
+        assert_eq!(verdict(Duty::Converge, 3, 2), Verdict::Failed);
+        assert_eq!(verdict(Duty::Write, 3, 1), Verdict::Failed);
+    }
+}
