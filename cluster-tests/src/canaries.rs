@@ -233,7 +233,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
     life_story_hunt("archive-stop-skips-rest"),
-    life_story_hunt("archive-trusts-listing"),
+    life_story_hunt("archive-trusts-listing").first_seed(4),
     light_hunt("slow-is-dead", &[Workload::Register], &["slow-sync-all"]),
     light_hunt(
         "unreachable-leader-stays",
@@ -247,8 +247,8 @@ pub(crate) const HUNTS: &[Hunt] = &[
     )
     .first_seed(11),
     repair_hunt("repair-forgets-vote"),
-    repair_hunt("repair-ends-early"),
-    repair_hunt("repair-never-resumes"),
+    repair_hunt("repair-ends-early").first_seed(7),
+    repair_hunt("repair-never-resumes").first_seed(16),
     simulated_hunt("held-call-never-released", &["isolate-follower"]),
     light_hunt(
         "stays-cut-off",

@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// The time before the first fault, once the clients have made progress.
 const CALM_MS: u64 = 100;
+/// Before this time, few members have a snapshot or a table that could be damaged.
+const DAMAGE_AFTER_MS: u64 = 4000;
 /// The minimum time after the last fault in a run that lingers.
 const RECOVERY_MS: u64 = 6000;
 /// A short run shortens its faults down to this.
@@ -159,6 +161,9 @@ impl<'a> ScheduleSpec<'a> {
         while !names.is_empty() {
             names.shuffle(random);
             for name in &names {
+                if name.starts_with(DAMAGE) {
+                    at = at.max(DAMAGE_AFTER_MS);
+                }
                 let mut turn = self.turn(name, at, share, random)?;
                 let over = turn.iter().map(Step::ends_ms).max().unwrap_or(at);
                 if !is_first_round && over > end {
