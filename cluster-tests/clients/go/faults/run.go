@@ -23,6 +23,8 @@ type run struct {
 	nameServers *nameServers
 	expiry      time.Time
 	all         []*member
+	// Whether doctor must name the cause at the end.
+	checksDoctor bool
 	// The roles just before the first fault.
 	leader, follower, otherFollower *member
 
@@ -39,7 +41,7 @@ type effect struct {
 }
 
 func measure(it situation, store, program string, checksDoctor bool) figures {
-	r := &run{network: newNetwork()}
+	r := &run{network: newNetwork(), checksDoctor: checksDoctor}
 	switch it.peers {
 	case hostNames:
 		r.nameServers = startNameServers()

@@ -104,7 +104,7 @@ var situations = []situation{
 	{"paused-quorum", "both followers are paused for 3 s", plain, func(r *run) {
 		length := 3 * time.Second
 		// That is exactly the least that doctor reports.
-		if *checksDoctor {
+		if r.checksDoctor {
 			length += time.Second
 		}
 		r.pause(length, r.follower, r.otherFollower)
