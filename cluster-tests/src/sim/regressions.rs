@@ -15,11 +15,9 @@ pub const DIR: &str = "cluster-tests/regressions";
 pub struct Regressions(Vec<(PathBuf, SavedRun)>);
 
 impl OpenFailure {
-    fn explains(&self, run: &Summary) -> bool {
-        let is_listed = |failure: &String| self.says.iter().any(|it| failure.contains(it));
+    fn explains(&self, run: &Summary, failure: &str) -> bool {
         run.fault_texts.iter().any(|it| it.contains(&self.needs))
-            && !run.failed.is_empty()
-            && run.failed.iter().all(is_listed)
+            && self.says.iter().any(|it| failure.contains(it))
     }
 }
 
@@ -42,11 +40,15 @@ impl Regressions {
         Ok(Self(runs))
     }
 
-    /// The name of the open failure that explains everything that went wrong in this run.
+    /// The name of an open failure that the run has met, if those explain everything that went wrong in it.
     pub fn known(&self, run: &Summary) -> Option<String> {
-        let explains = |saved: &SavedRun| saved.open.as_ref().is_some_and(|it| it.explains(run));
-        let (file, _) = self.0.iter().find(|(_, saved)| explains(saved))?;
-        Some(file.file_stem()?.to_string_lossy().into_owned())
+        let explaining = |failure: &String| {
+            let explains = |open: &OpenFailure| open.explains(run, failure);
+            let mut saved = self.0.iter();
+            saved.find(|(_, it)| it.open.as_ref().is_some_and(explains))
+        };
+        let all: Vec<_> = run.failed.iter().map(explaining).collect::<Option<_>>()?;
+        Some(all.first()?.0.file_stem()?.to_string_lossy().into_owned())
     }
 
     /// Replays every run. Returns whether each one passed, or failed only in the way that is on record.
@@ -75,7 +77,7 @@ impl Regressions {
                 None if summary.passed => println!("passed: {file}"),
                 // A run repeats exactly only on one build, so this can be luck.
                 Some(_) if summary.passed => println!("open, but passed; is it fixed? {file}"),
-                Some(open) if open.explains(&summary) => {
+                Some(_) if self.known(&summary).is_some() => {
                     println!("still open: {file}: {}", saved.about);
                 }
                 _ => {
@@ -108,12 +110,18 @@ mod tests {
             needs: "sector".to_owned(),
             says: vec!["has ended by itself".to_owned()],
         };
+        let saved = SavedRun {
+            open: Some(open),
+            ..SavedRun::default()
+        };
+        let list = Regressions(vec![("sector.json".into(), saved)]);
         let explains = |fault: &str, failed: &[&str]| {
-            open.explains(&Summary {
+            let known = list.known(&Summary {
                 fault_texts: [fault.to_owned()].into(),
                 failed: failed.iter().map(|it| (*it).to_owned()).collect(),
                 ..Summary::default()
-            })
+            });
+            known == Some("sector".to_owned())
         };
         let ended = "n1 has ended by itself";
         assert!(explains("a sector is bad", &[ended]));

@@ -41,7 +41,7 @@ pub struct SavedRun {
 pub struct OpenFailure {
     /// The run had a fault whose description contains this.
     pub needs: String,
-    /// Each of the run's failures contains one of these.
+    /// The failure's message contains one of these.
     pub says: Vec<String>,
 }
 
