@@ -61,7 +61,7 @@ pub struct Schedule {
 pub struct LastAct {
     /// The planned start. Membership changes in progress finish first.
     pub at_ms: u64,
-    /// The shortest length. The act goes on until its roll call is over.
+    /// The minimum duration. The act lasts longer if its roll call has not finished.
     pub for_ms: u64,
     /// A further fault for the members outside the majority.
     pub fault: Fault,

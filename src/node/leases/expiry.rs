@@ -146,14 +146,14 @@ impl Expiry {
             }
         };
         tokio::select! {
-                    biased;
-                    () = quorum_is_lost => {
-        reached("lease-clock-stopped");
-                        shared.keeper.lost_quorum(term);
-                        sleep(pause).await;
-                    }
-                    _ = shared.answer(&[], shared.time_limit) => {}
-                }
+            biased;
+            () = quorum_is_lost => {
+                reached("lease-clock-stopped");
+                shared.keeper.lost_quorum(term);
+                sleep(pause).await;
+            }
+            _ = shared.answer(&[], shared.time_limit) => {}
+        }
     }
 
     /// Revokes an expired lease. Always returns true, which lets `serve` distinguish it from a checkpoint.
