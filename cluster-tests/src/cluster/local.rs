@@ -84,6 +84,14 @@ pub struct Cluster {
     throttles: BTreeMap<usize, Throttle>,
 }
 
+/// A wrapper script's children must be gone too, or they could write into a directory that is being erased.
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.members.iter_mut().for_each(Process::signal_kill);
+        self.members.iter_mut().for_each(process::kill);
+    }
+}
+
 impl Cluster {
     /// Starts every member. Use [`Cluster::wait_serving`] to wait until they are ready.
     pub async fn start(spec: Spec) -> Result<Self> {
