@@ -229,7 +229,8 @@ part_sick-member() { needs_etcd; sick_member; }
 
 part doctor full alone "checks that quorate doctor names the cause first, in every situation of docs/faults.md"
 prepare_doctor() { needs_etcd; build_optimized; }
-part_doctor() { QUORATE_BIN="$OPTIMIZED/quorate" scripts/bench faults --store quorate --doctor --jobs 8; }
+# With more clusters than this, the machine itself delays round trips by 100 ms, and doctor rightly reports a slow link.
+part_doctor() { QUORATE_BIN="$OPTIMIZED/quorate" scripts/bench faults --store quorate --doctor --jobs "$((2 * $(nproc)))"; }
 
 part optimised full alone "compiles the release binaries"
 part_optimised() {
