@@ -216,7 +216,7 @@ impl Running {
     /// measurement.
     pub async fn wait_until_idle(&mut self) -> Result<()> {
         const SECOND: Duration = Duration::from_secs(1);
-        const RESTING: Duration = Duration::from_millis(200);
+        const RESTING: Duration = Duration::from_millis(100);
         until_ok("the servers to rest", CLUSTER_TIMEOUT * 10, async || {
             let before = self.spent()?.servers;
             tokio::time::sleep(SECOND).await;

@@ -93,6 +93,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             Unit::Seconds,
             gap.as_secs_f64(),
         );
+        servers.wait_until_idle().await?;
         limited::check(&mut servers, LIMIT, &format!("{change:?}"), &mut figures)?;
     }
     Ok(figures)
