@@ -6,8 +6,8 @@
 //!
 //! **The shipped binary has none of them.** They require the cargo feature `canaries`, which is off by default. That
 //! binary is called `quorate-canaries`, and its `--version` names the bug that `QUORATE_CANARY` planted. In every other
-//! build, [`planted`] is a constant `false`, so the buggy code is compiled out. Only this file and
-//! [`mark`](crate::mark) check the feature.
+//! build, [`planted`] is a constant `false`, so the buggy code is compiled out. Only this file,
+//! [`mark`](crate::mark) and [`knob`](crate::knob) check the feature.
 
 /// The bugs. Each comment describes the mistake and when it becomes visible.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -119,6 +119,8 @@ pub enum Canary {
     /// A forwarded write waits for the leader's response, although its own member has applied it. Seen when packets from
     /// the leader are lost for a few seconds.
     ReplyWaitsForLeader,
+    /// `doctor` counts every voter as one that can be lost. Seen when a member is killed on its advice while another is down.
+    DoctorCountsEveryone,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -205,6 +207,7 @@ mod choice {
         ("held-call-never-released", Canary::HeldCallNeverReleased),
         ("stays-cut-off", Canary::StaysCutOff),
         ("reply-waits-for-leader", Canary::ReplyWaitsForLeader),
+        ("doctor-counts-everyone", Canary::DoctorCountsEveryone),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

@@ -13,7 +13,7 @@
 //! | [`json_error`] | JSON errors without Rust type names |
 //! | [`commit`] | the commit that the program was built from |
 //! | [`canary`] | planted bugs |
-//! | [`mark`] | coverage marks for the simulation |
+//! | [`mark`] [`knob`] | coverage marks for the simulation; constants that it varies |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod canary;
@@ -22,6 +22,7 @@ pub mod config;
 pub mod connections;
 pub mod env;
 pub mod json_error;
+pub mod knob;
 pub mod mark;
 pub mod memory;
 pub mod sha256;

@@ -69,6 +69,7 @@ impl Node {
         let to_leader = LeaderLinks {
             batches: batch_links.clone(),
             rounds: round_links.clone(),
+            relays: links.clone(),
         };
         let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier, to_leader);
         let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
@@ -96,6 +97,7 @@ impl Node {
         tasks.spawn(recovery);
         tasks.spawn(availability.clone().follow());
         tasks.spawn(availability.clone().cover_relayed());
+        tasks.spawn(availability.clone().test_detours());
 
         // The parts that have no tasks.
         let hashes = Hashes {

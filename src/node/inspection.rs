@@ -3,7 +3,7 @@
 use super::availability::{Availability, AvailabilityWatch};
 use super::leases::Leases;
 use super::lifecycle::Running;
-use super::mtu_check::{MtuCheck, PADDING_BYTES};
+use super::mtu_check::MtuCheck;
 use super::replica::Replica;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -302,11 +302,10 @@ impl Inspector {
 
 /// Asks one member for its report. Also returns how long that took, even if it failed.
 async fn poll(member: NodeId, mut client: Client, is_padded: bool) -> (Observation, Duration) {
-    let mut request = Request::new(InspectRequest::default());
-    // HTTP/2's header compression can't shorten an X.
-    if is_padded && let Ok(padding) = "X".repeat(PADDING_BYTES).parse() {
-        request.metadata_mut().insert("quorate-padding", padding);
-    }
+    let request = match is_padded {
+        true => quorate_raft::padded(InspectRequest::default()),
+        false => Request::new(InspectRequest::default()),
+    };
     let begun = Instant::now();
     let answer = timeout(INSPECT_TIMEOUT, client.inspect(request)).await;
     let (response, took) = (

@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-/// More than a jumbo frame holds, and less than the peer port's limit for headers.
-pub(super) const PADDING_BYTES: usize = 9500;
 /// The number of small polls between two padded ones on a healthy link.
 const SMALL_POLLS: u32 = 4;
 /// Random packet loss can explain fewer failures than this.

@@ -77,6 +77,7 @@ pub use peer::liveness::PeerLiveness;
 pub use peer::locator::Locator;
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
+pub use peer::padding::padded;
 pub use peer::prober::probe;
 pub use peer::reply_rule::ReplyRule;
 pub use peer::reversal::{Reversal, Reversed};

@@ -153,12 +153,16 @@ impl<'a> ApiSide<'a> {
             if state.has_started() {
                 break;
             }
+            let is_protected = password.is_none() || node.replica.is_auth_enabled();
             if std::mem::replace(&mut before, state) != state {
                 shows_data = state == Availability::Stranded
-                    && (password.is_none() || node.replica.is_auth_enabled())
+                    && is_protected
                     && node.auth.has_current_auth().await;
             }
             match shows_data {
+                _ if is_protected && node.availability.detour().is_some() => {
+                    front.open_for_detour(&self.service, &self.site);
+                }
                 true => front.show_data(&self.service, &self.site),
                 false => front.show_progress(&self.site),
             }

@@ -124,6 +124,11 @@ impl Front {
         self.set(service, site, Admission::GoOnly);
     }
 
+    /// Admits all clients before the member has started, because a peer takes their calls.
+    pub(super) fn open_for_detour(&self, service: &EtcdService, site: &Site) {
+        self.set(service, site, Admission::All);
+    }
+
     pub(super) fn open(&self, service: &EtcdService, site: &Site) {
         self.set(service, site, Admission::All);
         for (what, address) in &self.addresses {

@@ -1,6 +1,7 @@
 //! Counts the memory of messages in flight, and makes large ones wait their turn.
 
 use super::{Budget, Pool, SMALL_BYTES};
+use crate::mark::reached;
 use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -176,6 +177,7 @@ impl Reservation {
         self.resize(0);
         self.has_waited = false;
         if !self.try_resize(bytes) {
+            reached("call-waits-for-memory");
             let memory = self.memory.clone();
             // A new limit can move the reservation to another pool.
             'queues: loop {

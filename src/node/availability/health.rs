@@ -34,7 +34,7 @@ pub(super) struct Observation {
     pub(super) leader: Leader,
     /// Whether a peer has reported a leader within [`Health::report_age_max`].
     pub(super) others_have_leader: bool,
-    /// Such a peer that votes, and to which all connections work.
+    /// Such a peer that votes, and to which all connections work, also for large calls.
     pub(super) detour: Option<NodeId>,
     pub(super) is_in_membership: bool,
     pub(super) disk: DiskState,
@@ -73,8 +73,15 @@ impl Health {
 
     /// An older report that a peer has a leader could predate a cluster-wide loss of the leader.
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
-        let leaderless = self.symptoms.leaderless;
-        leaderless.saturating_sub(election_timeout * ELECTIONS_MAX)
+        match self.symptoms.leaderless {
+            Duration::ZERO if self.verdict.is_starved() => Duration::MAX,
+            leaderless => leaderless.saturating_sub(election_timeout * ELECTIONS_MAX),
+        }
+    }
+
+    /// Whether a detour may be needed soon. Testing the peers early saves a round trip then.
+    pub(super) fn seeks_detour(&self) -> bool {
+        !self.symptoms.leaderless.is_zero() || self.verdict.is_starved()
     }
 
     /// `elapsed` is the time since the previous step, without pauses of the process. Only a [probe](Self::probed) can
@@ -108,7 +115,10 @@ impl Health {
         if next != now {
             self.enter(next, seen);
         }
-        self.verdict.detour = seen.detour.filter(|_| next == CutOff && is_lost);
+        let is_blocked = is_lost || (self.verdict.is_starved() && !is_new);
+        let needs_detour = is_blocked && !matches!(next, Serving | Relaying);
+        self.verdict.detour = seen.detour.filter(|_| needs_detour);
+        self.verdict.has_detoured |= self.verdict.detour.is_some();
     }
 
     /// A linearizable read has succeeded. It must have begun in the current state, or it could end a newer outage.
@@ -127,7 +137,10 @@ impl Health {
     fn enter(&mut self, next: Availability, seen: &Observation) {
         match next {
             Relaying => self.verdict.has_lagged = !seen.disk.is_on_standby,
-            Serving => (self.verdict.stuck, self.verdict.fault, self.symptoms) = Default::default(),
+            Serving => {
+                (self.verdict.stuck, self.verdict.fault, self.symptoms) = Default::default();
+                self.verdict.has_detoured = false;
+            }
             Starting | Stranded | CutOff => {}
         }
         if next != CutOff {
@@ -274,11 +287,18 @@ mod tests {
             ("probe left-out+bridged*6", Some(2)),
             ("probe left-out+bridged*6 left-out", None),
             ("probe left-out+bridged*6 probe", None),
-            ("probe starves+bridged*99", None),
-            ("left-out+bridged*99", None),
+            ("probe starves+bridged*21", None),
+            ("probe starves+bridged*99", Some(2)),
+            ("probe lags+bridged*99", None),
+            ("left-out+bridged*5", None),
+            ("left-out+bridged*6", Some(2)),
+            ("starves+bridged*99", Some(2)),
+            ("starves+bridged+new*99", None),
         ] {
             assert_eq!(after(story).detour, detour, "{story}");
         }
+        assert!(after("left-out+bridged*6 alone well").has_detoured);
+        assert!(!after("left-out+bridged*6 probe").has_detoured);
     }
 
     #[test]

@@ -2,8 +2,9 @@
 //!
 //! This module decides which requests a member can serve, and rejects the others. The client ports and the relay to the
 //! leader follow its decision. [`monitor`] observes the member, and the pure rules in [`symptoms`] and [`health`] turn
-//! that into a [`verdict`].
+//! that into a [`verdict`]. [`detours`] finds the peers that could take its calls.
 
+mod detours;
 mod health;
 mod monitor;
 mod symptoms;
@@ -14,10 +15,13 @@ pub use verdict::Availability;
 use super::NodeError;
 use super::barrier::Barrier;
 use super::replica::Replica;
+use detours::Detours;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Links, Stopwatch};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -38,6 +42,7 @@ const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
 pub(super) struct LeaderLinks {
     pub(super) batches: Links,
     pub(super) rounds: Links,
+    pub(super) relays: Links,
 }
 
 /// Counts the responses that this member relayed from the leader. They can reflect a newer revision than its own state.
@@ -54,6 +59,9 @@ pub struct AvailabilityWatch {
     verdict: watch::Sender<Verdict>,
     relayed: watch::Sender<Relayed>,
     to_leader: LeaderLinks,
+    detours: Detours,
+    /// How many checks have found a leader. A stream checks less often, and would miss leaders that come and go.
+    leader_sightings: AtomicU64,
     recovered: watch::Receiver<bool>,
 }
 
@@ -75,6 +83,8 @@ impl AvailabilityWatch {
             verdict: watch::Sender::default(),
             relayed: watch::Sender::default(),
             to_leader,
+            detours: Detours::default(),
+            leader_sightings: AtomicU64::default(),
             recovered,
         };
         (Arc::new(availability), recovery)
@@ -123,6 +133,19 @@ impl AvailabilityWatch {
     /// The peer that takes this member's calls while the leader is out of reach.
     pub fn detour(&self) -> Option<NodeId> {
         self.verdict.borrow().detour
+    }
+
+    /// Returns once this member no longer sends calls to `peer`, and that peer has stopped responding. Calls that are still
+    /// waiting there would otherwise wait for as long as it is paused.
+    pub async fn abandons(&self, peer: NodeId) {
+        let meter = self.to_leader.relays.meters().of(peer);
+        loop {
+            sleep(self.replica.consensus.timers().election / 2).await;
+            let route = self.detour().or(self.replica.raft_status().leader);
+            if route != Some(peer) && !(meter.is_active() && meter.is_reachable()) {
+                return reached("relayed-call-abandoned");
+            }
+        }
     }
 
     /// Returns once a call has a chance, here or through another member.
@@ -201,6 +224,8 @@ impl AvailabilityWatch {
                     || verdict.detour.is_some()
                     || self.lags_relayed_responses()
             }
+            // Its state can be older than the responses that it has relayed, and may not even have the users yet.
+            Starting | Stranded if verdict.has_detoured => return true,
             // If the disk is full now, it probably was before the restart too, so the member may have missed entries.
             Starting | Stranded => self.replica.consensus.disk_space() != DiskSpace::Enough,
         };
@@ -273,10 +298,12 @@ impl AvailabilityWatch {
         let limit =
             || consensus.election_duration().max(LEADERLESS_PERIOD_MIN) * LEADERLESS_PERIODS_MAX;
         let (mut stopwatch, mut waited) = (Stopwatch::start(interval), Duration::ZERO);
+        let mut sightings = self.leader_sightings.load(Relaxed);
         while waited < limit() {
             sleep(interval).await;
             waited += stopwatch.lap();
-            if self.replica.has_leader() || self.detour().is_some() {
+            let before = std::mem::replace(&mut sightings, self.leader_sightings.load(Relaxed));
+            if sightings != before || self.replica.has_leader() || self.detour().is_some() {
                 waited = Duration::ZERO;
             }
         }

@@ -12,6 +12,7 @@ use quorate_base::types::Position;
 use quorate_raft::{DiskSpace, Lane, LeaderHint, Links, Stopwatch};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -29,6 +30,9 @@ impl AvailabilityWatch {
             while health.verdict().state == state {
                 health.step(stopwatch.lap(), &self.observe(&health));
                 self.publish(health.verdict());
+                if self.replica.has_leader() {
+                    self.leader_sightings.fetch_add(1, Relaxed);
+                }
                 if health.verdict().state != state {
                     break;
                 }
@@ -53,8 +57,11 @@ impl AvailabilityWatch {
         let report_age = health.report_age_max(self.election());
         let led = consensus.peers_with_leader(report_age);
         let meters = self.to_leader.batches.meters();
+        let voters = status.voters.iter().copied();
+        let candidates = voters.filter(|node| *node != me && health.seeks_detour());
+        self.detours.set_candidates(candidates.collect());
         let usable = led.iter().filter(|(node, report)| {
-            status.voters.contains(node)
+            self.detours.is_open(*node)
                 && meters.of(*node).is_reachable()
                 && status
                     .leader
@@ -121,10 +128,6 @@ impl AvailabilityWatch {
     }
 
     fn can_call_leader(&self) -> bool {
-        // Planted bug: followers go by heartbeats alone too. Otherwise their clients move to the leader, and rarely notice.
-        if planted(Canary::UnreachableLeaderStays) {
-            return true;
-        }
         let LeaderHint::Other(leader, member) = self.replica.leader_watch().hint() else {
             return true;
         };

@@ -5,7 +5,7 @@ use quorate_base::types::NodeId;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Availability {
-    /// Has not caught up with a quorum since the process started. Serves nothing.
+    /// Has not caught up with a quorum since the process started. Serves nothing itself, but can take a detour.
     #[default]
     Starting,
     /// Like `Starting`, but the member has found no leader. Operators can still read its data.
@@ -31,7 +31,7 @@ impl Availability {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteFault {
     Disconnected,
-    /// The link from the leader delivers no entries. Relayed calls would get lost on the same link.
+    /// The link from the leader delivers no entries. Relayed calls may get lost on the same link.
     Starved,
     /// An entry in this member's log has been uncommitted for longer than the request timeout.
     CommitOverdue,
@@ -53,8 +53,10 @@ pub(super) struct Verdict {
     pub(super) fault: Option<WriteFault>,
     /// Why this member's streams get no more events while those of other members still do.
     pub(super) stuck: Option<NodeError>,
-    /// A peer that has a leader while this member is `CutOff`, and can take its calls.
+    /// A peer that has a leader while this member has none or is starved, and can take its calls.
     pub(super) detour: Option<NodeId>,
+    /// Whether the member has had a detour since it was last `Serving`.
+    pub(super) has_detoured: bool,
     /// Whether the member has been `Relaying` or on standby since it was last `Serving`.
     pub(super) has_relayed: bool,
     /// Whether the member last started relaying because it lagged, rather than because its disk was full.

@@ -55,16 +55,16 @@ impl Membership {
         liveness.connected_for(member).is_some()
     }
 
-    /// The connection for relaying calls to the leader, or to a peer that reaches it. Waits if an election is in progress,
+    /// The peer that takes relayed calls, and the connection to it: the leader, or a detour. Waits if an election is in progress,
     /// or if this member is still handing over leadership.
-    pub async fn relay_channel(&self) -> Option<RelayChannel> {
+    pub async fn relay_channel(&self) -> Option<(NodeId, RelayChannel)> {
+        if let Some(peer) = self.availability.detour() {
+            let links = self.links.to(peer, &MemberNode::default()).ok()?;
+            return links.works(Lane::Relay).then(|| (peer, links.relay()));
+        }
         // The link that loses entries would lose calls too, and leave their outcome unknown.
         if self.availability.is_starved() {
             return None;
-        }
-        if let Some(peer) = self.availability.detour() {
-            let links = self.links.to(peer, &MemberNode::default()).ok()?;
-            return links.works(Lane::Relay).then(|| links.relay());
         }
         let election = self.replica.consensus.election_duration();
         let mut leaders = self.replica.consensus.leader_watch();
@@ -72,7 +72,7 @@ impl Membership {
             loop {
                 if let LeaderHint::Other(leader, member) = leaders.hint() {
                     let links = self.links.to(leader, &member).ok()?;
-                    return (!links.is_silent(Lane::Relay)).then(|| links.relay());
+                    return (!links.is_silent(Lane::Relay)).then(|| (leader, links.relay()));
                 }
                 leaders.changed(election).await;
             }

@@ -1,6 +1,7 @@
 //! The types of the log's interface.
 
 use bytes::Bytes;
+use quorate_base::knob::Knob;
 use quorate_base::types::Position;
 use std::io;
 
@@ -96,7 +97,7 @@ pub struct LogOptions {
 impl Default for LogOptions {
     fn default() -> Self {
         Self {
-            segment_bytes: 16 << 20,
+            segment_bytes: Knob::SegmentBytes.or(16 << 20),
             cache_bytes: 16 << 20,
         }
     }

@@ -4,6 +4,7 @@ use super::links::Links;
 use crate::consensus::facade::Consensus;
 use crate::type_config::MemberNode;
 use futures_util::future::join_all;
+use quorate_base::knob::Knob;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_store::mvcc::{FeatureLevel, feature_level};
@@ -12,6 +13,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+
+/// The highest level that this member reports.
+pub(super) fn supported() -> FeatureLevel {
+    Knob::FeatureLevel.or(feature_level::KNOWN)
+}
 
 impl Consensus {
     /// The highest level that each voter and learner supports, or `None` for a member that doesn't respond. Returns
@@ -26,7 +32,7 @@ impl Consensus {
         let answers = members.map(|(node, member)| async move {
             let is_me = *node == links.me().node;
             let known = match is_me {
-                true => Some(feature_level::KNOWN),
+                true => Some(supported()),
                 false => ask(links, *node, member, wait_max).await,
             };
             (*node, known)

@@ -93,7 +93,7 @@ impl PeerLinks {
         &self.shared.health[lane as usize]
     }
 
-    pub(super) fn client(&self, lane: Lane) -> Client {
+    pub fn client(&self, lane: Lane) -> Client {
         match lane {
             Lane::Control => self.control.clone(),
             Lane::Entries => self.entries.clone(),

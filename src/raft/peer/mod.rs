@@ -36,6 +36,7 @@ pub(super) mod members;
 pub(super) mod meters;
 pub(super) mod network;
 pub(super) mod network_factory;
+pub(super) mod padding;
 mod probe_history;
 pub(super) mod prober;
 mod pulse;

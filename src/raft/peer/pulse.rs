@@ -23,8 +23,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
 const PULSE_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,6 +34,8 @@ const PULSE_BYTES_MIN: u64 = 256;
 const REDIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The retry interval after a peer has rejected the call, as older releases do. The connection stays open anyway.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(2);
+/// The connection that carries orders also carries a probe every second.
+const QUIET_MAX: Duration = Duration::from_millis(1200);
 /// The interval between checks for new members and addresses.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -55,12 +56,36 @@ pub(super) fn pulses(connection: Arc<ConnectionTraffic>) -> Pulses {
 }
 
 /// The call ends with the orders, so that its caller makes a new offer.
-pub(super) fn with_orders(pulses: Pulses, orders: mpsc::Receiver<PulseResponse>) -> Pulses {
+///
+/// Orders are dropped while nothing arrives on the connection. The caller's watchdog would take them for signs of life, and
+/// keep a connection that works in one direction only.
+pub(super) fn with_orders(
+    pulses: Pulses,
+    orders: mpsc::Receiver<PulseResponse>,
+    connection: Arc<ConnectionTraffic>,
+) -> Pulses {
+    let start = (orders, connection.bytes_received(), Instant::now());
+    let orders = stream::unfold(start, move |(mut orders, mut seen, mut since)| {
+        let connection = connection.clone();
+        async move {
+            loop {
+                let order = timeout(PULSE_INTERVAL, orders.recv()).await;
+                let received = connection.bytes_received();
+                if std::mem::replace(&mut seen, received) != received {
+                    since = Instant::now();
+                }
+                match order {
+                    Ok(None) => return None,
+                    Ok(Some(order)) if since.elapsed() < QUIET_MAX => {
+                        return Some((Ok(order), (orders, seen, since)));
+                    }
+                    Ok(Some(_)) | Err(_) => {}
+                }
+            }
+        }
+    });
     let end = stream::iter([Err(Status::aborted("the offer was replaced"))]);
-    Box::pin(stream::select(
-        pulses,
-        ReceiverStream::new(orders).map(Ok).chain(end),
-    ))
+    Box::pin(stream::select(pulses, orders.chain(end)))
 }
 
 impl Links {

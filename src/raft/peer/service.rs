@@ -33,7 +33,6 @@ use quorate_base::types::{ClusterId, NodeId, Position};
 use quorate_proto::peer;
 use quorate_proto::peer::hello_response::Disk;
 use quorate_proto::peer::peer_server::{Peer, PeerServer};
-use quorate_store::mvcc::feature_level;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -378,7 +377,8 @@ impl Peer for PeerService {
         request: Request<peer::PulseRequest>,
     ) -> Result<Response<Self::PulseStream>, Status> {
         let caller = self.caller(&request).await?;
-        let mut pulses = pulse::pulses(connection_of(&request).cloned().unwrap_or_default());
+        let connection = connection_of(&request).cloned().unwrap_or_default();
+        let mut pulses = pulse::pulses(connection.clone());
         if request.get_ref().offers_reversal {
             let process = Source::of(request.metadata()).process;
             let orders = self.shared.locator.accept_offer(
@@ -386,7 +386,7 @@ impl Peer for PeerService {
                 process,
                 request.extensions().get().copied(),
             )?;
-            pulses = pulse::with_orders(pulses, orders);
+            pulses = pulse::with_orders(pulses, orders, connection);
         }
         Ok(Response::new(pulses))
     }
@@ -571,18 +571,19 @@ impl Peer for PeerService {
             .map(|it| it.log().state())
             .and_then(|log| log.last.or(log.purged))
             .or(self.shared.stored_end.get().copied());
-        Ok(Response::new(peer::HelloResponse {
+        let response = Response::new(peer::HelloResponse {
             known_incarnation: caller.known.unwrap_or(0),
             incarnation: self.shared.pins.me().incarnation,
             origin: self.shared.pins.origin(),
             has_joined_restore: self.shared.pins.attempt().is_some(),
-            level: feature_level::KNOWN,
+            level: super::levels::supported(),
             disk: disk_space.map_or(Disk::HasRoom, Disk::from).into(),
             last_log: last_log.map(wire::position_to_proto),
             process: self.shared.pins.process(),
             moved: self.shared.locator.moved(),
             report: consensus.map(Consensus::report),
-        }))
+        });
+        Ok(super::padding::echo(&request, response))
     }
 
     async fn marks(

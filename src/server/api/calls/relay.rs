@@ -20,7 +20,8 @@ use http::uri::PathAndQuery;
 use hyper::body::Incoming;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
-use quorate_base::types::OWN_FORMAT;
+use quorate_base::types::{NodeId, OWN_FORMAT};
+use quorate_raft::RelayChannel;
 use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
 use std::error::Error;
 use std::sync::Arc;
@@ -50,6 +51,7 @@ const HEADER_BYTES_MAX: usize = 12 << 10;
 
 pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A cheap call that changes nothing, and that only users with the root role can make.
 const WRITERS: &str = "/quorate.v1.Insight/Writers";
@@ -189,31 +191,45 @@ impl EtcdService {
         headers: &HeaderMap,
         question: &Bytes,
     ) -> Result<Encoded, Status> {
-        let mut answers = self
-            .call_leader(path, headers, stream::iter([Encoded(question.clone())]))
-            .await?;
-        let answer = answers
-            .message()
-            .await
-            .map_err(|status| for_client(&status))?;
-        // Dropping the stream before its end would reset it.
-        answers.trailers().await.ok();
-        self.inner.node.availability.note_relayed();
-        answer.ok_or_else(status::connection_lost)
+        let (peer, channel) = self.route().await?;
+        let ask = async {
+            let questions = stream::iter([Encoded(question.clone())]);
+            let mut answers = self.call_leader(channel, path, headers, questions).await?;
+            let answer = answers
+                .message()
+                .await
+                .map_err(|status| for_client(&status))?;
+            // Dropping the stream before its end would reset it.
+            answers.trailers().await.ok();
+            self.inner.node.availability.note_relayed();
+            answer.ok_or_else(status::connection_lost)
+        };
+        // A paused peer may still report the outcome of a write, so only calls that can be repeated give up on it.
+        let can_repeat = matches!(path, RANGE | KEEP_ALIVE);
+        tokio::select! {
+            biased;
+            answer = ask => answer,
+            () = self.inner.node.availability.abandons(peer), if can_repeat => Err(status::connection_lost()),
+        }
+    }
+
+    /// The peer that takes this member's calls at the moment, and the connection to it.
+    pub(super) async fn route(&self) -> Result<(NodeId, RelayChannel), Status> {
+        if self.has_detour() {
+            reached("call-takes-detour");
+        }
+        let route = self.inner.node.membership.relay_channel().await;
+        route.ok_or_else(|| self.not_relayed())
     }
 
     pub(super) async fn call_leader(
         &self,
+        channel: RelayChannel,
         path: &'static str,
         headers: &HeaderMap,
         questions: impl Stream<Item = Encoded> + Send + 'static,
     ) -> Result<Streaming<Encoded>, Status> {
-        if self.has_detour() {
-            reached("call-takes-detour");
-        }
-        let channel = self.inner.node.membership.relay_channel().await;
-        let mut leader = Grpc::new(channel.ok_or_else(|| self.not_relayed())?)
-            .max_decoding_message_size(usize::MAX);
+        let mut leader = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         let passed = headers
             .iter()
             .filter(|(name, _)| CLIENT_HEADERS.contains(&name.as_str()));

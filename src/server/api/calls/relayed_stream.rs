@@ -21,12 +21,12 @@ impl Call {
         let (service, path) = (&self.service, self.rpc.path);
         if self.rpc.kind != Kind::BidiStream {
             let message = messages.next_bytes().await?;
-            let open = || {
-                service.call_leader(
-                    path,
-                    &headers,
-                    tokio_stream::iter(message.clone().map(Encoded)),
-                )
+            let open = || async {
+                let (_, channel) = service.route().await?;
+                let questions = tokio_stream::iter(message.clone().map(Encoded));
+                service
+                    .call_leader(channel, path, &headers, questions)
+                    .await
             };
             return self
                 .pass_on(self.holding(open).await, &headers, replies)
@@ -40,10 +40,23 @@ impl Call {
             Ok(())
         };
         let answer = async {
-            let opened = service
-                .call_leader(path, &headers, ReceiverStream::new(asked))
-                .await;
-            self.pass_on(opened, &headers, replies).await
+            let (peer, channel) = match service.route().await {
+                Ok(route) => route,
+                Err(status) => return self.pass_on(Err(status), &headers, replies).await,
+            };
+            let passed = async {
+                let questions = ReceiverStream::new(asked);
+                let opened = service
+                    .call_leader(channel, path, &headers, questions)
+                    .await;
+                self.pass_on(opened, &headers, replies).await
+            };
+            tokio::select! {
+                biased;
+                ended = passed => ended,
+                // The client opens a new stream, which goes to the new leader.
+                () = self.node().availability.abandons(peer), if !self.must_stay_open() => Err(status::connection_lost()),
+            }
         };
         tokio::select! {
             Err(status) = ask => Err(status),

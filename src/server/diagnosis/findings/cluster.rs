@@ -4,6 +4,7 @@ use crate::diagnosis::frame::{Frame, MemberState, id_text};
 use crate::diagnosis::health::STALLED_AFTER_MS;
 use crate::diagnosis::text::{agreeing, listed};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
+use quorate_base::canary::{Canary, planted};
 use quorate_base::types::{HexId, NodeId};
 use quorate_node::Member;
 use quorate_proto::peer::condition::Service;
@@ -184,6 +185,9 @@ impl<'a> Cluster<'a> {
     /// How many more voters can fail, whichever they are. If `n` fail, one of the `n + 1` best-connected voters
     /// remains, and it loses at most `n` votes.
     pub(super) fn spare(self) -> usize {
+        if planted(Canary::DoctorCountsEveryone) {
+            return self.votes(|_| true).saturating_sub(self.majority());
+        }
         let healthy = self.having(|it| it.evidence.votes && self.trouble(it).is_none());
         let reach = |state| {
             healthy
