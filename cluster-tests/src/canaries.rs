@@ -196,7 +196,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     Hunt {
-        quick: (12, 5),
+        quick: (21, 5),
         ..hunt(
             "proposed-again-early",
             &[Workload::Register, Workload::Set],
@@ -229,7 +229,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     },
     // A leader that is partitioned still appends to its log for a moment.
     archive_hunt("archive-uncommitted", &["isolate-leader"]).first_seed(4),
-    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(3),
+    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(4),
     // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
     life_story_hunt("archive-stop-skips-rest"),
@@ -239,23 +239,26 @@ pub(crate) const HUNTS: &[Hunt] = &[
         "unreachable-leader-stays",
         &[Workload::Register],
         &["closed-port-leader"],
-    ),
+    )
+    .first_seed(6),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
         &["lost-packets-follower"],
     )
-    .first_seed(11),
-    repair_hunt("repair-forgets-vote"),
-    repair_hunt("repair-ends-early").first_seed(7),
-    repair_hunt("repair-never-resumes").first_seed(16),
+    .first_seed(12),
+    repair_hunt("repair-forgets-vote").first_seed(4),
+    repair_hunt("repair-ends-early").first_seed(9),
+    repair_hunt("repair-never-resumes").first_seed(19),
     simulated_hunt("held-call-never-released", &["isolate-follower"]),
     light_hunt(
         "stays-cut-off",
         &[Workload::Register],
         &["isolate-follower"],
     ),
-    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(13),
+    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(18),
+    // Only some seeds ask `doctor`.
+    simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
     Hunt {
         nodes: Some(5),
         rate: 20,

@@ -129,6 +129,14 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
         Box::pin(async move { bail!("n{node}: only the simulation can fail reads") })
     }
 
+    /// Takes an image of each member's disk, for [`Self::roll_back`].
+    fn keep_images(&mut self) {}
+
+    /// Replaces a stopped member's disk with its image. Returns a description.
+    fn roll_back(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move { bail!("n{node}: only the simulation has images of disks") })
+    }
+
     /// Replaces the traps. Real processes ignore them.
     fn set_traps(&mut self, _: &[Trap]) {}
 

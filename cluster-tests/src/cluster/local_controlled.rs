@@ -46,6 +46,8 @@ impl ControlledCluster for Cluster {
             Fault::Damage { .. } if !self.data_dir(1).join("member/log").exists() => {
                 "only Quorate's files can be damaged"
             }
+            Fault::OverQuota | Fault::Greedy => "only the simulation sets small limits",
+            Fault::OldDisk => "only the simulation has images of disks",
             Fault::Diverge => "only the simulation can edit a state",
             Fault::DamageRunning { .. } | Fault::BadSector => {
                 "only the simulation has this kind of damage"

@@ -81,6 +81,12 @@ pub struct About {
     /// The members started on an older version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_upgrade: bool,
+    /// The lowest feature level that a simulated member reported, if it was an older one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub old_level: Option<u32>,
+    /// The members compact by themselves, and retain this much history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auto_compaction_ms: Option<u64>,
     /// Set if the cluster can have other clients. The recording has only the keys under the prefix, without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Namespace>,

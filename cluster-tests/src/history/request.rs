@@ -38,6 +38,8 @@ pub enum Kind {
     Watch,
     /// A put by another client, which knows one endpoint and never retries.
     PlainPut,
+    /// An undo that reported success, by a third client. An error says what it left wrong.
+    Undo,
 }
 
 impl Request {
@@ -53,6 +55,7 @@ impl Kind {
     pub fn failure(self) -> &'static str {
         match self {
             Self::Put | Self::PlainPut => "A put failed",
+            Self::Undo => "An undo left a wrong value",
             Self::Get => "A get failed",
             Self::Event => "A watch fell behind",
             Self::Lease => "A lease was lost",

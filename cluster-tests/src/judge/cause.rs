@@ -44,6 +44,7 @@ const JUDGES: &[(Cause, &[&str])] = &[
             "end-state",
             "append",
             "compaction",
+            "undo",
         ],
     ),
     (Cause::Watch, &["watch"]),

@@ -1,12 +1,14 @@
 //! Checks that a revision is readable until it is compacted, and not afterward.
 //!
-//! - A read or a compaction is rejected as compacted only if a compaction that covers its revision had been requested.
+//! - A read or a compaction is rejected as compacted only if a compaction that covers its revision had been requested,
+//!   or if automatic compaction is on and the revision is older than its retention.
 //! - A revision that a client has seen is not rejected as a future revision.
 //! - Once a compaction is acknowledged, reads of earlier revisions are rejected, because their results could be wrong.
 //!
 //! The oracle checks the contents of reads at old revisions. The watch judge checks that watches are canceled
 //! correctly.
 
+use super::auto_compaction;
 use super::case::Case;
 use super::finding::{Finding, Violation};
 use super::oracle::realtime::floors;
@@ -23,8 +25,8 @@ const SHOWN: usize = 3;
 type Compaction = (i64, u64, Option<u64>, usize);
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
-    let compactions = compactions(case);
-    if compactions.is_empty() {
+    let (compactions, automatic) = (compactions(case), auto_compaction::allowed(case.recording));
+    if compactions.is_empty() && automatic.is_empty() {
         return vec![Finding::not_applicable(
             NAME,
             PROMISE,
@@ -43,7 +45,11 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         let wrong = match &operation.outcome {
             Outcome::Refused(why) if why.contains(COMPACTED) => {
                 refused += 1;
+                let needed = revision + i64::from(is_read);
+                let is_automatic = (automatic.iter())
+                    .any(|(at, earliest)| *at >= needed && *earliest <= operation.completed);
                 wrong_rejection(operation, number, revision, is_read, &compactions)
+                    .filter(|_| !is_automatic)
             }
             Outcome::Refused(why) if why.contains(FUTURE) => {
                 let floor = floors.get(number).copied().unwrap_or_default();

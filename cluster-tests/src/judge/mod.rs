@@ -19,6 +19,7 @@
 //! | [`lock`] | guarded writes happen in the order of their fencing tokens |
 //! | [`users`] | a request is allowed exactly when the user has permission |
 //! | [`compaction`] | a revision is readable until it is compacted |
+//! | [`undo`] | an undo restores the values of its target revision |
 //! | [`liveness`] | the cluster serves while a majority can talk, and soon after each fault |
 //! | [`clients`] | a client that knows all endpoints is served as long as a majority can write |
 //! | [`raft`] | one leader per term, terms and indexes never decrease, and indexes are consistent |
@@ -28,6 +29,7 @@
 //! all writes) and [`finding`].
 
 pub mod append;
+mod auto_compaction;
 pub mod case;
 pub mod cause;
 pub mod clients;
@@ -44,6 +46,7 @@ pub mod oracle;
 pub mod raft;
 pub mod serializable;
 pub mod set;
+pub mod undo;
 pub mod users;
 pub mod watch;
 pub mod withheld;
@@ -71,6 +74,7 @@ pub const JUDGES: &[Judge] = &[
     lock::judge,
     compaction::judge,
     users::judge,
+    |case| vec![undo::judge(case.recording)],
     |case| vec![liveness::during(case.recording)],
     |case| vec![liveness::recovery(case.recording)],
     |case| vec![liveness::deposed(case.recording)],
@@ -94,7 +98,7 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
     if liveness::has_no_copy(recording) {
         for finding in findings
             .iter_mut()
-            .filter(|it| it.judge.starts_with("liveness"))
+            .filter(|it| it.judge.starts_with("liveness") || it.judge == "coverage-faults")
         {
             *finding = Finding::not_applicable(&finding.judge, &finding.promise, liveness::NO_COPY);
         }

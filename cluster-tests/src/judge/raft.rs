@@ -104,12 +104,23 @@ pub fn one_leader(recording: &Recording) -> Finding {
     )
 }
 
+/// Whether the member's disk was replaced with an old image between two of its samples.
+fn was_rolled_back(recording: &Recording, before: &Sample, after: &Sample) -> bool {
+    recording.windows.iter().any(|it| {
+        it.fault == Fault::OldDisk
+            && it.struck.contains(&after.node)
+            && before.at <= it.ended
+            && it.began <= after.at
+    })
+}
+
 pub fn terms_rise(recording: &Recording) -> Finding {
     let mut last: BTreeMap<usize, &Sample> = BTreeMap::new();
     let mut violations = Vec::new();
     for sample in &recording.samples {
         if let Some(before) = last.insert(sample.node, sample)
             && sample.term < before.term
+            && !was_rolled_back(recording, before, sample)
         {
             violations.push(violation(
                 sample,
@@ -158,7 +169,7 @@ pub fn order(recording: &Recording) -> Finding {
             "purged entries it had not applied",
         );
         check(
-            sample.applied <= sample.committed,
+            sample.applied <= sample.committed || commits(&recording.samples, at),
             "applied uncommitted entries",
         );
         check(
@@ -188,6 +199,14 @@ pub fn order(recording: &Recording) -> Finding {
         ),
         violations,
     )
+}
+
+/// Whether the member's next sample shows the applied entries as committed. A member reads its applied index from its state,
+/// but its commit index from openraft's metrics, which are published a moment later.
+fn commits(samples: &[Sample], at: usize) -> bool {
+    let sample = &samples[at];
+    let next = samples[at + 1..].iter().find(|it| it.node == sample.node);
+    next.is_some_and(|it| it.boot == sample.boot && it.committed >= sample.applied)
 }
 
 /// Whether the sample at index `at` was taken during a snapshot installation. The state is replaced first and the log a

@@ -55,6 +55,7 @@ pub fn family(fault: &Fault) -> &'static str {
         | Fault::Damage { .. }
         | Fault::DamageRunning { .. }
         | Fault::BadSector
+        | Fault::OldDisk
         | Fault::Diverge
         | Fault::RollingRestart
         | Fault::CatchUp { .. } => "crash",
@@ -62,6 +63,8 @@ pub fn family(fault: &Fault) -> &'static str {
         | Fault::Throttle { .. }
         | Fault::SlowConsumers { .. }
         | Fault::Defragment
+        | Fault::OverQuota
+        | Fault::Greedy
         | Fault::Disk { .. }
         | Fault::Clock { .. } => "pause",
         Fault::Members { .. } | Fault::Transfer { .. } | Fault::Bounce { .. } => "change",
@@ -159,6 +162,9 @@ pub(super) fn label(window: &Window) -> String {
         Fault::Damage { .. } | Fault::DamageRunning { .. } | Fault::BadSector | Fault::Diverge => {
             "damage".to_owned()
         }
+        Fault::OldDisk => "old disk".to_owned(),
+        Fault::OverQuota => "over quota".to_owned(),
+        Fault::Greedy => "greedy clients".to_owned(),
         Fault::Defragment => "defragment".to_owned(),
         Fault::Nothing => "nothing".to_owned(),
         Fault::Clock { .. } => "wrong clock".to_owned(),

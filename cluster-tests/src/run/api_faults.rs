@@ -1,12 +1,13 @@
 //! Faults that use the API: membership changes, leadership transfers, slow consumers and large values.
 
+use super::overload;
 use super::target_cluster::TargetCluster;
 use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::member_client::MemberClient;
 use crate::namespace;
 use crate::schedule::fault::{Change, Fault};
 use crate::schedule::roles::Roles;
-use crate::workload::client::{DEADLINE, Members};
+use crate::workload::client::{ClientContext, DEADLINE, Members};
 use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -46,6 +47,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct ApiFaults {
     shared: Shared,
+    context: ClientContext,
     joined: mpsc::Receiver<usize>,
 }
 
@@ -81,15 +83,16 @@ impl ApiFault {
 }
 
 impl ApiFaults {
-    pub fn new(target: &Arc<TargetCluster>, members: &Members) -> Self {
+    pub fn new(target: &Arc<TargetCluster>, context: &ClientContext) -> Self {
         let (sender, joined) = mpsc::channel(JOINED_MAX);
         Self {
             shared: Shared {
                 target: Arc::clone(target),
-                members: members.clone(),
+                members: context.members.clone(),
                 leaving: Arc::default(),
                 joined: sender,
             },
+            context: context.clone(),
             joined,
         }
     }
@@ -131,6 +134,14 @@ impl ApiFaults {
             }),
             Fault::SlowConsumers { watchers } => Some(ApiFault {
                 task: tokio::spawn(shared.consume_slowly(watchers)),
+                finite: false,
+            }),
+            Fault::OverQuota => Some(ApiFault {
+                task: tokio::spawn(overload::exceed_quota(self.context.clone())),
+                finite: true,
+            }),
+            Fault::Greedy => Some(ApiFault {
+                task: tokio::spawn(overload::be_greedy(self.context.clone())),
                 finite: false,
             }),
             Fault::Defragment => Some(ApiFault {

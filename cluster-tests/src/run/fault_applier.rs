@@ -118,6 +118,7 @@ impl FaultApplier {
                 cluster.damage(node, what, how, random).await
             }
             Fault::BadSector => cluster.spoil_sector(node).await,
+            Fault::OldDisk => cluster.roll_back(node).await,
             _ => cluster.diverge(node).await,
         }
     }

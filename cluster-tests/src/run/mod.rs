@@ -14,6 +14,7 @@
 //! | [`fault_applier`] | applies the active faults to links, processes, disks and clocks |
 //! | `fault_text` | describes a fault's effect on this cluster |
 //! | [`api_faults`] | faults that use the API: membership changes, transfers, slow consumers |
+//! | `overload` | clients that exceed the quota or a memory limit |
 //! | [`operator`] | disarms the NOSPACE alarm once there is disk space again |
 //! | [`final_state`] | each member's state at the end |
 //! | [`progress`] | progress output for a terminal or a file |
@@ -34,6 +35,7 @@ pub mod load;
 pub mod matrix;
 pub mod moving;
 pub mod operator;
+mod overload;
 pub mod plan;
 pub mod progress;
 pub mod roll_call;

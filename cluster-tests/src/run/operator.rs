@@ -86,7 +86,7 @@ impl Operator {
 }
 
 /// Disarms the alarm until no member raises it any more.
-async fn disarm(members: Members, kind: AlarmType) -> Result<()> {
+pub(super) async fn disarm(members: Members, kind: AlarmType) -> Result<()> {
     let begun = Instant::now();
     let mut quiet_since = begun;
     let mut last = String::new();

@@ -2,7 +2,9 @@
 
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
-use super::kind::{AT_MARKS, DIVERGE, Expectation, Nemesis, REPAIRS, StepPattern};
+use super::kind::{
+    AT_MARKS, DIVERGE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS, StepPattern,
+};
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -18,6 +20,7 @@ const CORRUPT: Expectation = may_be_unavailable("the CORRUPT alarm rejects write
 const NO_LINKS: Expectation = may_be_unavailable("no majority stays connected");
 const NO_LARGE_PACKETS: Expectation = may_be_unavailable("no link can carry a large entry");
 const NO_SPACE: Expectation = may_be_unavailable("no majority has space, so NOSPACE is right");
+const NO_ROOM: Expectation = may_be_unavailable("the data exceeds the quota, so NOSPACE is right");
 const NO_CANDIDATE: Expectation = may_be_unavailable(
     "of five or more members only the hub reaches a majority, and its log is too old to win",
 );
@@ -381,6 +384,19 @@ pub const CATALOGUE: &[Nemesis] = &[
         }
     })),
     simulated(nemesis("damage-sector", SERVES, |_| Fault::BadSector)),
+    lasting(
+        simulated(nemesis("damage-every-state", NO_MAJORITY, |_| {
+            Fault::Damage {
+                who: Who::All,
+                what: Store::State,
+                how: Corruption::Flip,
+            }
+        })),
+        300..600,
+    ),
+    simulated(nemesis(OLD_DISK, SERVES, |_| Fault::OldDisk)),
+    simulated(nemesis(OVER_QUOTA, NO_ROOM, |_| Fault::OverQuota)),
+    simulated(nemesis("greedy-clients", SERVES, |_| Fault::Greedy)),
     Nemesis {
         pattern: StepPattern::Traps,
         ..simulated(nemesis(AT_MARKS, SERVES, |_| Fault::Kill { who: Who::One }))

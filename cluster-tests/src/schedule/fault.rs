@@ -73,6 +73,12 @@ pub enum Fault {
     DamageRunning { what: Store, how: Corruption },
     /// A member is killed, and restarted with an unreadable sector in one of its state's tables.
     BadSector,
+    /// A member is killed, and restarted on an image of its disk from before the first fault.
+    OldDisk,
+    /// A client writes until it exceeds the quota, and an operator then makes room.
+    OverQuota,
+    /// Clients send more large calls at once than a member's memory limit allows.
+    Greedy,
     /// Each member is asked to defragment, in turn.
     Defragment,
     /// Adds nothing to the faults that the last act leaves outside its majority.
@@ -184,7 +190,7 @@ impl Fault {
     pub fn damages(&self) -> Option<Who> {
         match self {
             Self::Damage { who, .. } => Some(*who),
-            Self::DamageRunning { .. } | Self::BadSector => Some(Who::One),
+            Self::DamageRunning { .. } | Self::BadSector | Self::OldDisk => Some(Who::One),
             Self::Diverge => Some(Who::Rest),
             _ => None,
         }
@@ -202,6 +208,7 @@ impl Fault {
             | Self::Damage { .. }
             | Self::DamageRunning { .. }
             | Self::BadSector
+            | Self::OldDisk
             | Self::Diverge
             | Self::Disk { .. } => true,
             Self::Partition { .. }
@@ -215,6 +222,8 @@ impl Fault {
             | Self::Bounce { .. }
             | Self::SlowConsumers { .. }
             | Self::Defragment
+            | Self::OverQuota
+            | Self::Greedy
             | Self::Nothing
             | Self::Clock { .. } => false,
         }
@@ -457,6 +466,12 @@ impl fmt::Display for Fault {
             }
             Self::BadSector => formatter
                 .write_str("one member is killed, and a sector of its state becomes unreadable"),
+            Self::OldDisk => formatter
+                .write_str("one member is killed, and returns with an old image of its disk"),
+            Self::OverQuota => {
+                formatter.write_str("the data exceeds the quota, until an operator makes room")
+            }
+            Self::Greedy => formatter.write_str("large calls fill the members' memory"),
             Self::Defragment => formatter.write_str("members are defragmented"),
             Self::Nothing => formatter.write_str("faults stay outside a random majority"),
             Self::Diverge => formatter.write_str("the states of a minority diverge"),

@@ -3,7 +3,9 @@
 use super::fault::{DiskFault, Fault, Shape, Who};
 use super::half_broken::{repeated, with_kill};
 use super::marks::traps;
-use super::nemesis::{AT_MARKS, COMBINED, DAMAGE, Nemesis, REPAIRS, StepPattern, find, fitting};
+use super::nemesis::{
+    AT_MARKS, COMBINED, DAMAGE, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS, StepPattern, find, fitting,
+};
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;
@@ -33,6 +35,8 @@ const ALONE_TIMEOUTS: u64 = 11;
 const ALONE_START_MS: u64 = 3500;
 /// How long the last act and the time after it last, if they end on success.
 const BRIEF_MS: u64 = 400;
+/// How long `doctor` gets to notice the faults of the last act.
+const DOCTOR_NOTICES_MS: u64 = 6000;
 /// The last act begins this long before the end of the fault that it leaves in place.
 const OVERLAP_MS: u64 = 50;
 
@@ -47,6 +51,8 @@ pub struct Pace {
     pub awaits_recovery: bool,
     /// Whether the last act and the time after it go on after their roll calls have passed, to show late relapses.
     pub lingers: bool,
+    /// See [`LastAct::trusts_doctor`].
+    pub trusts_doctor: bool,
 }
 
 impl Default for Pace {
@@ -56,6 +62,7 @@ impl Default for Pace {
             pause_ms: 1500..4000,
             awaits_recovery: false,
             lingers: true,
+            trusts_doctor: false,
         }
     }
 }
@@ -209,6 +216,13 @@ impl<'a> ScheduleSpec<'a> {
             None => length,
         };
         let mut steps = vec![step(name, at_ms, for_ms, (nemesis.make)(random))];
+        if name == OLD_DISK && random.random() {
+            // What the member forgets matters most if it was needed for a quorum.
+            let lead_ms = random.random_range(0..2 * for_ms);
+            steps[0].at_ms += lead_ms;
+            steps.extend(self.combination(at_ms, lead_ms + 2 * for_ms, random));
+            steps.sort_by_key(|step| step.at_ms);
+        }
         if REPAIRS.contains(&name) {
             interrupt_repair(at_ms + for_ms, &mut steps, random)?;
         }
@@ -239,17 +253,21 @@ impl<'a> ScheduleSpec<'a> {
                 trouble: DiskFault::Hang,
             },
         };
+        let trusts_doctor = self.pace.trusts_doctor;
         LastAct {
             at_ms,
-            for_ms,
+            for_ms: for_ms.max(DOCTOR_NOTICES_MS * u64::from(trusts_doctor)),
             fault,
+            trusts_doctor,
         }
     }
 
     /// Two to four overlapping faults that end independently. Membership changes are excluded, and so is file damage,
-    /// which can force a member's replacement. Combined with other faults, either could lose the majority permanently.
+    /// which can force a member's replacement. Combined with other faults, either could lose the majority permanently. The
+    /// quota is excluded too, because its ballast would take minutes over a thin link.
     fn combination(&self, at_ms: u64, for_ms: u64, random: &mut StdRng) -> Vec<Step> {
         let faults = fitting(self.nodes, self.simulated)
+            .filter(|it| it.name != OVER_QUOTA)
             .filter(|it| {
                 it.pattern == StepPattern::Single || (self.simulated && it.is_half_broken())
             })
@@ -395,6 +413,7 @@ mod tests {
             at_ms: 2_000_000,
             for_ms: 3000,
             fault: Fault::Pause { who: Who::Rest },
+            trusts_doctor: true,
         });
         let schedule = Schedule {
             last_act,

@@ -12,6 +12,10 @@ pub const REPAIRS: [&str; 2] = ["damage-any", "damage-majority"];
 
 pub const DIVERGE: &str = "damage-silently";
 
+pub const OLD_DISK: &str = "damage-old-disk";
+
+pub const OVER_QUOTA: &str = "over-quota";
+
 /// The fault that sets [traps](super::marks::Trap).
 pub const AT_MARKS: &str = "kill-at-marks";
 

@@ -65,6 +65,9 @@ pub struct LastAct {
     pub for_ms: u64,
     /// A further fault for the members outside the majority.
     pub fault: Fault,
+    /// Whether a member of the majority is killed at the end, if `doctor` says that the cluster can lose one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trusts_doctor: bool,
 }
 
 impl LastAct {

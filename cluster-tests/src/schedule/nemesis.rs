@@ -1,7 +1,9 @@
 //! Looks up nemeses by name and by cluster size.
 
 pub use super::catalogue::CATALOGUE;
-pub use super::kind::{AT_MARKS, DAMAGE, DIVERGE, Expectation, Nemesis, REPAIRS, StepPattern};
+pub use super::kind::{
+    AT_MARKS, DAMAGE, DIVERGE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS, StepPattern,
+};
 
 /// The nemeses that suit a cluster of this size. `simulated` includes those that only a simulation supports.
 pub fn fitting(nodes: usize, simulated: bool) -> impl Iterator<Item = &'static Nemesis> {
@@ -16,6 +18,9 @@ pub fn find(name: &str) -> Option<&'static Nemesis> {
 
 /// The name of a schedule's final liveness test, which is not in the catalogue. See [`super::LastAct`].
 pub const LAST_ACT: &str = "last-act";
+
+/// The name of a kill in the last act that `doctor` has called safe.
+pub const TRUST_DOCTOR: &str = "trust-doctor";
 
 /// Combinations of two to four faults at once.
 pub const COMBINED: &str = "combined";

@@ -12,6 +12,7 @@ pub(super) type Kill = Box<dyn FnOnce() + Send>;
 
 struct State {
     counts: BTreeMap<&'static str, u64>,
+    is_counting: bool,
     traps: Vec<Trap>,
     kill: Option<Kill>,
     sprung: Option<Trap>,
@@ -19,6 +20,7 @@ struct State {
 
 static STATE: Mutex<State> = Mutex::new(State {
     counts: BTreeMap::new(),
+    is_counting: true,
     traps: Vec::new(),
     kill: None,
     sprung: None,
@@ -28,7 +30,7 @@ static STATE: Mutex<State> = Mutex::new(State {
 pub fn reached(mark: &'static str) {
     let mut state = STATE.lock();
     // A dead member runs until its tick ends, but nothing that it does counts.
-    if state.sprung.is_some() {
+    if state.sprung.is_some() || !state.is_counting {
         return;
     }
     *state.counts.entry(mark).or_default() += 1;
@@ -52,6 +54,11 @@ pub fn counts() -> BTreeMap<String, u64> {
     counts
         .map(|(mark, count)| ((*mark).to_owned(), *count))
         .collect()
+}
+
+/// Every run ends with a shutdown, so the marks that it reaches say nothing about the run's faults.
+pub(super) fn stop_counting() {
+    STATE.lock().is_counting = false;
 }
 
 pub(super) fn set_traps(traps: &[Trap]) {

@@ -1,14 +1,15 @@
 //! A simulated member: a persistent disk, and a process that can be killed and restarted.
 
 use super::archive::SimBucket;
-use super::disk::{Caller, Now, Operation, SimDisk};
+use super::disk::{Caller, DiskImage, Now, Operation, SimDisk};
 use super::env::{WallClock, member};
 use super::host::Host;
+use super::knobs::Knobs;
 use super::net::{Fabric, HostCrash};
 use super::{logs, marks};
 use crate::schedule::fault::DiskFault;
 use crate::schedule::marks::Trap;
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use quorate::config::Config;
 use quorate::env::network::BoxFuture;
@@ -42,6 +43,7 @@ pub(super) struct Member {
     rate_per_mille: i64,
     /// The CPU limit, in percent.
     share: Option<u32>,
+    pub(super) knobs: Knobs,
 }
 
 struct Process {
@@ -108,6 +110,7 @@ impl Member {
             process: None,
             rate_per_mille: 0,
             share: None,
+            knobs: Knobs::default(),
         }
     }
 
@@ -125,6 +128,10 @@ impl Member {
 
     pub(super) fn disk(&self) -> &SimDisk {
         &self.disk
+    }
+
+    pub(super) fn has_booted(&self) -> bool {
+        self.boots > 0
     }
 
     pub(super) fn runs(&self) -> bool {
@@ -184,7 +191,7 @@ impl Member {
             let (node, boots) = (self.node, self.boots);
             Box::new(move || *left.lock() = Some(crash(&fabric, node, &disk, boots + 1, None)))
         };
-        let exit = match marks::with_traps(kill, || process.host.tick()) {
+        let exit = match marks::with_traps(kill, || self.knobs.during(|| process.host.tick())) {
             (_, Some(trap)) => Exit::Trapped(trap),
             (Ok(false), None) => return Ok(None),
             (Err(panic), None) => Exit::Failed(panic),
@@ -221,6 +228,18 @@ impl Member {
         drop(self.process.take());
         old.remove_root()?;
         Ok(())
+    }
+
+    /// Replaces the disk of a member that is down.
+    pub(super) fn go_back_to(&mut self, image: &DiskImage) -> Result<()> {
+        ensure!(!self.runs(), "n{} is still running", self.node);
+        self.boots += 1;
+        let root = self
+            .disk
+            .root()
+            .with_file_name(format!("n{}.{}", self.node, self.boots));
+        let next = self.disk.go_back_to(image, &root)?;
+        Ok(std::mem::replace(&mut self.disk, next).remove_root()?)
     }
 
     /// Requests a graceful shutdown, like SIGTERM.

@@ -12,6 +12,8 @@
 //! | `channels` | gRPC over the simulated network |
 //! | `go_client` | a model of etcd's Go client, for the [clients judge](crate::judge::clients) |
 //! | `plain_client` | a model of clients with one endpoint and no retries |
+//! | `undo_client` | has accidents, and undoes them |
+//! | [`knobs`] | the values of the constants that the product lets a simulation vary |
 //! | [`marks`] | counts coverage marks, and kills members at them |
 //! | [`logs`] | the members' logs, with simulated time |
 //! | [`trace`] | a hash of all events |
@@ -38,6 +40,7 @@ pub mod fairness;
 mod go_client;
 pub mod host;
 pub mod hunt;
+pub mod knobs;
 pub mod ledger;
 pub mod logs;
 pub mod marks;
@@ -57,6 +60,7 @@ pub mod swarm;
 pub mod sweep;
 pub mod text;
 pub mod trace;
+mod undo_client;
 pub mod world;
 
 use anyhow::{Result, bail};

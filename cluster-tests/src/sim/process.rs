@@ -146,6 +146,8 @@ impl Simulator {
         // Use a separate process group, so that only the sweep gets Ctrl-C.
         command
             .env(CANARY, self.canary.as_deref().unwrap_or_default())
+            // Faults cause many errors, and a backtrace for each is expensive. Panics still get one.
+            .env("RUST_LIB_BACKTRACE", "0")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

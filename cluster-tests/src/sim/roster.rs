@@ -33,6 +33,10 @@ pub(super) enum Order {
     Damage(usize, Part, Damage),
     Diverge(usize),
     SpoilSector(usize),
+    /// Takes an image of every disk.
+    KeepImages,
+    /// Replaces the disk of a member that is down with its image.
+    RollBack(usize),
 }
 
 /// An order and the sender for its result. The result is a description, which is empty for most orders.

@@ -1,11 +1,12 @@
 //! Runs one seed's cluster, clients and schedule, and records the run.
 
 use super::world::{Setup, World};
-use super::{archive, channels, go_client, logs, plain_client};
+use super::{archive, channels, go_client, logs, plain_client, undo_client};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
 use crate::judge::finding::Finding;
+use crate::judge::liveness::has_no_copy;
 use crate::run::load::Load;
 use crate::run::plan::Plan;
 use crate::run::progress::Silent;
@@ -45,6 +46,11 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let (place, plan_of_it) = (result.clone(), plan.clone());
     let mut cluster: Box<dyn ControlledCluster> = Box::new(world.cluster());
     let (network, padding_max) = (Arc::new(world.network()), world.setup().padding_bytes_max);
+    let (has_undo_client, compaction_s) = (
+        world.setup().has_undo_client,
+        world.setup().auto_compaction_s,
+    );
+    let bucket = world.bucket().map(|it| it.for_operator(plan.seed));
     let extend = move |load: &mut Load| {
         logs::run_is_at(load.recorder().now());
         let context = &load.context;
@@ -52,6 +58,13 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
             .spawn(go_client::work(network, context.clone()));
         load.clients
             .spawn(plain_client::work(context.clone(), padding_max));
+        if has_undo_client {
+            load.clients.spawn(undo_client::work(context.clone()));
+        }
+        if let Some(bucket) = bucket {
+            load.clients
+                .spawn(archive::ask_for_base(context.clone(), bucket));
+        }
     };
     world.set_laboratory(async move {
         let nodes = cluster.nodes();
@@ -73,10 +86,14 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         }
     }
     let recording = result.lock().take();
-    let recording = recording.context("the laboratory left nothing")??;
+    let mut recording = recording.context("the laboratory left nothing")??;
+    recording.about.old_level = world.setup().old_levels.iter().map(|it| it.1).min();
+    recording.about.auto_compaction_ms = compaction_s.map(|it| it * 1000);
     let ending = world.take_ending();
     let whole = (world.trace().hash(), world.trace().events());
     let (trace, events) = ending.as_ref().map_or(whole, |ending| ending.trace);
+    // An archive can't catch up with a cluster that has stopped for good.
+    let ending = ending.filter(|_| !has_no_copy(&recording));
     let archive = ending.map(|ending| archive::judge(&mut world, &recording, ending));
     Ok(Outcome {
         archive: archive.transpose()?,

@@ -183,6 +183,14 @@ impl ControlledCluster for SimulatedCluster {
         Box::pin(self.order(Order::SpoilSector(node)))
     }
 
+    fn keep_images(&mut self) {
+        drop(self.roster.order(Order::KeepImages));
+    }
+
+    fn roll_back(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
+        Box::pin(self.order(Order::RollBack(node)))
+    }
+
     fn set_traps(&mut self, traps: &[Trap]) {
         marks::set_traps(traps);
     }
@@ -233,6 +241,7 @@ impl ControlledCluster for SimulatedCluster {
                 let ending = Ending::wait(bucket, &network, &self.nodes()).await;
                 self.roster.lock().ending = Some(ending);
             }
+            marks::stop_counting();
             for node in self.nodes() {
                 drop(self.roster.order(Order::Stop(node)));
             }

@@ -16,14 +16,19 @@
 //! | writes | in one run in five, a connection accepts only 100 to 1460 bytes at a time |
 //! | values | in one run in four, some have up to 48 kB |
 //! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention |
+//! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
+//! | segments | in half of the runs, the Raft log's have only 16 to 256 KiB |
+//! | versions | in one run in six, about half of the members start with the feature level of a released version |
+//! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
 //! | archive | one run in four has one; half of those keep only a few seconds |
 
 use super::archive::ArchiveSettings;
 use super::saved::Settings;
 use super::world::Setup;
 use crate::schedule::Schedule;
+use crate::schedule::fault::Fault;
 use crate::schedule::generate::{Pace, ScheduleSpec};
-use crate::schedule::nemesis::{self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, Nemesis};
+use crate::schedule::nemesis::{self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, Nemesis, OVER_QUOTA};
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::Result;
@@ -45,6 +50,11 @@ const AMIDST_SNAPSHOTS: &str = "snapshot-";
 const SNAPSHOTS_A_SECOND: u64 = 4;
 /// The entries per second that the probes and the models of applications add to the workloads'.
 const OTHER_ENTRIES: u64 = 30;
+
+/// The feature levels of the released versions that have users. The first has no archive.
+const RELEASED_LEVELS: [u32; 4] = [6, 8, 9, 13];
+/// More than the workloads write in a run.
+const QUOTA_BYTES: u64 = 6 << 20;
 
 /// Settings that override what the seed would draw.
 #[derive(Clone, Debug, Default)]
@@ -117,18 +127,53 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
         last_act: true,
         ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
     };
+    let schedule = spec.schedule()?;
+    setup.old_levels = old_levels(streams, nodes, setup.archive.is_some());
+    setup.flags.extend(limits(streams, &schedule));
     let settings = Settings {
         workloads,
         rate,
         setup,
     };
-    Ok((spec.schedule()?, settings))
+    Ok((schedule, settings))
+}
+
+fn old_levels(streams: Streams, nodes: usize, has_archive: bool) -> Vec<(usize, u32)> {
+    let Some(mut random) = streams.one_in(6, "versions") else {
+        return Vec::new();
+    };
+    let level =
+        RELEASED_LEVELS[random.random_range(usize::from(has_archive)..RELEASED_LEVELS.len())];
+    let old = (1..=nodes).filter(|_| random.random());
+    old.map(|node| (node, level)).collect()
+}
+
+/// The limits that the schedule's faults must be able to reach.
+fn limits(streams: Streams, schedule: &Schedule) -> Vec<String> {
+    let (mut flags, has) = (Vec::new(), |fault| schedule.faults().any(|it| *it == fault));
+    if has(Fault::Greedy) || streams.has(4, "memory") {
+        flags.push(format!("--memory-limit-bytes={}", 64 << 20));
+    }
+    if has(Fault::OverQuota) {
+        // Nobody would make room if another fault exceeded the quota.
+        let others = schedule.steps.iter().map(|step| match step.fault {
+            Fault::LargeValues { bytes, .. } => bytes * (step.for_ms / 5000 + 2),
+            Fault::Greedy => 2 << 20,
+            _ => 0,
+        });
+        let bytes = QUOTA_BYTES + others.sum::<u64>();
+        flags.push(format!("--quota-backend-bytes={bytes}"));
+    }
+    flags
 }
 
 /// One run in this many has the fault. Those that take long are rare.
 fn rarity(nemesis: &Nemesis) -> u32 {
     match nemesis.name {
         AT_MARKS => 3,
+        OVER_QUOTA => 40,
+        // It has sixteen variants, and each reaches other code.
+        "damage-running" => 8,
         _ if nemesis.is_half_broken() => 150,
         _ if nemesis.lasts_ms.as_ref().is_some_and(|it| it.start >= 8000) => 40,
         _ => 18,
@@ -167,9 +212,6 @@ fn flags(streams: Streams, nemeses: &[String], workloads: &[Workload]) -> Vec<St
     if streams.has(if has_damage { 2 } else { 8 }, "scrub") {
         flags.push("--scrub-interval=1s".to_owned());
     }
-    if streams.has(4, "memory") {
-        flags.push(format!("--memory-limit-bytes={}", 64 << 20));
-    }
     if let Some(mut random) = streams.one_in(4, "undo") {
         flags.push(format!("--undo-retention={}s", random.random_range(2..20)));
     }
@@ -190,6 +232,7 @@ fn pace(streams: Streams) -> Pace {
         pause_ms: if awaits_recovery { 20..300 } else { 100..1500 },
         awaits_recovery,
         lingers: streams.has(10, "lingers"),
+        trusts_doctor: streams.has(5, "doctor"),
     }
 }
 
@@ -231,6 +274,13 @@ fn setup(streams: Streams) -> Setup {
         padding_bytes_max: streams
             .one_in(4, "values")
             .map_or(0, |mut it| it.random_range(4000..48_000)),
+        has_undo_client: streams.has(4, "undo-client"),
+        segment_bytes: streams
+            .one_in(2, "segments")
+            .map(|mut it| 16_384 << it.random_range(0..5)),
+        auto_compaction_s: streams
+            .one_in(4, "auto-compaction")
+            .map(|mut it| it.random_range(8..16)),
         ..Setup::default()
     }
 }
@@ -260,6 +310,8 @@ mod tests {
             assert!(!schedule.steps.is_empty() && schedule.last_act.is_some());
             assert!(settings.setup.election_ms >= 5 * settings.setup.heartbeat_ms);
             assert!(schedule.faults().filter_map(|it| it.damages()).count() <= 1);
+            let saved = serde_json::to_string(&settings).unwrap();
+            assert_eq!(settings, serde_json::from_str(&saved).unwrap());
             sizes.insert(schedule.nodes);
             names.extend(schedule.names());
         }
@@ -296,11 +348,15 @@ mod tests {
                 has_flag("--memory-limit"),
                 has_flag("--undo-retention"),
                 workloads.contains(&Workload::Users),
+                setup.has_undo_client,
+                setup.auto_compaction_s.is_some(),
+                !setup.old_levels.is_empty(),
+                schedule.last_act.is_some_and(|it| it.trusts_doctor),
             ]
         });
-        let runs: Vec<[bool; 9]> = runs.collect();
+        let runs: Vec<[bool; 13]> = runs.collect();
         // The two kinds of damage exclude each other.
-        let pairs = (0..9).flat_map(|a| (0..a).map(move |b| (a, b)));
+        let pairs = (0..13).flat_map(|a| (0..a).map(move |b| (a, b)));
         for (a, b) in pairs.filter(|pair| *pair != (2, 1)) {
             assert!(runs.iter().any(|has| has[a] && has[b]), "{a} and {b}");
             assert!(runs.iter().any(|has| !has[a] && has[b]), "{b} without {a}");

@@ -5,9 +5,9 @@
 
 use super::archive::{ArchiveSettings, Ending, SimBucket};
 use super::config_of;
-use super::disk::Now;
-use super::disk::SimDisk;
+use super::disk::{DiskImage, Now, SimDisk};
 use super::host::{Host, TICK};
+use super::knobs::Knobs;
 use super::logs;
 use super::member::{Exit, Member};
 use super::net::{Fabric, HostNetwork};
@@ -53,6 +53,14 @@ pub struct Setup {
     pub lacks_hard_links: bool,
     /// The most that the client without retries adds to a value.
     pub padding_bytes_max: u64,
+    /// Whether a client has accidents and undoes them.
+    pub has_undo_client: bool,
+    /// The size of the Raft log's segments. `None` is the usual one.
+    pub segment_bytes: Option<u32>,
+    /// Some initial members, and the feature level that they report. Each of their restarts may upgrade them.
+    pub old_levels: Vec<(usize, u32)>,
+    /// The retention of periodic compactions.
+    pub auto_compaction_s: Option<u64>,
     /// Additional flags for the members.
     pub flags: Vec<String>,
     pub archive: Option<ArchiveSettings>,
@@ -77,6 +85,10 @@ pub struct World {
     clocks: BTreeMap<usize, (Skew, u64)>,
     had_true_clocks: bool,
     bucket: Option<SimBucket>,
+    /// The images for [`Order::RollBack`], by node.
+    images: BTreeMap<usize, DiskImage>,
+    /// How many directories have been made for disks and their images. It keeps their names apart.
+    directories: usize,
     /// Sets the simulated time for libc's clocks, in nanoseconds.
     set_clock: fn(u64),
 }
@@ -143,6 +155,8 @@ impl World {
             laboratory: None,
             disks: BTreeMap::new(),
             clocks: BTreeMap::new(),
+            images: BTreeMap::new(),
+            directories: 0,
             set_clock,
             setup,
         };
@@ -257,6 +271,25 @@ impl World {
             self.member(node)?
                 .set_initial_cluster("new", (1..=nodes).collect());
         }
+        Ok(())
+    }
+
+    pub(super) fn image_of(&mut self, node: usize) -> Result<DiskImage> {
+        self.directories += 1;
+        let dir = self.setup.root.join(format!("image-{}", self.directories));
+        Ok(self.member(node)?.disk().image(&dir)?)
+    }
+
+    pub(super) fn go_back_to(&mut self, node: usize, image: &DiskImage) -> Result<()> {
+        self.member(node)?.go_back_to(image)
+    }
+
+    /// Kills an initial member, and gives it an empty disk.
+    pub(super) fn wipe(&mut self, node: usize) -> Result<()> {
+        self.kill(node, false)?;
+        let others = self.member(node)?.others().to_vec();
+        self.prepare_member(node)?;
+        self.member(node)?.set_initial_cluster("new", others);
         Ok(())
     }
 
@@ -375,6 +408,19 @@ impl World {
             Order::Disks(disks) => self.set_disks(disks),
             Order::Clocks(clocks) => self.set_clocks(clocks),
             Order::Diverge(node) => return self.member(node)?.disk().diverge(),
+            Order::KeepImages => {
+                for node in Vec::from_iter(self.members.keys().copied()) {
+                    let image = self.image_of(node)?;
+                    self.images.insert(node, image);
+                }
+            }
+            Order::RollBack(node) => {
+                let Some(image) = self.images.remove(&node) else {
+                    return Ok("there was nothing to damage".to_owned());
+                };
+                self.go_back_to(node, &image)?;
+                return Ok("the image is from before the first fault".to_owned());
+            }
             Order::SpoilSector(node) => {
                 let mut random = StdRng::seed_from_u64(self.random.random());
                 return self.member(node)?.disk().spoil_sector(&mut random);
@@ -389,7 +435,12 @@ impl World {
     }
 
     fn prepare_member(&mut self, node: usize) -> Result<()> {
-        let root = self.setup.root.join(format!("n{node}.0"));
+        self.directories += 1;
+        let machine = self
+            .setup
+            .root
+            .join(format!("machine-{}", self.directories));
+        let root = machine.join(format!("n{node}.0"));
         let seed = self.random.random();
         let number = u64::try_from(node).unwrap_or(0);
         let disk = SimDisk::new(&root, seed, number, self.now.clone(), self.trace.clone())?;
@@ -398,7 +449,12 @@ impl World {
             .set_latency(Duration::from_micros(base), Duration::from_micros(jitter));
         disk.faults()
             .set_lacks_hard_links(self.setup.lacks_hard_links);
-        let member = Member::new(node, seed, disk, self.now.clone());
+        let mut member = Member::new(node, seed, disk, self.now.clone());
+        member.knobs = Knobs {
+            feature_level: (self.setup.old_levels.iter())
+                .find_map(|(old, level)| (*old == node).then_some(*level)),
+            segment_bytes: self.setup.segment_bytes,
+        };
         self.members.insert(node, member);
         Ok(())
     }
@@ -426,6 +482,9 @@ impl World {
         ] {
             words.extend((ms > 0).then(|| format!("--{flag}={ms}")));
         }
+        if let Some(seconds) = self.setup.auto_compaction_s {
+            words.push(format!("--auto-compaction-retention={seconds}s"));
+        }
         words.extend(self.setup.flags.iter().cloned());
         words.extend(self.setup.archive.iter().flat_map(ArchiveSettings::flags));
         config_of(&words)
@@ -434,6 +493,10 @@ impl World {
     pub(super) fn start(&mut self, node: usize) -> Result<()> {
         let member = self.members.get(&node).context("there is no such node")?;
         let config = self.config(node, member)?;
+        let is_old = member.has_booted() && member.knobs.feature_level.is_some();
+        if is_old && self.random.random_ratio(2, 3) {
+            self.member(node)?.knobs.feature_level = None;
+        }
         let (fabric, bucket) = (self.fabric.clone(), self.bucket.clone());
         self.member(node)?.boot(&fabric, config, bucket);
         let mut state = self.roster.lock();
@@ -443,7 +506,7 @@ impl World {
     }
 
     /// Kills a member's process. With `power`, the machine loses power too.
-    fn kill(&mut self, node: usize, power: bool) -> Result<()> {
+    pub(super) fn kill(&mut self, node: usize, power: bool) -> Result<()> {
         let fabric = self.fabric.clone();
         self.member(node)?.kill(&fabric, power)?;
         let mut state = self.roster.lock();

@@ -56,6 +56,9 @@ pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
     for window in happened(recording) {
         excuses.extend(large_puts(recording, window));
         excuses.extend(slow_failover(recording, window));
+        if window.fault == Fault::OverQuota {
+            excuses.push(Excuse::of_requests(window.began, window.ended));
+        }
         if window.fault == Fault::Diverge {
             let recovery = liveness::bound(window, recording.election_timeout_us());
             excuses.push(Excuse::total(window.began, window.ended + recovery));

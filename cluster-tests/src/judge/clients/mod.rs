@@ -7,6 +7,7 @@
 //! | condition | what is allowed to fail |
 //! |---|---|
 //! | states have diverged, so the CORRUPT alarm rejects requests | everything |
+//! | the data exceeds the quota, or the operator is making room | requests |
 //! | no majority is running, connected in both directions, undamaged and able to write | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
@@ -27,7 +28,7 @@ use std::collections::BTreeMap;
 const JUDGE: &str = "liveness-clients";
 const PROMISE: &str = "While a majority can write, a client that knows all endpoints keeps its leases and watches, and its requests succeed.";
 /// A connection to a machine that lost power stays silent until TCP's next retransmission, even if the machine is back.
-const RETRANSMISSION_MAX: u64 = 10_000_000;
+pub(super) const RETRANSMISSION_MAX: u64 = 10_000_000;
 /// A kill at a mark is recorded at the next step of the schedule.
 const RECORDING_DELAY: u64 = 30_000;
 /// How long a member can take to find its leader after its links are back.
@@ -43,7 +44,9 @@ pub fn judge(recording: &Recording) -> Finding {
     // Group failures by the most recent fault, so that one outage produces only one violation of each kind.
     let mut failures: BTreeMap<(Option<usize>, Kind), Vec<&Request>> = BTreeMap::new();
     let requests = recording.requests.iter();
-    let requests: Vec<&Request> = requests.filter(|it| it.kind != Kind::PlainPut).collect();
+    let requests: Vec<&Request> = requests
+        .filter(|it| !matches!(it.kind, Kind::PlainPut | Kind::Undo))
+        .collect();
     for &request in &requests {
         if excuses.iter().any(|it| it.covers(request)) || was_unreachable(recording, request) {
             excused_failures += u64::from(request.error.is_some());
@@ -111,7 +114,7 @@ fn was_unreachable(recording: &Recording, request: &Request) -> bool {
             .last()
             .is_some_and(|node| was_isolated(recording, request, *node)),
         Kind::Lease | Kind::Event => request.asked.iter().any(is_silent),
-        Kind::Put | Kind::Get | Kind::PlainPut => {
+        Kind::Put | Kind::Get | Kind::PlainPut | Kind::Undo => {
             request.asked.iter().any(is_silent) || request.asked.last().is_some_and(is_dead)
         }
     }

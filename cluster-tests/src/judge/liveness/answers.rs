@@ -13,6 +13,8 @@ const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
 /// How long a member can take to notice, in microseconds.
 const NOTICE: u64 = 1_000_000;
+/// Below this feature level, a member can't recognize its own writes in the log.
+const STAMPS: u32 = 11;
 
 pub fn answers(case: &Case<'_>) -> Finding {
     let requests = case.recording.requests.iter();
@@ -39,6 +41,7 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         return None;
     }
     let fact = match revision_of(case, put) {
+        Some(_) if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
         Some(revision) => {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }

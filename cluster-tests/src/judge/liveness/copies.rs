@@ -2,13 +2,29 @@
 
 use super::happened;
 use crate::history::recording::Recording;
-use crate::history::timeline::Sample;
+use crate::history::timeline::{Sample, Window};
 use crate::schedule::fault::{Fault, Store, Who};
 
-pub const NO_COPY: &str = "no intact state can catch up, because the damaged members have purged the entries that it lacks";
+pub const NO_COPY: &str =
+    "no member has an intact state that the damaged members' logs can bring up to date";
+
+/// Whether every member's state was damaged, or that of a majority beyond repair.
+pub fn has_no_copy(recording: &Recording) -> bool {
+    let hits_all = |it: &Window| {
+        matches!(
+            it.fault,
+            Fault::Damage {
+                who: Who::All,
+                what: Store::State,
+                ..
+            }
+        )
+    };
+    happened(recording).any(hits_all) || is_out_of_reach(recording)
+}
 
 /// Whether a majority's states are damaged and unrepaired, and every other member is behind all of their logs.
-pub fn has_no_copy(recording: &Recording) -> bool {
+fn is_out_of_reach(recording: &Recording) -> bool {
     let damage = happened(recording).find(|it| {
         matches!(
             it.fault,
@@ -42,7 +58,6 @@ pub fn has_no_copy(recording: &Recording) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::timeline::Window;
     use crate::schedule::fault::Corruption;
 
     fn proves(purged: [u64; 2], repairs: u64) -> bool {

@@ -1,9 +1,12 @@
 //! Checks the roll calls: each member of a healthy, connected majority must serve and catch up.
 
 use super::{RECOVERS_WITHIN, START, TORN_WRITE_WAIT, follows_power_cut, happened, seconds};
+use crate::cluster::link_state::Cut;
 use crate::history::recording::Recording;
 use crate::history::roll_call::{Duty, RollCallAnswer};
+use crate::judge::clients::RETRANSMISSION_MAX;
 use crate::judge::finding::{Finding, Violation};
+use crate::schedule::nemesis::TRUST_DOCTOR;
 
 const JUDGE: &str = "liveness-members";
 const PROMISE: &str =
@@ -46,7 +49,26 @@ fn limit(recording: &Recording, asked: u64) -> u64 {
 }
 
 fn is_late(recording: &Recording, answer: &RollCallAnswer) -> bool {
-    answer.error.is_some() || answer.ended - answer.asked > limit(recording, answer.asked)
+    let limit = limit(recording, answer.asked)
+        + RETRANSMISSION_MAX * u64::from(waited_for_snapshot(recording, answer));
+    answer.error.is_some() || answer.ended - answer.asked > limit
+}
+
+/// Whether the member caught up through a snapshot, just after its link had lost packets. A transfer outlasts a long silence,
+/// because a slow disk causes one too. So it continues only at TCP's next retransmission.
+fn waited_for_snapshot(recording: &Recording, answer: &RollCallAnswer) -> bool {
+    let installed = |by: u64| {
+        let mut own = recording.samples.iter().filter(|it| it.node == answer.node);
+        own.rfind(|it| it.at <= by).map(|it| it.snapshots_installed)
+    };
+    let was_lossy = recording.links.windows(2).any(|pair| {
+        (answer.asked.saturating_sub(RETRANSMISSION_MAX)..answer.ended).contains(&pair[1].at)
+            && pair[0].ways.iter().any(|(from, to, way)| {
+                [*from, *to].contains(&answer.node)
+                    && (way.largest.is_some() || way.cut == Some(Cut::Drop))
+            })
+    });
+    answer.duty == Duty::Converge && was_lossy && installed(answer.ended) > installed(answer.asked)
 }
 
 /// Raft sends entries only from the leader. So a member can't catch up while a leader outside the core keeps its quorum, but
@@ -71,11 +93,20 @@ fn lacks_link_to_leader(recording: &Recording, answer: &RollCallAnswer) -> bool 
     })
 }
 
+fn follows_doctor(recording: &Recording, answer: &RollCallAnswer) -> bool {
+    let mut kills = recording
+        .windows
+        .iter()
+        .filter(|it| it.nemesis == TRUST_DOCTOR);
+    kills.any(|it| (it.began..it.ended).contains(&answer.asked))
+}
+
 fn violation(recording: &Recording, answer: &RollCallAnswer) -> Violation {
     let core: Vec<String> = answer.core.iter().map(|node| format!("n{node}")).collect();
     let outcome = answer.error.as_deref().unwrap_or("then it did");
     let aside = match lacks_link_to_leader(recording, answer) {
         true => ", which has no link to the leader,",
+        false if follows_doctor(recording, answer) => ", after a kill that doctor called safe,",
         false => "",
     };
     Violation {
@@ -99,7 +130,7 @@ fn violation(recording: &Recording, answer: &RollCallAnswer) -> Violation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::link_state::{Cut, LinkState};
+    use crate::cluster::link_state::LinkState;
     use crate::history::recording::About;
     use crate::history::timeline::{LinkChange, Sample};
     use crate::judge::finding::Verdict;
@@ -139,6 +170,32 @@ mod tests {
             assert_eq!(verdict(5500, None), Verdict::Failed);
             assert_eq!(verdict(100, Some("no leader")), Verdict::Failed);
         }
+    }
+
+    #[test]
+    fn snapshot_after_lost_packets_may_wait_for_a_retransmission() {
+        let verdict = |duty, took_ms, snapshots_installed| {
+            let mut recording = answered(duty, took_ms, None);
+            let ways = vec![(3, 1, LinkState::cut(Cut::Drop))];
+            recording.links = vec![
+                LinkChange { at: 0, ways },
+                LinkChange {
+                    at: 500,
+                    ways: Vec::new(),
+                },
+            ];
+            recording.samples.push(Sample {
+                at: 8_000_000,
+                node: 1,
+                snapshots_installed,
+                ..Sample::default()
+            });
+            members(&recording).verdict
+        };
+        assert_eq!(verdict(Duty::Converge, 9000, 1), Verdict::Passed);
+        assert_eq!(verdict(Duty::Converge, 16_000, 1), Verdict::Failed);
+        assert_eq!(verdict(Duty::Converge, 9000, 0), Verdict::Failed);
+        assert_eq!(verdict(Duty::Write, 9000, 1), Verdict::Failed);
     }
 
     #[test]

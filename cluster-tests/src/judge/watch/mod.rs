@@ -228,7 +228,8 @@ fn compactions(case: &Case<'_>) -> Vec<(i64, u64)> {
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     let mut tally = Tally::default();
-    let compactions = compactions(case);
+    let mut compactions = compactions(case);
+    compactions.extend(super::auto_compaction::allowed(case.recording));
     let (mut events, mut unchecked) = (0, 0);
     for (number, stream) in case.recording.watches.iter().enumerate() {
         let stream = Stream { number, stream };

@@ -4,6 +4,7 @@
 //! [`FaultApplier`] applies the difference. So overlapping faults add up, and everything is healed when the last one
 //! ends, whatever happened in between.
 
+mod doctor;
 mod recovery;
 
 use super::api_faults::{ApiFault, ApiFaults};
@@ -105,6 +106,11 @@ impl Clock {
         self.last = now;
         self.elapsed
     }
+
+    /// A step that begins late must delay the later ones, or they would overlap it.
+    fn stop_at(&mut self, due: Duration) {
+        self.elapsed = self.elapsed.min(due);
+    }
 }
 
 pub struct ScheduleRunner {
@@ -126,6 +132,8 @@ pub struct ScheduleRunner {
     time_unit_ms: Option<u64>,
     /// The roll call in progress.
     roll_call: JoinSet<()>,
+    /// Whether the last act has yet to ask `doctor`.
+    trusts_doctor: bool,
     errors: Vec<String>,
 }
 
@@ -145,12 +153,13 @@ impl ScheduleRunner {
             sampler,
             random: StdRng::seed_from_u64(seed ^ 0x00c0_ffee),
             active: Vec::new(),
-            api_faults: ApiFaults::new(target, &context.members),
+            api_faults: ApiFaults::new(target, context),
             operator: Operator::new(&context.members),
             damaged: BTreeMap::new(),
             verified: BTreeSet::new(),
             time_unit_ms: None,
             roll_call: JoinSet::new(),
+            trusts_doctor: false,
             errors: Vec::new(),
         }
     }
@@ -203,7 +212,7 @@ impl ScheduleRunner {
             let is_recovering = awaits && self.active.is_empty() && !self.has_recovered();
             if !has_set_traps && self.has_recovered() {
                 has_set_traps = true;
-                self.set_traps(&schedule.traps).await;
+                self.prepare(schedule).await;
             }
             // The clock also stops while a membership change runs late, because an operator would wait for it.
             let is_late = self.active.iter().any(Active::is_late);
@@ -219,6 +228,9 @@ impl ScheduleRunner {
                 // would get no time to restart between consecutive kills.
                 clock.elapsed(true);
             }
+            if let Some((_, waiting)) = steps.peek() {
+                clock.stop_at(Duration::from_millis(waiting.at_ms));
+            }
             let due = |act: &mut &LastAct| Duration::from_millis(act.at_ms) <= elapsed;
             if steps.peek().is_none()
                 && self.active.iter().all(Active::may_end)
@@ -227,6 +239,7 @@ impl ScheduleRunner {
                 self.begin_last_act(schedule.steps.len(), act).await;
                 (has_set_traps, owes_roll_call) = (true, true);
             }
+            self.consult_doctor(schedule.steps.len(), interrupted).await;
             let is_calling = !self.roll_call.is_empty();
             self.end(|active| {
                 (active.is_over() && !is_calling) || (interrupted && active.may_end())
@@ -278,6 +291,31 @@ impl ScheduleRunner {
                 core.to_vec(),
                 patience,
             ));
+        }
+    }
+
+    /// Runs once, before the first fault.
+    async fn prepare(&self, schedule: &Schedule) {
+        self.set_traps(&schedule.traps).await;
+        if schedule.faults().any(|it| *it == Fault::OldDisk)
+            && let Some(mut cluster) = self.target.ours().await
+        {
+            cluster.keep_images();
+        }
+    }
+
+    /// Asks `doctor` once the last act, which is step `number`, is about to end.
+    async fn consult_doctor(&mut self, number: usize, is_interrupted: bool) {
+        let act = self.active.iter().find(|it| it.number == number);
+        let Some(act) = act.filter(|it| it.is_over() && self.roll_call.is_empty()) else {
+            return;
+        };
+        if std::mem::take(&mut self.trusts_doctor) && !is_interrupted {
+            let core = act.roles.quorum().to_vec();
+            let number = number + 1 + self.context.recorder.notes().windows.len();
+            if let Err(error) = self.trust_doctor(core, number).await {
+                self.record_error(format!("{error:#}"));
+            }
         }
     }
 
@@ -399,6 +437,7 @@ impl ScheduleRunner {
 
     /// Heals a random majority and calls its roll. Outside it, the active faults stay as they are.
     async fn begin_last_act(&mut self, number: usize, act: &LastAct) {
+        self.trusts_doctor = act.trusts_doctor;
         self.set_traps(&[]).await;
         self.follow_traps(number + 1).await;
         // An error here was already recorded when the faults were applied.

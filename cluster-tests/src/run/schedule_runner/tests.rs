@@ -284,6 +284,7 @@ async fn last_act_heals_only_a_majority_until_it_ends() {
             step(60_000, "clock-jump", clock),
         ],
         last_act: Some(LastAct {
+            trusts_doctor: false,
             at_ms: 100,
             for_ms: 200,
             fault: Fault::Pause { who: Who::Rest },

@@ -175,7 +175,7 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         }
         Fault::Diverge if elapsed_ms > length_ms / 16 => {}
         Fault::Diverge => down_for_damage(Who::Rest, roles, false, &mut world),
-        Fault::BadSector => down_for_damage(Who::One, roles, false, &mut world),
+        Fault::BadSector | Fault::OldDisk => down_for_damage(Who::One, roles, false, &mut world),
         Fault::Damage { who, .. } => {
             down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world);
         }
@@ -200,6 +200,8 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         | Fault::Transfer { .. }
         | Fault::SlowConsumers { .. }
         | Fault::Defragment
+        | Fault::OverQuota
+        | Fault::Greedy
         | Fault::DamageRunning { .. }
         | Fault::Nothing => {}
     }

@@ -85,7 +85,7 @@ impl SimBucket {
 
     /// The same objects and faults for a restore, which leaves no trace. It has no outages, because the simulated time
     /// stands still during a restore, so an outage would never end.
-    pub(super) fn for_operator(&self, seed: u64) -> Self {
+    pub(in crate::sim) fn for_operator(&self, seed: u64) -> Self {
         let own = Self::new(self.settings, seed, self.now.clone(), Trace::default());
         own.state.lock().outage = u64::MAX..u64::MAX;
         Self {

@@ -6,6 +6,7 @@
 //! | `quirks` | what else a bucket does wrong: stalls, short listings and downloads, refused overwrites, 403 for 404 |
 //! | `lag` | once the faults are healed, the archive catches up and stops writing |
 //! | `restore` | restores a moment, and reads its keys |
+//! | `requests` | an operator who asks for a new base |
 //! | `successor` | a cluster that is restored from the archive, and then writes to the same URL |
 //! | `judge` | restored moments must equal the recorded history |
 //! | [`story`] | a run of its own: clusters are lost and restored, one after another |
@@ -14,6 +15,7 @@ mod bucket;
 mod judge;
 mod lag;
 mod quirks;
+mod requests;
 mod restore;
 pub mod story;
 mod successor;
@@ -21,6 +23,7 @@ mod successor;
 pub(super) use bucket::SimBucket;
 pub(super) use judge::judge;
 pub(super) use lag::Ending;
+pub(super) use requests::ask_for_base;
 
 use quirks::Quirks;
 use rand::rngs::StdRng;

@@ -47,6 +47,7 @@
 mod damage;
 mod faults;
 mod file;
+mod image;
 mod shadow;
 pub mod syncs;
 #[cfg(test)]
@@ -54,6 +55,7 @@ mod tests;
 
 pub use damage::{Damage, Part};
 pub use faults::{Caller, DiskFaults, EIO, ENOSPC, Now, Operation};
+pub use image::DiskImage;
 
 use super::trace::Trace;
 use file::{Side, SimFile};

@@ -229,6 +229,13 @@ impl Shadow {
         Ok(())
     }
 
+    /// Copies the tree at `image` to `next`, and tracks that copy from now on.
+    pub(super) fn replace(&mut self, image: &Path, next: &Path) -> io::Result<()> {
+        copy_tree(image, next)?;
+        *self = Self::new(next, &self.pool)?;
+        Ok(())
+    }
+
     fn lay(&self, dir: Inode, to: &Path, luck: u64) -> io::Result<()> {
         for (name, node) in self.dirs.get(&dir).into_iter().flatten() {
             let path = to.join(name);
@@ -263,6 +270,10 @@ impl Shadow {
         }
         fs::write(path, bytes)
     }
+}
+
+pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    Copied::default().tree(from, to)
 }
 
 impl Copied {

@@ -181,11 +181,15 @@ async fn plainer(
     mut case: Case,
     fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
 ) -> Result<Case> {
-    let changes: [fn(&mut Setup); 4] = [
+    let changes: [fn(&mut Setup); 8] = [
         |it| it.archive = None,
         |it| it.piece_bytes_max = None,
         |it| it.lacks_hard_links = false,
         |it| it.padding_bytes_max = 0,
+        |it| it.has_undo_client = false,
+        |it| it.segment_bytes = None,
+        |it| it.old_levels.clear(),
+        |it| it.auto_compaction_s = None,
     ];
     for change in changes {
         let mut plainer = case.clone();

@@ -18,6 +18,7 @@ fn case(faults: u64, nodes: usize) -> Case {
         awaits_recovery: false,
     };
     let last_act = LastAct {
+        trusts_doctor: false,
         at_ms: 5000 + faults * 10_000,
         for_ms: 4000,
         fault: Fault::Kill { who: Who::Rest },

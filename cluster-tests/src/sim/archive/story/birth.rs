@@ -93,12 +93,11 @@ impl Story {
             source.revision, source.life
         ));
         self.replace_disks(false)?;
-        for node in 1..=self.nodes {
-            self.world.restore_member(node, |config| {
-                (self.restorer).create_data_dir(config, source.line, source.goal, bump)
-            })?;
-        }
-        self.start(1..=self.nodes)?;
+        self.restore_all(|story, node| {
+            story.world.restore_member(node, |config| {
+                (story.restorer).create_data_dir(config, source.line, source.goal, bump)
+            })
+        })?;
         Ok(source.revision + bump)
     }
 

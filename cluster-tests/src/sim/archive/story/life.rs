@@ -212,6 +212,7 @@ impl Story {
 
     fn lose(&mut self, fate: Fate, has_base: bool) -> Result<()> {
         self.world.kill_all()?;
+        self.keep_last_disk()?;
         let now_ms = self.bucket.unix_ms();
         self.ledger.end_life(&contents::ever(&self.bucket), now_ms);
         let life = self.life()?;

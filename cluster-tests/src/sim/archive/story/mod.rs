@@ -7,6 +7,7 @@
 //! | file | idea |
 //! |---|---|
 //! | `birth` `life` | how a cluster starts; what happens to it until it is lost |
+//! | `latecomers` | a member that is restored late, or returns with its old disk |
 //! | `ledger` `clock` | every state that each cluster had; what the members' clocks showed |
 //! | `contents` | what the bucket holds, according to a complete listing of its names |
 //! | `rules` | which answers to a restore are right, and when a refusal is wrong |
@@ -15,6 +16,7 @@
 mod birth;
 mod clock;
 mod contents;
+mod latecomers;
 mod ledger;
 mod life;
 mod restores;
@@ -25,6 +27,7 @@ use super::restore::Restorer;
 use super::{ArchiveSettings, SimBucket};
 use crate::schedule::seconds;
 use crate::sim::channels;
+use crate::sim::disk::DiskImage;
 use crate::sim::summary::Summary;
 use crate::sim::world::{Setup, World};
 use anyhow::{Context as _, Result};
@@ -51,6 +54,8 @@ struct Story {
     has_clock_steps: bool,
     /// How many times the members have got new disks.
     disks: usize,
+    /// The last member's disk, as the previous life left it.
+    lost_disk: Option<DiskImage>,
     ledger: Ledger,
     /// The restores that succeeded after the last life.
     answers: Answers,
@@ -128,6 +133,7 @@ impl Story {
             has_bad_bucket,
             has_clock_steps,
             disks: 0,
+            lost_disk: None,
             ledger: Ledger::default(),
             answers: Answers::default(),
             lines: vec![format!(
