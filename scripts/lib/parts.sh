@@ -43,12 +43,6 @@ part_partition() {
     fi
 }
 
-part seeds first shared "simulates a few clusters with faults, and a few that are lost and restored"
-part_seeds() {
-    "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
-    "$LAB" sim --seeds 4..7 --life-story
-}
-
 part demo first shared "runs scripts/demo"
 prepare_demo() { need curl; }
 part_demo() { "$LOCAL" demo; }
@@ -91,6 +85,12 @@ part_upgrade() { rolling_upgrade "$LAB" "${RELEASED_COMMITS[-1]}"; }
 part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
 prepare_disks() { need strace; setup_released 5583af4; setup_released 651d2e4; }
 part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4 651d2e4; }
+
+part seeds ci shared "simulates a few clusters with faults, and a few that are lost and restored"
+part_seeds() {
+    "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
+    "$LAB" sim --seeds 4..7 --life-story
+}
 
 part manual ci shared "runs the commands of the tutorial and the Fix pages as printed"
 prepare_manual() { need curl; need openssl; PATH="$PATH:/usr/sbin" need ip iproute2; }
