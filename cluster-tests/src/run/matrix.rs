@@ -33,7 +33,7 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("lease", &["lease"]),
     ("lock", &["lock"]),
     ("users", &["rights", "tokens"]),
-    ("compact", &["compaction"]),
+    ("compact", &["compaction", "undo"]),
     ("stale", &["serializable"]),
     ("durable", &["durability", "same-state", "end-state"]),
     ("raft", &["raft"]),

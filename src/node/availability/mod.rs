@@ -77,13 +77,14 @@ impl AvailabilityWatch {
         let recovery = async move {
             report.send_replace(consensus.recovered().await);
         };
+        let detours = Detours::new(replica.consensus.clone(), to_leader.relays.clone());
         let availability = Self {
             replica,
             barrier,
             verdict: watch::Sender::default(),
             relayed: watch::Sender::default(),
             to_leader,
-            detours: Detours::default(),
+            detours,
             leader_sightings: AtomicU64::default(),
             recovered,
         };

@@ -163,6 +163,10 @@ impl AvailabilityWatch {
         }
     }
 
+    pub(crate) async fn test_detours(self: Arc<Self>) {
+        self.detours.test().await;
+    }
+
     /// After each relayed response, waits until the local state has caught up with it, and records that.
     pub(crate) async fn cover_relayed(self: Arc<Self>) {
         let mut changes = self.relayed.subscribe();

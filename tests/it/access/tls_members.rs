@@ -262,5 +262,10 @@ async fn reversed_connection_needs_a_server_certificate_for_that_member() {
         failing().await.filter(|it| *it > since + 3000)
     })
     .await;
-    assert_eq!(cluster.get(0, "a", true).await.as_deref(), Some("shared"));
+    // A read would take a detour through a peer, but a status is about the member's own state.
+    let revision = async |number| {
+        let status = cluster.maintenance(number).status(StatusRequest {}).await;
+        status.unwrap().into_inner().header.unwrap().revision
+    };
+    assert_eq!((revision(0).await, revision(1).await), (2, 3));
 }
