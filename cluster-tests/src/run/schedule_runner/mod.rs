@@ -250,12 +250,7 @@ impl ScheduleRunner {
             }
             self.follow_traps(schedule.steps.len() + 1).await;
             self.observe_new_members(watchers).await;
-            if let Err(error) = self.apply_faults().await {
-                self.record_error(format!("{error:#}"));
-            }
-            if let Err(error) = self.operator.outcome().await {
-                self.record_error(format!("{error:#}"));
-            }
+            self.update_cluster().await;
             let done =
                 self.active.is_empty() && !self.operator.is_busy() && self.roll_call.is_empty();
             let over = Duration::from_millis(schedule.ends_ms) <= elapsed;
@@ -272,6 +267,15 @@ impl ScheduleRunner {
                     }
                 }
             }
+        }
+    }
+
+    async fn update_cluster(&mut self) {
+        if let Err(error) = self.apply_faults().await {
+            self.record_error(format!("{error:#}"));
+        }
+        if let Err(error) = self.operator.outcome().await {
+            self.record_error(format!("{error:#}"));
         }
     }
 
