@@ -5,7 +5,9 @@
 use super::seconds;
 use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
+use crate::history::timeline::Life;
 use crate::judge::case::Case;
+use crate::judge::clients::RETRANSMISSION_MAX;
 use crate::judge::finding::{Finding, Violation};
 use crate::workload::probe::PROBE;
 
@@ -33,10 +35,14 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         .completed
         .checked_sub(NOTICE)
         .filter(|it| *it > put.invoked)?;
-    // The connection to a member that was paused or lost power can stay silent.
+    // The connection to a member that was paused or lost power can stay silent, and then the put never arrives.
     let mut lives = recording.lives.iter();
     if lives.any(|it| {
-        it.node == node && (put.invoked.saturating_sub(NOTICE)..=put.completed).contains(&it.at)
+        let silent = match it.life {
+            Life::PowerCut => RETRANSMISSION_MAX,
+            _ => NOTICE,
+        };
+        it.node == node && (put.invoked.saturating_sub(silent)..=put.completed).contains(&it.at)
     }) {
         return None;
     }
