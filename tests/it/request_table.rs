@@ -116,9 +116,10 @@ async fn member_that_loses_all_links_and_restarts() {
 
 #[tokio::test]
 async fn member_that_loses_only_its_link_to_the_leader() {
+    const DETOUR: &str = "cut off or starting, but a peer has a leader";
     let (cluster, leader, follower) = serving().await;
     cluster.cuts.cut_link(leader, follower);
-    assert_row(&cluster, follower, "cut off, but a peer has a leader").await;
+    assert_row(&cluster, follower, DETOUR).await;
     assert_eq!(cluster.get(follower, "a", true).await.as_deref(), Some("2"));
     cluster.cuts.heal();
     assert_row(&cluster, follower, "serving").await;
