@@ -112,6 +112,8 @@ pub enum Canary {
     RepairFromDiverged,
     /// A repair that has had to wait for a copy never looks again. Seen when the member with the copy returns.
     RepairNeverResumes,
+    /// No two histories count as different. Seen when a disk was rolled back, or a clone returns.
+    HistoriesMix,
     /// A held call isn't woken when its member can serve again. Seen by a client without retries, after a partition.
     HeldCallNeverReleased,
     /// A member that was cut off doesn't notice that it has caught up. Seen when a partition heals.
@@ -204,6 +206,7 @@ mod choice {
         ("repair-ends-early", Canary::RepairEndsEarly),
         ("repair-from-diverged", Canary::RepairFromDiverged),
         ("repair-never-resumes", Canary::RepairNeverResumes),
+        ("histories-mix", Canary::HistoriesMix),
         ("held-call-never-released", Canary::HeldCallNeverReleased),
         ("stays-cut-off", Canary::StaysCutOff),
         ("reply-waits-for-leader", Canary::ReplyWaitsForLeader),

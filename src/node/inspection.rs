@@ -1,6 +1,7 @@
 //! Collects what this member and the others report about themselves, for the diagnosis and the web page.
 
 use super::availability::{Availability, AvailabilityWatch};
+use super::conflict;
 use super::leases::Leases;
 use super::lifecycle::Running;
 use super::mtu_check::MtuCheck;
@@ -11,7 +12,7 @@ use quorate_base::config::QUORATE_VERSION;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
-    BundlePartRequest, Condition, DroppedHistory, InspectRequest, InspectResponse,
+    BundlePartRequest, Condition, DroppedHistory, HistoryConflict, InspectRequest, InspectResponse,
 };
 use quorate_raft::{Client, DiskSpace, InspectSource, Links, RepairStatus, position_to_proto};
 use quorate_store::watch::Hub;
@@ -132,6 +133,18 @@ impl Inspector {
         })
     }
 
+    /// Set if other members have another history than this one.
+    pub fn history_conflict(&self) -> Option<HistoryConflict> {
+        let (found, replica) = (self.links.conflict()?, &self.replica);
+        let me = replica.identity.member_id;
+        Some(conflict::explain(
+            &found,
+            &replica.members(),
+            me,
+            replica.has_leader(),
+        ))
+    }
+
     fn condition(&self) -> Option<Condition> {
         let heartbeat = self.replica.consensus.timers().heartbeat;
         let link = |(id, _)| self.links.meters().of(id).link_condition(id, heartbeat);
@@ -144,6 +157,7 @@ impl Inspector {
         let checks = self.mtu_checks.lock();
         let losing = checks.iter().filter(|(_, it)| it.loses_large_packets());
         Some(Condition {
+            history_conflict: self.history_conflict(),
             losing_large_packets: losing.map(|(id, _)| *id).collect(),
             service: service.into(),
             is_starved: self.availability.is_starved(),

@@ -8,7 +8,7 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`error`] [`meters`] [`majority`] | errors; metrics; which members disagree with the majority |
+//! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
 //! | [`fair_queue`] [`pacing`] | equal shares by user, address and connection; slowing a flood down |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
@@ -42,6 +42,7 @@ mod auth;
 mod availability;
 mod background;
 mod barrier;
+mod conflict;
 mod error;
 mod fair_queue;
 mod handle;
@@ -67,13 +68,15 @@ pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
 pub use auth::{Authenticator, Credentials, check_tokens};
 pub use availability::{Availability, AvailabilityWatch};
 pub use background::{BackgroundTasks, wait_for_room};
+pub use conflict::conflict_text;
 pub use error::NodeError;
 pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
 pub use leases::{LeaseOverview, LeaseSummary, Leases, TimeToLive};
 pub use lifecycle::{
-    ClusterExists, InitialCluster, Joining, NewCluster, NewClusterFlags, PodCheck, Progress,
-    Running, StartAgain, StartMode, Startup, data_dir, disk_advice, run,
+    ClusterExists, Ended, InitialCluster, Joining, NewCluster, NewClusterFlags, PodCheck, Progress,
+    Running, StartMode, Startup, check_nothing_is_misplaced, data_dir, disk_advice, run,
+    surveyed_history,
 };
 pub use membership::{
     Member, Membership, MoveFailure, Reconfiguration, ReconfigureError, Reconfigurer, Refused,

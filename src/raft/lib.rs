@@ -22,6 +22,7 @@
 //! | the leader's log is purged even if a follower is slow | housekeeping in `node` resets its stream ([`peer::append`]) |
 //! | heartbeats and votes continue while the state machine is slow | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
 //! | a member that comes back with an empty disk can't vote twice | [`peer::identity`]: data directories have identities |
+//! | entries of two histories never mix | [`peer::histories`], [`consensus::history`], [`describe`] |
 //! | a member with damaged files gets copies before it votes again | [`repair`], `peer/append/acknowledged.rs` |
 //! | election timers that stretch with slow disks and links | [`consensus::election`] |
 //! | heartbeats are answered without waiting for the disk | [`peer::append::heartbeat`] |
@@ -33,6 +34,7 @@
 
 mod apply;
 mod consensus;
+mod describe;
 mod fatal;
 mod formats;
 pub mod log;
@@ -57,24 +59,23 @@ pub use consensus::membership::{
 pub use consensus::read_index::ReadFailure;
 pub use consensus::single_member::{last_membership, make_single_member};
 pub use consensus::status::{Role, Status};
+pub use describe::account_with_log;
 pub use fatal::FatalError;
 pub use formats::check_formats;
 pub use peer::address_book::AddressBook;
 pub use peer::dialler::GREETING_TIMEOUT;
 pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
 pub use peer::hashes::HashUnknown;
-pub use peer::identity::attempt::{RestoreAttempt, is_latecomer_error};
-pub use peer::identity::{
-    MemberRegistry, Pins, REMOVED, SelfIdentity, is_duplicate_error, is_of_another_cluster,
-    is_removal_error,
-};
+pub use peer::histories::Conflict;
+pub use peer::identity::attempt::RestoreAttempt;
+pub use peer::identity::{MemberRegistry, Pins, REMOVED, SelfIdentity};
 pub use peer::inspect::InspectSource;
 pub use peer::link_times::LinkTimes;
 pub use peer::links::{
     Client, Lane, Links, PeerLinks, RelayChannel, anonymous_client, was_never_sent,
 };
 pub use peer::liveness::PeerLiveness;
-pub use peer::locator::Locator;
+pub use peer::locator::{Location, Locator};
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::padding::padded;
@@ -82,6 +83,7 @@ pub use peer::prober::probe;
 pub use peer::reply_rule::ReplyRule;
 pub use peer::reversal::{Reversal, Reversed};
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
+pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};
 pub use repair::donor::{Donor, RepairStatus};
 pub use repair::fetch::{others_have_quorum, state_donors};
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};

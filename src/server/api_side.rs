@@ -7,12 +7,15 @@ use crate::diagnosis::{Certificates, Monitor};
 use crate::http::Site;
 use crate::start::{first_user, peer_url, stateful_set};
 use anyhow::Context;
+use futures_util::future::OptionFuture;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
 use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::telemetry::audit::AuditLog;
-use quorate_base::types::HexId;
-use quorate_node::{ArchiveTask, Availability, BackgroundTasks, Node, NodeError, Running};
+use quorate_base::types::{HexId, NodeId};
+use quorate_node::{
+    ArchiveTask, Availability, BackgroundTasks, Node, NodeError, Running, conflict_text,
+};
 use quorate_store::state_machine::command::{Caller, Command, MemberAttributes};
 use std::future::pending;
 use std::sync::Arc;
@@ -21,12 +24,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How often a member with an unregistered peer URL checks whether that has changed.
+/// How often a running member updates the advice on `/readyz`.
 const ADVICE_INTERVAL: Duration = Duration::from_secs(1);
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 /// How long a member that has left the cluster waits for the other members to confirm its removal. That confirmation
 /// stops the member.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the calls to a member get to finish if its consensus has ended before it was ready.
+const UNSTARTED_GRACE: Duration = Duration::from_millis(300);
 /// How often a starting member updates its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -84,14 +89,15 @@ impl<'a> ApiSide<'a> {
         })
     }
 
-    /// Serves clients until the member is told to stop, or `over` reports that consensus has ended.
+    /// Serves clients until the member is told to stop, or `over` reports that consensus has ended. In the second case the
+    /// ports stay open, and this returns the front that answers probes from then on.
     pub(super) async fn serve(
         &self,
         mut front: Front,
         progress_log: JoinSet<()>,
         mut stop: watch::Receiver<bool>,
         mut over: watch::Receiver<bool>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Option<Front>> {
         let (config, env, node) = (self.config, self.env, &self.node);
         let mut tasks = JoinSet::new();
         let background = BackgroundTasks::new(node.clone(), config, env)
@@ -107,7 +113,7 @@ impl<'a> ApiSide<'a> {
             Box::pin(self.wait_until_ready(&front)).await?;
             drop(progress_log);
             front.open(&self.service, &self.site);
-            tokio::join!(self.publish(), self.advise_on_peer_url());
+            tokio::join!(self.publish(), self.keep_advising());
             pending().await
         };
         let served = tokio::select! {
@@ -122,13 +128,28 @@ impl<'a> ApiSide<'a> {
         drop(tasks);
         self.vitals.progress.set_stage("stopping");
         self.vitals.node.send_replace(None);
-        front.close(node).await;
+        let next = match *over.borrow() && !*stop.borrow() {
+            true => Some(front.successor(config, env, self.vitals)),
+            false => None,
+        };
+        let next = OptionFuture::from(next).await.transpose();
+        match next {
+            // Calls that wait at a gate that never opened would only delay the next start.
+            Ok(Some(_)) if !node.availability.now().has_started() => {
+                drop(timeout(UNSTARTED_GRACE, front.close(node)).await);
+            }
+            _ => front.close(node).await,
+        }
         if let Some(set) = config.stateful_set.as_ref().filter(|_| !*over.borrow())
             && stateful_set::leave_if_unwanted(set, node, env).await
         {
             drop(timeout(REMOVAL_TIMEOUT, over.wait_for(|over| *over)).await);
         }
-        served
+        served.and(next)
+    }
+
+    pub(super) fn member_id(&self) -> NodeId {
+        self.node.replica.identity.member_id
     }
 
     /// Returns when the member has caught up with a quorum, and the configured root password, if any, is in effect.
@@ -166,8 +187,7 @@ impl<'a> ApiSide<'a> {
                 true => front.show_data(&self.service, &self.site),
                 false => front.show_progress(&self.site),
             }
-            let advice =
-                peer_url::advice(self.config, node).or_else(|| size_advice.borrow().clone());
+            let advice = self.advice().or_else(|| size_advice.borrow().clone());
             let advice = advice.map_or_else(String::new, |advice| format!(". {advice}"));
             progress.set_stage_with_advice(&stage(node), &advice);
             self.site.set_advice(advice);
@@ -188,14 +208,38 @@ impl<'a> ApiSide<'a> {
         Ok(())
     }
 
-    /// Keeps the advice on `/readyz` until the peer URL is registered. A member that the others can't call may still
-    /// complete its startup over its own connections, and lose its leader right afterward.
-    async fn advise_on_peer_url(&self) {
-        while let Some(advice) = peer_url::advice(self.config, &self.node) {
-            self.site.set_advice(format!(". {advice}"));
+    /// What the operator should do if this member has no leader.
+    fn advice(&self) -> Option<String> {
+        match self.node.inspector.history_conflict() {
+            Some(conflict) => Some(format!(
+                "This member's history differs from a peer's: {}",
+                conflict_text(&conflict)
+            )),
+            None => peer_url::advice(self.config, &self.node),
+        }
+    }
+
+    /// Keeps the advice on `/readyz`, and logs a conflict of histories. A member that the others can't call may still complete
+    /// its startup over its own connections, and lose its leader right afterward.
+    async fn keep_advising(&self) {
+        let mut logged = None;
+        loop {
+            self.site.set_advice(
+                self.advice()
+                    .map(|it| format!(". {it}"))
+                    .unwrap_or_default(),
+            );
+            let conflict = self.node.inspector.history_conflict();
+            let choices = conflict
+                .as_ref()
+                .map(|it| (it.keep_own.clone(), it.keep_theirs.clone()));
+            if std::mem::replace(&mut logged, choices) != logged
+                && let Some(conflict) = conflict
+            {
+                tracing::error!("{}", conflict_text(&conflict));
+            }
             sleep(ADVICE_INTERVAL).await;
         }
-        self.site.set_advice(String::new());
     }
 
     /// Publishes this member's name and client URLs. That is idempotent, so an unknown outcome is retried.

@@ -1,10 +1,10 @@
 //! The client ports, from startup to shutdown.
 
 use super::ports::ClientPorts;
+use super::report::Vitals;
 use crate::api::{self, Admission, EtcdService, Gate, Port, ServingThreads};
 use crate::http::{Site, Starting};
 use quorate_base::config::Config;
-use quorate_base::connections::Connections;
 use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::env::{Env, Listener};
 use quorate_base::memory::Budget;
@@ -26,6 +26,7 @@ pub(super) struct Front {
     gates: [Gate; 3],
     /// The message and the address to log for each listener when the gates open.
     addresses: Vec<(&'static str, String)>,
+    ports: ClientPorts,
     progress: Progress,
     threads: ServingThreads,
     closing: watch::Sender<bool>,
@@ -38,9 +39,9 @@ impl Front {
         ports: ClientPorts,
         config: &Config,
         env: &Env,
-        progress: &Progress,
-        connections: &Connections,
+        vitals: &Vitals,
     ) -> anyhow::Result<Self> {
+        let (progress, connections) = (&vitals.progress, &vitals.process.connections);
         connections.set_limit(ports.connections_max());
         let threads = match env.threads.cores().saturating_sub(COMMON_CORES) {
             // A single extra thread would only add a wake-up to each request.
@@ -56,6 +57,7 @@ impl Front {
                     .with_secret(env.randomness.next_u64())
             }),
             addresses: Vec::new(),
+            ports: ports.clone(),
             progress: progress.clone(),
             threads: ServingThreads::start(threads, env.threads.as_ref()).await?,
             closing: watch::Sender::new(false),
@@ -67,7 +69,7 @@ impl Front {
             (ports.metrics, "serving metrics"),
         ];
         for ((listeners, what), gate) in ports.into_iter().zip(front.gates.clone()) {
-            for listener in listeners {
+            for listener in listeners.listeners() {
                 front.addresses.push((what, listener.local_address()));
                 front.listen(listener, gate.clone());
             }
@@ -153,8 +155,19 @@ impl Front {
         }
     }
 
+    /// A new front on the same ports, for a member that may start again. Close this one afterward.
+    pub(super) async fn successor(
+        &self,
+        config: &Config,
+        env: &Env,
+        vitals: &Vitals,
+    ) -> anyhow::Result<Self> {
+        Self::start(self.ports.clone(), config, env, vitals).await
+    }
+
     /// Stops accepting calls, and lets the running ones finish.
     pub(super) async fn close(mut self, node: &Node) {
+        drop(self.ports);
         self.closing.send_replace(true);
         let last_events = async {
             sleep(LAST_EVENTS).await;

@@ -15,33 +15,35 @@ use tokio::sync::Mutex;
 /// Client TLS handshakes are started on one thread per this many cores, and finished on one additional thread.
 const CORES_PER_HANDSHAKE: usize = 4;
 
-/// All of a member's listeners.
+/// What a member's ports need for as long as its process runs.
 pub(super) struct Ports {
-    pub(super) clients: ClientPorts,
-    pub(super) peers: PeerPorts,
+    peer_tls: Option<ServerTls>,
     /// The environment for calls to other members.
     pub(super) peer_env: Env,
     pub(super) certificates: Certificates,
 }
 
+/// They stay open when the member starts again, so that its probes keep getting answers.
+#[derive(Clone)]
 pub(super) struct ClientPorts {
-    pub(super) grpc: Vec<Box<dyn Listener>>,
-    pub(super) http: Vec<Box<dyn Listener>>,
-    pub(super) metrics: Vec<Box<dyn Listener>>,
+    pub(super) grpc: SharedPorts,
+    pub(super) http: SharedPorts,
+    pub(super) metrics: SharedPorts,
 }
 
 impl ClientPorts {
     /// The limit for all these ports together, because they share the process's file descriptors.
     pub(super) fn connections_max(&self) -> usize {
-        let all = self.grpc.iter().chain(&self.http).chain(&self.metrics);
-        all.map(|it| it.connections_max())
-            .min()
-            .unwrap_or(usize::MAX)
+        let all = [&self.grpc, &self.http, &self.metrics]
+            .into_iter()
+            .flat_map(|it| &it.0);
+        all.map(|it| it.connections_max).min().unwrap_or(usize::MAX)
     }
 }
 
-/// The peer ports. They stay open when an attempt to start fails, so that a pod can make another.
-pub(super) struct PeerPorts(Vec<SharedListener>);
+/// Ports that outlast one attempt to start, so that the member can make another.
+#[derive(Clone)]
+pub(super) struct SharedPorts(Vec<SharedListener>);
 
 #[derive(Clone)]
 struct SharedListener {
@@ -51,7 +53,7 @@ struct SharedListener {
     handshake: Option<Handshake>,
 }
 
-impl PeerPorts {
+impl SharedPorts {
     fn new(listeners: Vec<Box<dyn Listener>>) -> Self {
         let share = |listener: Box<dyn Listener>| SharedListener {
             local_address: listener.local_address(),
@@ -91,9 +93,9 @@ impl Listener for SharedListener {
 }
 
 impl Ports {
-    /// Binds all ports. Also generates self-signed certificates if the flags ask for them, and loads the configured
+    /// Binds the client ports. Also generates self-signed certificates if the flags ask for them, and loads the configured
     /// ones.
-    pub(super) async fn open(config: &Config, env: &Env) -> anyhow::Result<Self> {
+    pub(super) async fn open(config: &Config, env: &Env) -> anyhow::Result<(Self, ClientPorts)> {
         let for_clients = [
             &config.listen_client,
             &config.listen_client_http,
@@ -110,13 +112,13 @@ impl Ports {
         let peer_calls = for_calls_to_peers(&peer, env)?;
         // Members don't verify the certificates that they generate for each other.
         let checked_peer_tls = peer_tls.filter(|_| !peer.makes_own);
-        Ok(Self {
-            clients: ClientPorts {
-                grpc: listen(env, &config.listen_client, client_tls, "client").await?,
-                http: listen(env, &config.listen_client_http, client_tls, "HTTP client").await?,
-                metrics: listen(env, &config.listen_metrics, client_tls, "scraper").await?,
-            },
-            peers: PeerPorts::new(listen(env, &config.listen_peer, peer_tls, "peer").await?),
+        let clients = ClientPorts {
+            grpc: listen(env, &config.listen_client, client_tls, "client").await?,
+            http: listen(env, &config.listen_client_http, client_tls, "HTTP client").await?,
+            metrics: listen(env, &config.listen_metrics, client_tls, "scraper").await?,
+        };
+        let ports = Self {
+            peer_tls: peer_tls.cloned(),
             peer_env: Env {
                 network: peer_calls.over(env.network.clone()),
                 ..env.clone()
@@ -125,7 +127,16 @@ impl Ports {
                 for_clients: client_tls.cloned(),
                 for_peers: checked_peer_tls.map(|port| (port.clone(), peer_calls)),
             },
-        })
+        };
+        Ok((ports, clients))
+    }
+
+    pub(super) async fn open_for_peers(
+        &self,
+        config: &Config,
+        env: &Env,
+    ) -> anyhow::Result<SharedPorts> {
+        listen(env, &config.listen_peer, self.peer_tls.as_ref(), "peer").await
     }
 }
 
@@ -160,7 +171,7 @@ async fn listen(
     addresses: &[String],
     tls: Option<&ServerTls>,
     whose: &str,
-) -> anyhow::Result<Vec<Box<dyn Listener>>> {
+) -> anyhow::Result<SharedPorts> {
     let place = |address: &String| without_security(address).unwrap_or(address).to_owned();
     let mut bound = BTreeSet::new();
     let mut listeners = Vec::with_capacity(addresses.len());
@@ -182,7 +193,7 @@ async fn listen(
             }
         });
     }
-    Ok(listeners)
+    Ok(SharedPorts::new(listeners))
 }
 
 /// Returns the TLS settings, with a self-signed certificate from `dir` added if the settings request one.

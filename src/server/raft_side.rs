@@ -3,7 +3,7 @@
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener};
-use quorate_node::{self as node, Progress, Running, Startup};
+use quorate_node::{self as node, Ended, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
 
 /// With this few processors, consensus shares the API's thread. That saves two thread wake-ups per put, which gains
@@ -13,7 +13,7 @@ const SHARED_CORES_MAX: usize = 2;
 pub(super) struct RaftSide {
     halt: watch::Sender<bool>,
     started: oneshot::Receiver<Running>,
-    ended: oneshot::Receiver<anyhow::Result<()>>,
+    ended: oneshot::Receiver<anyhow::Result<Ended>>,
 }
 
 impl RaftSide {
@@ -72,7 +72,7 @@ impl RaftSide {
     }
 
     /// Stops consensus if it still runs, and waits until the data directory is released.
-    pub(super) async fn end(self) -> anyhow::Result<()> {
+    pub(super) async fn end(self) -> anyhow::Result<Ended> {
         self.halt();
         self.ended.await.context("the Raft thread has exited")?
     }

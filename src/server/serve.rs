@@ -1,15 +1,15 @@
-//! A member from start to stop, step by step.
+//! A member from start to stop. Each [`Phase`] is one step, which returns the next.
 
 use super::api_side::ApiSide;
 use super::front::Front;
-use super::ports::{PeerPorts, Ports};
+use super::ports::{Ports, SharedPorts};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
 use crate::start::from_archive::repair;
-use crate::start::{Start, decide, prepare_to_join, stateful_set};
+use crate::start::{DirectoryId, Start, decide, prepare_to_join, stateful_set};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_node::{self as node, ClusterExists, Running, StartAgain, Startup};
+use quorate_node::{self as node, ClusterExists, Ended, Running, StartMode, Startup};
 use quorate_store::archive::{Bucket, Keys};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -35,6 +35,20 @@ pub async fn serve_with_snapshot(
     member(config, snapshot.as_deref(), env, Vitals::default(), stop).await
 }
 
+enum Phase {
+    /// Reads the data directory, and puts a new member's first data in place.
+    Inspect,
+    /// On Raft's side: repairs the files, or checks that the member can vote and starts consensus.
+    Start(StartMode),
+    Serve(RaftSide, Box<Running>),
+    /// Waits until Raft's side has released the directory.
+    Close(RaftSide),
+    /// A pod has tried to found a cluster, but another pod has one.
+    Yield(ClusterExists),
+    AwaitDirectory(DirectoryId),
+    Stopped,
+}
+
 /// Like [`serve()`], but also reports the member's state to `vitals`.
 pub(super) async fn member(
     config: Config,
@@ -43,115 +57,196 @@ pub(super) async fn member(
     vitals: Vitals,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    loop {
-        match Box::pin(life(&config, snapshot, &env, &vitals, stop.clone())).await {
-            // The directory is marked, so the next start repairs it.
-            Err(error) if error.is::<StartAgain>() && *stop.borrow() => return Ok(()),
-            Err(error) if error.is::<StartAgain>() => {}
-            ended => return ended,
-        }
-    }
-}
-
-/// Runs a member until it stops, or finds damage that it must start again to repair.
-async fn life(
-    config: &Config,
-    snapshot: Option<&Path>,
-    env: &Env,
-    vitals: &Vitals,
-    stop: watch::Receiver<bool>,
-) -> anyhow::Result<()> {
     // Bad settings and ports in use are reported before any data is touched.
-    node::check_tokens(config, env)?;
+    node::check_tokens(&config, &env)?;
     if let Archive::To(archive) = &config.archive {
-        Bucket::open(&archive.url, archive.uses_machine_role, env)?;
+        Bucket::open(&archive.url, archive.uses_machine_role, &env)?;
         if let Some(path) = &config.archive_key_file {
-            Keys::from_file(path, env)?;
+            Keys::from_file(path, &env)?;
         }
     }
-    let Ports {
-        clients,
-        peers,
-        peer_env,
-        certificates,
-    } = Ports::open(config, env).await?;
-    let connections = &vitals.process.connections;
-    let front = Front::start(clients, config, env, &vitals.progress, connections).await?;
-    let mut progress_log = JoinSet::new();
-    progress_log.spawn(vitals.progress.clone().log());
-
-    let start = Start {
-        config,
-        snapshot,
-        env,
-        peer_env: &peer_env,
-        progress: &vitals.progress,
-        worker: env.threads.worker("start")?,
-        stop: stop.clone(),
+    let (ports, clients) = Ports::open(&config, &env).await?;
+    let peers = ports.open_for_peers(&config, &env).await?;
+    let front = Front::start(clients, &config, &env, &vitals).await?;
+    let mut member = Member {
+        start: Start {
+            config: &config,
+            snapshot,
+            env: &env,
+            peer_env: &ports.peer_env,
+            progress: &vitals.progress,
+            worker: env.threads.worker("start")?,
+            stop,
+        },
+        vitals: &vitals,
+        ports: &ports,
+        peers: Some(peers),
+        front: Some(front),
+        progress_log: JoinSet::new(),
+        alone: None,
+        failure: None,
     };
-    let Some((raft, running)) = Box::pin(start_consensus(start, peers)).await? else {
-        return Ok(());
-    };
-
-    let mut over = running.over.clone();
-    let api = ApiSide::start(running, certificates, config, env, vitals)?;
-    let served = Box::pin(api.serve(front, progress_log, stop, over.clone())).await;
-
-    api.archive.prepare_to_stop();
-    // The API's side outlives consensus, because other members forward commands to it until leadership is handed over.
-    raft.halt();
-    over.wait_for(|over| *over).await.ok();
-    // The Raft side can close the state store only after the API side has been dropped.
-    drop(api);
-    let ended = raft.end().await;
-    if let Err(error) = &ended
-        && !error.is::<StartAgain>()
-    {
-        tracing::error!(
-            "{}",
-            super::next_step::with_next_step(&format!("{error:#}"))
-        );
+    let mut phase = Phase::Inspect;
+    loop {
+        phase = match phase {
+            Phase::Inspect => Box::pin(member.inspect()).await?,
+            Phase::Start(mode) => member.start_consensus(mode).await?,
+            Phase::Serve(raft, running) => Box::pin(member.serve(raft, *running)).await?,
+            Phase::Close(raft) => member.close(raft).await?,
+            Phase::Yield(refused) => {
+                let prepared = Box::pin(prepare_to_join(&member.start, refused.into()));
+                inspect_after(&member.start, prepared).await?
+            }
+            Phase::AwaitDirectory(id) => {
+                member.log_progress();
+                inspect_after(&member.start, id.wait_for_return(&member.start)).await?
+            }
+            Phase::Stopped => return Ok(()),
+        };
     }
-    ended.and(served)
 }
 
-/// Decides how the member starts, and starts consensus. Returns `None` if the member is stopped first.
-async fn start_consensus(
-    start: Start<'_>,
-    peers: PeerPorts,
-) -> anyhow::Result<Option<(RaftSide, Running)>> {
-    loop {
-        let mut listeners = peers.listeners();
-        let decided = Box::pin(decide(&start, &mut listeners));
-        let Some(start_mode) = unless_stopped(&start, decided).await? else {
-            return Ok(None);
+/// What lasts from one phase to the next.
+struct Member<'a> {
+    start: Start<'a>,
+    vitals: &'a Vitals,
+    ports: &'a Ports,
+    /// `None` once consensus has them, so that they close with it.
+    peers: Option<SharedPorts>,
+    /// `None` once the member was asked to stop.
+    front: Option<Front>,
+    progress_log: JoinSet<()>,
+    /// The directory of a member that has run alone. Nobody would keep it from starting empty without that.
+    alone: Option<DirectoryId>,
+    /// Why the API's side has ended, if that wasn't asked for.
+    failure: Option<anyhow::Error>,
+}
+
+impl Member<'_> {
+    fn log_progress(&mut self) {
+        if self.progress_log.is_empty() {
+            self.progress_log.spawn(self.vitals.progress.clone().log());
+        }
+    }
+
+    async fn peer_ports(&mut self) -> anyhow::Result<SharedPorts> {
+        match self.peers.take() {
+            Some(peers) => Ok(peers),
+            None => {
+                self.ports
+                    .open_for_peers(self.start.config, self.start.env)
+                    .await
+            }
+        }
+    }
+
+    async fn inspect(&mut self) -> anyhow::Result<Phase> {
+        self.log_progress();
+        let peers = self.peer_ports().await?;
+        let mut listeners = self.peers.insert(peers).listeners();
+        let decided = Box::pin(decide(&self.start, &mut listeners));
+        let mode = unless_stopped(&self.start, decided).await?;
+        Ok(mode.map_or(Phase::Stopped, Phase::Start))
+    }
+
+    async fn start_consensus(&mut self, mode: StartMode) -> anyhow::Result<Phase> {
+        let peers = self.peer_ports().await?;
+        let start = &self.start;
+        let startup = Startup {
+            mode,
+            archive: repair::source(start),
+            bucket_env: start.env.clone(),
+            likely_peers: stateful_set::likely_peers(start.config),
         };
         let progress = start.progress.clone();
         let mut raft = RaftSide::start(
             start.config,
             start.peer_env,
-            Startup {
-                mode: start_mode,
-                archive: repair::source(&start),
-                bucket_env: start.env.clone(),
-                likely_peers: stateful_set::likely_peers(start.config),
-            },
-            listeners,
+            startup,
+            peers.listeners(),
             progress,
         )?;
-        if let Some(running) = raft.running(&mut start.stop.clone()).await {
-            return Ok(Some((raft, running)));
-        }
-        let refused = match raft.end().await {
-            Err(error) if error.is::<ClusterExists>() => error,
-            Err(error) if error.is::<StartAgain>() => continue,
-            ended => return ended.map(|()| None),
+        let Some(running) = raft.running(&mut start.stop.clone()).await else {
+            self.peers = Some(peers);
+            return Ok(Phase::Close(raft));
         };
-        let prepared = Box::pin(prepare_to_join(&start, refused));
-        if unless_stopped(&start, prepared).await?.is_none() {
-            return Ok(None);
-        }
+        Ok(Phase::Serve(raft, Box::new(running)))
     }
+
+    async fn serve(&mut self, raft: RaftSide, running: Running) -> anyhow::Result<Phase> {
+        let Start { config, env, .. } = self.start;
+        let (mut over, consensus) = (running.over.clone(), running.consensus.clone());
+        let directory = DirectoryId::of(env.disk.as_ref(), &config.data_dir);
+        let certificates = self.ports.certificates.clone();
+        let api = ApiSide::start(running, certificates, config, env, self.vitals)?;
+        if let Some(front) = self.front.take() {
+            let (progress_log, stop) = (
+                std::mem::take(&mut self.progress_log),
+                self.start.stop.clone(),
+            );
+            match Box::pin(api.serve(front, progress_log, stop, over.clone())).await {
+                Ok(next) => self.front = next,
+                Err(failure) => self.failure = Some(failure),
+            }
+        }
+        let is_alone = match config.stateful_set {
+            None if config.initial_cluster.len() == 1 => true,
+            _ => consensus.status().voters == [api.member_id()],
+        };
+        drop(consensus);
+        // An automatic restore is how such a member gets its data back.
+        self.alone = directory.filter(|_| is_alone && !config.archive_auto_restore);
+
+        api.archive.prepare_to_stop();
+        // The API's side outlives consensus, because other members forward commands to it until leadership is handed over.
+        raft.halt();
+        over.wait_for(|over| *over).await.ok();
+        // The Raft side can close the state store only after the API side has been dropped.
+        drop(api);
+        Ok(Phase::Close(raft))
+    }
+
+    async fn close(&mut self, raft: RaftSide) -> anyhow::Result<Phase> {
+        let has_served = self.peers.is_none();
+        let next = raft.end().await.and_then(|ended| self.after(ended));
+        if let Err(error) = &next
+            && has_served
+        {
+            tracing::error!(
+                "{}",
+                super::next_step::with_next_step(&format!("{error:#}"))
+            );
+        }
+        next.and_then(|next| self.failure.take().map_or(Ok(next), Err))
+    }
+
+    fn after(&self, ended: Ended) -> anyhow::Result<Phase> {
+        let Start { config, env, .. } = self.start;
+        let is_stopping = *self.start.stop.borrow() || self.front.is_none();
+        let is_gone = || DirectoryId::of(env.disk.as_ref(), &config.data_dir).is_none();
+        Ok(match (ended, self.alone) {
+            (Ended::DirectoryLost(_), Some(id)) if !is_stopping => Phase::AwaitDirectory(id),
+            (Ended::DirectoryLost(lost), _) => anyhow::bail!(
+                "this member had to stop: its data directory was deleted, moved or replaced while it was running \
+                 ({lost}); if it was moved, move it back, and otherwise replace this member or restore a backup"
+            ),
+            (Ended::Stopped, _) => Phase::Stopped,
+            // A directory that needs a repair is marked, so the next start does it.
+            _ if is_stopping => Phase::Stopped,
+            // A deletion can take the files first, and the directory only after the member has noticed.
+            (Ended::StartAgain(_), Some(id)) if is_gone() => Phase::AwaitDirectory(id),
+            (Ended::StartAgain(_), _) => Phase::Inspect,
+            (Ended::ClusterExists(refused), _) => Phase::Yield(refused),
+        })
+    }
+}
+
+async fn inspect_after(
+    start: &Start<'_>,
+    step: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<Phase> {
+    let done = unless_stopped(start, step).await?;
+    Ok(done.map_or(Phase::Stopped, |()| Phase::Inspect))
 }
 
 /// Runs a step of startup. Returns `None` if the member is stopped before the step ends.

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`storage`] [`auth`] [`bbolt`] | RocksDB; users, roles and permissions; etcd's file format |
 //! | [`mvcc`] [`lease`] | revisions, history and compaction; lease expiry |
+//! | [`history`] | whether two members' data comes from one history |
 //! | [`state_machine`] [`watch`] [`backup`] [`archive`] | applying commands; watches; backups; log archiving |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
@@ -13,6 +14,7 @@ pub mod archive;
 pub mod auth;
 pub mod backup;
 pub mod bbolt;
+pub mod history;
 pub mod lease;
 pub mod mvcc;
 pub mod state_machine;

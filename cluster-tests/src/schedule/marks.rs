@@ -38,6 +38,7 @@ pub const MARKS: &[&str] = &[
     "member-starved",
     "membership-changed",
     "nospace-alarm-cleared",
+    "other-history-rejected",
     "relayed-call-abandoned",
     "repair-attempt-failed",
     "repair-bounds-lost-end",

@@ -3,7 +3,7 @@
 use crate::Backup;
 use bytes::Bytes;
 use quorate_raft::RateLimit;
-use quorate_store::archive::{Bucket, Encryptor, Keys};
+use quorate_store::archive::{ArchiveLine, Bucket, Encryptor, Keys, Point, names};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -49,10 +49,19 @@ impl Upload {
 /// Returns the size of the uploaded base. It is encrypted unless `keys` is empty.
 pub(super) async fn upload(
     bucket: &Bucket,
-    path: &str,
+    (line, chapter): (ArchiveLine, Point),
     backup: Backup,
     keys: &Keys,
 ) -> anyhow::Result<u64> {
+    let bytes = send(bucket, &names::base(line, chapter), backup, keys).await?;
+    // A lifecycle rule expires objects by age, and the origin must outlive the timeline's bases.
+    if let Err(error) = bucket.renew_origin(line, chapter).await {
+        tracing::warn!(%error, "cannot upload the timeline's origin again");
+    }
+    Ok(bytes)
+}
+
+async fn send(bucket: &Bucket, path: &str, backup: Backup, keys: &Keys) -> anyhow::Result<u64> {
     let mut parts = Parts {
         backup,
         encryptor: keys.encryptor()?,

@@ -10,7 +10,7 @@ use crate::{Backup, NodeError};
 use anyhow::{Context, ensure};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
-use quorate_store::archive::{ArchiveLine, Keys, Point, names, retention};
+use quorate_store::archive::{ArchiveLine, Keys, Point, retention};
 use quorate_store::mvcc::{Archived, Head};
 use std::pin::pin;
 use std::sync::Arc;
@@ -340,7 +340,7 @@ impl Sender {
         let (archiver, keys) = (self.archiver.clone(), self.base_keys.clone());
         upload.start(self.is_base_urgent, async move {
             archiver.record_keys(line, chapter, &keys).await?;
-            base::upload(&archiver.bucket, &names::base(line, chapter), backup, &keys).await
+            base::upload(&archiver.bucket, (line, chapter), backup, &keys).await
         });
         Ok(())
     }

@@ -11,7 +11,7 @@ use super::{entries, origin, unannounced};
 use anyhow::{bail, ensure};
 use quorate_base::canary::{Canary, planted};
 use quorate_store::archive::object::ObjectError;
-use quorate_store::archive::{ArchiveLine, BucketError, LogName, Point, names};
+use quorate_store::archive::{ArchiveLine, BucketError, LogName, Point};
 use quorate_store::mvcc::{Archived, feature_level};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -232,13 +232,7 @@ async fn upload_base(archiver: &Archiver, line: Option<ArchiveLine>) -> anyhow::
             line
         }
     };
-    let bytes = base::upload(
-        bucket,
-        &names::base(line, chapter),
-        backup,
-        &archiver.keys(),
-    )
-    .await?;
+    let bytes = base::upload(bucket, (line, chapter), backup, &archiver.keys()).await?;
     tracing::info!(bytes, "uploaded a base to the archive");
     holds_everything(archiver);
     Ok(())

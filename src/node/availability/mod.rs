@@ -212,11 +212,13 @@ impl AvailabilityWatch {
 
     /// Whether this member's copy of the users and permissions may be stale, because it lags or a full disk made it
     /// miss log entries. While there is a leader to ask, the member doesn't even trust its own record of whether
-    /// authentication is enabled.
+    /// authentication is enabled. A member without a majority for its history is frozen too.
     pub fn is_frozen(&self) -> bool {
         let verdict = self.verdict();
         let was_on_standby = match verdict.state {
             Serving => return false,
+            // Its clients would see another history than those of its peers.
+            _ if self.to_leader.relays.conflict().is_some() => return true,
             // Planted bug, here and below: a member that lags trusts its own state.
             Relaying => return !planted(Canary::StaleAfterRelay),
             CutOff => {

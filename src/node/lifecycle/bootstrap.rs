@@ -15,7 +15,7 @@
 //! lists contain the first pod, so only one of them can form a cluster. A pod that gives up returns [`ClusterExists`],
 //! and then asks to join instead.
 
-use super::first_calls::{check_origin, longer, reason};
+use super::first_calls::{check_origin, longer};
 use super::join::claim_late;
 use super::progress::Progress;
 use anyhow::bail;
@@ -23,16 +23,18 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
-use quorate_raft::{Links, MemberNode, Pins, REMOVED, is_latecomer_error, is_removal_error};
+use quorate_raft::{Links, MemberNode, Pins, REMOVED, Rejection, Seen};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Pause between two attempts to reach a member that does not answer.
 const RETRY: Duration = Duration::from_millis(50);
 
 pub(super) const NO_LEADER: &str =
     "its restore began without this member, and has no leader that could admit it";
+
+const WAS_ADDED: &str = "its cluster is running, and has added this member: restart with --initial-cluster-state existing";
 
 /// A pod cannot bootstrap a cluster, because another pod belongs to one or is bootstrapping a different one. Nothing has
 /// been written to the log.
@@ -81,6 +83,7 @@ pub(super) async fn ask_initial_members(
 struct Awaited {
     /// For each id: the member's name and URLs, and the last error.
     silent: Mutex<BTreeMap<NodeId, (String, String)>>,
+    own_urls: Vec<String>,
     count: usize,
     needed: usize,
     progress: Progress,
@@ -101,6 +104,10 @@ impl Awaited {
             })
             .collect();
         Self {
+            own_urls: members
+                .get(&me)
+                .map(|it| it.peer_urls.clone())
+                .unwrap_or_default(),
             count: others.len(),
             needed,
             progress,
@@ -135,11 +142,6 @@ impl Awaited {
     }
 }
 
-/// Whether the peer responded, but doesn't accept this member's identity.
-fn is_rejection(status: &tonic::Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition || is_removal_error(status)
-}
-
 async fn ask(
     node: NodeId,
     member: &MemberNode,
@@ -151,20 +153,18 @@ async fn ask(
     let me = pins.me();
     loop {
         let mut client = links.to(node, member)?.control;
-        let answer = timeout(time_limit, client.hello(peer::HelloRequest {})).await;
-        let is_late = match &answer {
+        let seen = quorate_raft::ask(time_limit, client.hello(peer::HelloRequest {})).await;
+        let is_late = match &seen {
             // An earlier claim has committed, but its response was lost or is still on its way.
-            Ok(Ok(hello)) => hello.get_ref().has_joined_restore,
-            Ok(Err(status)) => !together && is_latecomer_error(status),
-            Err(_) => false,
+            Seen::Answered(hello) => hello.has_joined_restore,
+            seen => !together && matches!(seen, Seen::Rejected(Rejection::Latecomer, _)),
         };
-        match answer {
+        match seen {
             _ if is_late => match claim_late((node, member), links, pins, time_limit).await? {
                 true => return Ok(()),
                 false => awaited.fails(node, NO_LEADER.to_owned()),
             },
-            Ok(Ok(answer)) => {
-                let answer = answer.into_inner();
+            Seen::Answered(answer) => {
                 match answer.known_incarnation {
                     known if known == 0 || known == me.incarnation => {}
                     _ => bail!("member {} has already been bootstrapped", HexId(me.node)),
@@ -177,21 +177,42 @@ async fn ask(
                 return Ok(());
             }
             // This also covers a pod whose member was replaced, and no longer has the ID that its URL implies.
-            Ok(Err(status)) if together && is_rejection(&status) => {
-                return Err(anyhow::Error::new(ClusterExists {
-                    pod: member.name.clone(),
-                    response: status.message().to_owned(),
-                }));
+            Seen::Rejected(rejection, response)
+                if together && rejection != Rejection::Unsupported =>
+            {
+                let pod = member.name.clone();
+                return Err(anyhow::Error::new(ClusterExists { pod, response }));
             }
-            Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
+            Seen::Rejected(Rejection::Bootstrapped, _) => {
                 bail!("member {} has already been bootstrapped", HexId(me.node));
             }
-            Ok(Err(status)) if is_removal_error(&status) => bail!(
+            Seen::Rejected(Rejection::Removed, _) => bail!(
                 "{REMOVED}: the cluster is still running; to bring this machine back, add it as \
                  a new member and start it with --initial-cluster-state existing"
             ),
-            Ok(Err(status)) => awaited.fails(node, reason(&status)),
-            Err(_) => {
+            Seen::Rejected(Rejection::OtherCluster, why) => {
+                let roster =
+                    quorate_raft::ask(time_limit, client.roster(peer::RosterRequest {})).await;
+                let is_awaited = |it: &peer::RosterMember| {
+                    it.name.is_empty()
+                        && it
+                            .peer_urls
+                            .iter()
+                            .any(|url| awaited.own_urls.contains(url))
+                };
+                awaited.fails(
+                    node,
+                    match roster
+                        .answer()
+                        .is_some_and(|it| it.members.iter().any(is_awaited))
+                    {
+                        true => WAS_ADDED.to_owned(),
+                        false => why,
+                    },
+                );
+            }
+            Seen::Rejected(_, why) | Seen::Failed(why) => awaited.fails(node, why),
+            Seen::Late(_) => {
                 awaited.fails(node, format!("no response within {time_limit:?}"));
                 time_limit = longer(time_limit);
             }

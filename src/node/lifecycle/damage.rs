@@ -23,12 +23,6 @@ const TEXT_CHARS_MAX: usize = 200;
 #[error("{0}")]
 pub(super) struct Damaged(pub(super) String);
 
-/// The member has released its directory, and must be started again: before or after a repair, or to wait because
-/// it was superseded.
-#[derive(Debug, thiserror::Error)]
-#[error("this member must start again: {0}")]
-pub struct StartAgain(pub(super) String);
-
 /// Returns what is damaged, if that is why the member has failed.
 pub(super) fn behind(error: &anyhow::Error) -> Option<String> {
     // openraft and RocksDB keep only the text of a cause.

@@ -3,6 +3,8 @@
 //! ```text
 //! <data-dir>/member/LOCK            held while the member runs
 //! <data-dir>/member/identity.json   cluster, member, incarnation, whether it may vote
+//! <data-dir>/member/owner-<number>  empty; a second one shows that two directories were mixed
+//! <data-dir>/member/history         a copy of the state's description of its history (own_history)
 //! <data-dir>/member/peers.json      incarnations of the peers (raft/peer/identity)
 //! <data-dir>/member/log/            the Raft log
 //! <data-dir>/member/vote, seal, torn  what the log has promised (raft/log/promises)
@@ -47,6 +49,10 @@ const ETCD_GUARD_TEXT: &[u8] =
     b"This is a Quorate data directory. If etcd is started here by mistake, this file makes it \
 exit\ninstead of starting with an empty database.\n";
 
+/// The prefix of an empty file that is named after the incarnation. Copying one directory over another replaces the identity
+/// file, but leaves both of these.
+const OWNER_FILE: &str = "owner-";
+
 /// The directory next to `member` in which a restore is staged. The last step renames it to `member`.
 pub const RESTORING: &str = "member.restoring";
 
@@ -84,6 +90,9 @@ pub struct IdentityFile {
     /// started once without it. `None` if an older release wrote the file, because those only recorded an applied flag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forced: Option<bool>,
+    /// A hash of the last `--initial-cluster-token` that the member was accepted with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
 }
 
 impl IdentityFile {
@@ -102,11 +111,12 @@ impl IdentityFile {
             etcd_log_end: None,
             restored_for: None,
             forced: Some(false),
+            token: None,
         }
     }
 
     /// Whether the directory has neither been bootstrapped nor holds a restored backup.
-    fn is_blank(&self) -> bool {
+    pub(super) fn is_blank(&self) -> bool {
         !self.bootstrapped && self.origin == 0
     }
 }
@@ -155,10 +165,37 @@ impl DataDir {
             opened.disk.sync_dir(data_dir).with_context(open)?;
             sync_parent(opened.disk.as_ref(), data_dir).with_context(open)?;
         }
+        if let Some(other) =
+            other_owners(opened.disk.as_ref(), &opened.member_dir, &opened.identity).first()
+        {
+            let own = HexId(opened.identity.incarnation);
+            return Err(opened.mixed(&format!(
+                "the identity of directory {own}, and the file {other} from another"
+            )));
+        }
+        opened.note_owner();
         if let Err(error) = keep_etcd_out(opened.disk.as_ref(), &opened.member_dir) {
             tracing::warn!(%error, "cannot protect data directory from etcd; an etcd started on it would come up empty");
         }
         Ok(opened)
+    }
+
+    /// The error for a directory that has files of two.
+    pub(super) fn mixed(&self, found: &str) -> anyhow::Error {
+        anyhow::anyhow!(
+            "two data directories were mixed: {} has {found}; copying one over another doesn't replace it, so move it aside, \
+             and put only one of them in its place",
+            self.member_dir.display()
+        )
+    }
+
+    /// A blank directory gets no such file, because nothing is lost if it is overwritten.
+    fn note_owner(&self) {
+        if !self.identity.is_blank()
+            && let Err(error) = mark_owner(self.disk.as_ref(), &self.member_dir, &self.identity)
+        {
+            tracing::warn!(%error, "cannot mark the data directory's owner");
+        }
     }
 
     /// Durably records that the member was removed.
@@ -223,7 +260,9 @@ impl DataDir {
     /// Durably records that this directory can vote.
     pub(super) fn mark_bootstrapped(&mut self) -> io::Result<()> {
         self.identity.bootstrapped = true;
-        self.store()
+        self.store()?;
+        self.note_owner();
+        Ok(())
     }
 
     /// Durably locks out the releases that only know the first format.
@@ -367,6 +406,25 @@ pub fn delete_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Makes `identity` the only owner. See [`OWNER_FILE`].
+pub fn mark_owner(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> io::Result<()> {
+    for name in other_owners(disk, member_dir, identity) {
+        disk.remove_file(&member_dir.join(name))?;
+    }
+    let path = member_dir.join(format!("{OWNER_FILE}{}", HexId(identity.incarnation)));
+    if !disk.exists(&path)? {
+        disk.create(&path)?;
+    }
+    Ok(())
+}
+
+fn other_owners(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> Vec<String> {
+    let owner = |name: &str| u64::from_str_radix(name.strip_prefix(OWNER_FILE)?, 16).ok();
+    let mut names = disk.list(member_dir).unwrap_or_default();
+    names.retain(|name| owner(name).is_some_and(|it| it != identity.incarnation));
+    names
 }
 
 /// See [`ETCD_GUARD_FILE`].

@@ -1,12 +1,14 @@
 //! Why a member stops, and what it does before it closes.
 
-use super::damage::{Damaged, StartAgain};
+use super::bootstrap::ClusterExists;
+use super::damage::Damaged;
 use super::data_dir::DataDir;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;
 use super::removal::{self, Dismissal};
 use crate::membership::hand_over;
 use quorate_base::config::Config;
+use quorate_base::env::LostFile;
 use quorate_base::mark::reached;
 use quorate_raft::{Consensus, FatalError, Links, REMOVED};
 use std::time::Duration;
@@ -15,6 +17,17 @@ use tokio::time::{Instant, sleep};
 
 /// How long no forwarded batch must be open, so that the last responses have left.
 const QUIET: Duration = Duration::from_millis(10);
+
+/// Why Raft's side of a member has ended, unless it has failed. It has released the directory.
+#[derive(Debug)]
+pub enum Ended {
+    /// It was asked to stop, or was removed.
+    Stopped,
+    /// Before or after a repair, or to wait because it was superseded. Holds the reason.
+    StartAgain(String),
+    ClusterExists(ClusterExists),
+    DirectoryLost(LostFile),
+}
 
 pub(super) enum End {
     Asked,
@@ -73,16 +86,13 @@ impl End {
     }
 
     /// The result of the member's run. `closed` is the result of closing it.
-    pub(super) fn outcome(self, closed: anyhow::Result<()>) -> anyhow::Result<()> {
+    pub(super) fn outcome(self, closed: anyhow::Result<()>) -> anyhow::Result<Ended> {
         match self {
             Self::Halted(FatalError::Damaged(damage) | FatalError::LogLost(damage)) => {
                 Err(Damaged(damage).into())
             }
             Self::Halted(halt) => anyhow::bail!("this member had to stop: {halt}"),
-            Self::Lost(Loss::Directory(lost)) => anyhow::bail!(
-                "this member had to stop: its data directory was deleted, moved or replaced while it was running \
-                 ({lost}); if it was moved, move it back, and otherwise replace this member or restore a backup"
-            ),
+            Self::Lost(Loss::Directory(lost)) => Ok(Ended::DirectoryLost(lost)),
             Self::Lost(Loss::File(lost)) => Err(Damaged(lost.to_string()).into()),
             Self::Duplicate(reason) => {
                 anyhow::bail!("this member had to stop: {reason}")
@@ -93,8 +103,8 @@ impl End {
                  (consensus had to stop: {reason})"
             ),
             Self::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
-            Self::Superseded => Err(StartAgain("its data was superseded".to_owned()).into()),
-            Self::Asked | Self::Removed => closed,
+            Self::Superseded => Ok(Ended::StartAgain("its data was superseded".to_owned())),
+            Self::Asked | Self::Removed => closed.map(|()| Ended::Stopped),
         }
     }
 

@@ -2,7 +2,6 @@
 
 use anyhow::ensure;
 use quorate_base::types::{HexId, NodeId};
-use std::error::Error;
 use std::time::Duration;
 
 /// The upper bound for a timeout that doubles after each attempt.
@@ -12,17 +11,6 @@ const TIME_LIMIT_MAX: Duration = Duration::from_secs(10);
 /// may just be far away.
 pub(super) fn longer(time_limit: Duration) -> Duration {
     (time_limit * 2).min(TIME_LIMIT_MAX).max(time_limit)
-}
-
-/// The root cause of a failed call.
-pub(super) fn reason(status: &tonic::Status) -> String {
-    let mut cause = status.source();
-    let mut text = status.message().to_owned();
-    while let Some(error) = cause {
-        text = error.to_string();
-        cause = error.source();
-    }
-    text
 }
 
 /// All initial members must start from the same data, or their states would differ from the beginning.

@@ -9,6 +9,7 @@
 //! for a pod: its [`PodCheck`] must also account for every other pod.
 
 use super::data_dir::{DataDir, IdentityFile};
+use super::newer_data::keep_own_setting;
 use super::progress::Progress;
 use super::start_mode::PodCheck;
 use anyhow::Context;
@@ -18,9 +19,10 @@ use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{
-    Links, MemberNode, Membership, Pins, is_duplicate_error, is_of_another_cluster,
-    is_removal_error, make_single_member,
+    Links, MemberNode, Membership, Pins, Rejection, Seen, account_in, ask, inspect_history,
+    make_single_member,
 };
+use quorate_store::history::{Fork, rules};
 use quorate_store::state_machine::StateMachine;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -48,7 +50,7 @@ pub(super) async fn is_due(
     if is_set {
         let reason = match reason_on_disk(&data_dir.identity, others.membership) {
             Some(reason) => Some(reason),
-            None => others.reason_to_ignore(wait(config), progress).await,
+            None => others.reason_to_ignore(config, progress).await,
         };
         let Some(reason) = reason else {
             return Ok(true);
@@ -143,11 +145,16 @@ pub(super) struct Others<'a> {
     pub pods: Option<&'a PodCheck>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(PartialEq, Eq)]
 enum PeerStatus {
     /// Has not started Raft yet, so it might be about to apply the flag too.
     Starting,
     Leaderless,
+    /// It has no leader, and has committed writes that this member lacks.
+    HasMore {
+        fork: Box<Fork>,
+        is_other_history: bool,
+    },
     HasLeader,
     /// This member was removed, or another process is running in its place.
     Dismissed,
@@ -155,14 +162,15 @@ enum PeerStatus {
 
 impl Others<'_> {
     /// Returns the reason to ignore `--force-new-cluster`, or `None` if the cluster is really lost.
-    async fn reason_to_ignore(&self, wait: Duration, progress: &Progress) -> Option<&'static str> {
+    async fn reason_to_ignore(&self, config: &Config, progress: &Progress) -> Option<&'static str> {
         let me = self.links.me().node;
         let voters = Vec::from_iter(self.membership.voter_ids());
         if voters.iter().all(|voter| *voter == me) {
             return None;
         }
         progress.set_stage("--force-new-cluster: checking that the other members are gone");
-        let earliest = Instant::now() + wait;
+        let earliest = Instant::now() + wait(config);
+        let mut objection = None;
         let (mut until, mut is_last_round) = (earliest, false);
         loop {
             let is_late = Instant::now() >= earliest;
@@ -171,14 +179,32 @@ impl Others<'_> {
             if anyone(PeerStatus::Dismissed) {
                 return Some("the cluster has continued without this member");
             }
-            let present = answers.iter().map(|(node, _)| *node).chain([me]);
+            let is_ally = |it: &PeerStatus| {
+                !matches!(
+                    it,
+                    PeerStatus::HasMore {
+                        is_other_history: true,
+                        ..
+                    }
+                )
+            };
+            let present = answers
+                .iter()
+                .filter(|it| is_ally(&it.1))
+                .map(|it| it.0)
+                .chain([me]);
             let present = present.filter(|node| voters.contains(node)).count();
             // A reported leader implies a majority that this member doesn't know about. It counts only after the
             // wait, because followers still report a leader just after it died.
             if present > voters.len() / 2 || (is_late && anyone(PeerStatus::HasLeader)) {
                 return Some("a majority of the cluster is running");
             }
-            if anyone(PeerStatus::Starting) {
+            // The writes still exist if that member goes down.
+            objection =
+                objection.or_else(|| answers.iter().find_map(|it| self.objection(config, it)));
+            if let Some(objection) = &objection {
+                progress.set_stage(objection);
+            } else if anyone(PeerStatus::Starting) {
                 // One missed answer from that member must not end the wait.
                 until = until.max(Instant::now() + WAIT);
                 progress.set_stage(
@@ -203,6 +229,24 @@ impl Others<'_> {
         }
     }
 
+    fn objection(&self, config: &Config, (node, status): &(NodeId, PeerStatus)) -> Option<String> {
+        let PeerStatus::HasMore { fork, .. } = status else {
+            return None;
+        };
+        let (code, urls) = (
+            fork.theirs.code(),
+            &self.membership.get_node(node)?.peer_urls,
+        );
+        (!config.keep_own_data.contains(&code)).then(|| {
+            format!(
+                "--force-new-cluster would lose writes: {}. To keep them, move the flag to that member, and stop this one. \
+                 To lose them, add {}",
+                fork.explain("this member", &format!("the member at {}", urls.join(","))),
+                keep_own_setting(config, code)
+            )
+        })
+    }
+
     /// The members that respond.
     async fn ask_all(&self) -> Vec<(NodeId, PeerStatus)> {
         let me = self.links.me().node;
@@ -216,17 +260,18 @@ impl Others<'_> {
 
     async fn ask(&self, node: NodeId, member: &MemberNode) -> Option<PeerStatus> {
         let mut client = self.links.to(node, member).ok()?.control;
-        let greeted = match client.hello(peer::HelloRequest {}).await {
-            Ok(hello) => Some(hello.into_inner().incarnation),
-            Err(status) if is_removal_error(&status) || is_duplicate_error(&status) => {
+        let greeted = match ask(CALL_TIMEOUT, client.hello(peer::HelloRequest {})).await {
+            Seen::Answered(hello) => Some(hello.incarnation),
+            Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
                 return Some(PeerStatus::Dismissed);
             }
-            Err(status) if is_of_another_cluster(&status) => return None,
+            Seen::Rejected(Rejection::OtherCluster, _) => return None,
             // Until Raft runs, a member rejects those that it knows only from its log. `Inspect` accepts any caller.
-            Err(_) => None,
+            Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => None,
         };
-        let seen = client.inspect(peer::InspectRequest::default()).await.ok()?;
-        let seen = seen.into_inner();
+        let seen = ask(CALL_TIMEOUT, client.inspect(inspect_history()))
+            .await
+            .answer()?;
         if seen.cluster_id != self.links.me().cluster {
             return None;
         }
@@ -246,11 +291,20 @@ impl Others<'_> {
             return None;
         }
         // So does a member that can't repair its files.
-        if seen.repairs.is_some_and(|it| !it.obstacle.is_empty()) {
+        if seen
+            .repairs
+            .as_ref()
+            .is_some_and(|it| !it.obstacle.is_empty())
+        {
             return None;
         }
+        let (own, theirs) = (self.pins.account().logged, account_in(&seen).committed);
         Some(match seen.vote {
             None => PeerStatus::Starting,
+            Some(_) if rules::would_drop(&own, &theirs) => PeerStatus::HasMore {
+                fork: Box::new(Fork::between(&own, &theirs)),
+                is_other_history: !rules::admits(&own, &theirs),
+            },
             Some(_) => PeerStatus::Leaderless,
         })
     }

@@ -11,11 +11,11 @@ use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_proto::peer;
 use quorate_proto::peer::claim_response::Outcome;
 use quorate_raft::{
-    Client, Consensus, LeaderHint, Links, Member, MemberNode, Pins, REMOVED, RestoreAttempt,
-    is_removal_error,
+    Client, Consensus, LeaderHint, Links, Member, MemberNode, Pins, REMOVED, Rejection,
+    RestoreAttempt, Seen, ask,
 };
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
@@ -92,14 +92,13 @@ async fn ask_claim(
     me: NodeId,
     time_limit: Duration,
 ) -> anyhow::Result<Option<peer::ClaimResponse>> {
-    let call = timeout(time_limit, client.claim(peer::ClaimRequest {})).await;
-    match call {
-        Ok(Ok(answer)) => Ok(outcome(answer.get_ref().outcome(), me)?.then(|| answer.into_inner())),
-        Ok(Err(status)) if is_removal_error(&status) => bail!("{REMOVED}"),
-        Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
+    match ask(time_limit, client.claim(peer::ClaimRequest {})).await {
+        Seen::Answered(answer) => Ok(outcome(answer.outcome(), me)?.then_some(answer)),
+        Seen::Rejected(Rejection::Removed, _) => bail!("{REMOVED}"),
+        Seen::Rejected(Rejection::Bootstrapped, _) => {
             outcome(Outcome::KnownElsewhere, me).map(|_| None)
         }
-        Ok(Err(_)) | Err(_) => Ok(None),
+        Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => Ok(None),
     }
 }
 
@@ -111,16 +110,13 @@ pub(super) async fn claim_late(
     time_limit: Duration,
 ) -> anyhow::Result<bool> {
     let mut client = links.to(node, member)?.control;
-    let status = timeout(
+    let status = ask(
         time_limit,
         client.restore_status(peer::RestoreStatusRequest {}),
     )
     .await;
-    let status = status
-        .ok()
-        .and_then(Result::ok)
-        .map(tonic::Response::into_inner);
     let Some(attempt) = status
+        .answer()
         .filter(|it| !it.is_undecided)
         .and_then(|it| it.attempt)
         .map(RestoreAttempt::from)
@@ -130,9 +126,8 @@ pub(super) async fn claim_late(
     if pins.origin() != 0 {
         check_origin(node, attempt.origin, pins.origin())?;
     }
-    let roster = timeout(time_limit, client.roster(peer::RosterRequest {})).await;
-    if let Ok(Ok(roster)) = roster
-        && let roster = roster.into_inner()
+    let roster = ask(time_limit, client.roster(peer::RosterRequest {})).await;
+    if let Some(roster) = roster.answer()
         && let Some(leader) = roster
             .members
             .into_iter()

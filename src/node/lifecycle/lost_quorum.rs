@@ -3,9 +3,9 @@
 
 use futures_util::future::join_all;
 use quorate_proto::peer;
-use quorate_raft::{Consensus, Links};
+use quorate_raft::{Consensus, Links, ask};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// Election timeouts without a leader before the message is logged. Two rebooting machines are usually back by then.
 const ELECTIONS_MAX: u32 = 100;
@@ -24,7 +24,10 @@ pub(super) async fn log_when_lost(consensus: Consensus, links: Links, is_pod: bo
         if leader_heard.elapsed() < election * ELECTIONS_MAX {
             continue;
         }
-        if let Some(text) = loss(&consensus, &links, is_pod).await {
+        // The members of another history aren't gone, and have their own message.
+        if links.conflict().is_none()
+            && let Some(text) = loss(&consensus, &links, is_pod).await
+        {
             tracing::error!("{text}");
             sleep(LOG_EVERY).await;
         }
@@ -47,10 +50,10 @@ async fn loss(consensus: &Consensus, links: &Links, is_pod: bool) -> Option<Stri
             return Some(place);
         };
         let mut client = links.control;
-        let answer = timeout(time_limit, client.hello(peer::HelloRequest {})).await;
+        let seen = ask(time_limit, client.hello(peer::HelloRequest {})).await;
         // Count a rejection as no response, because it can come from a member with an empty directory, or from another
         // member that has taken over the address.
-        (!matches!(answer, Ok(Ok(_)))).then_some(place)
+        seen.answer().is_none().then_some(place)
     });
     let mut silent: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
     // Sort by name, as operators list them. The order of the ids is arbitrary.

@@ -10,6 +10,9 @@
 //! | [`first_calls`] | what those three share |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`data_dir`] | the directory's owner and lock |
+//! | [`mix_ups`] | a member's files in the wrong place |
+//! | [`own_history`] | the directory's history, before consensus runs |
+//! | [`new_address`] | whether a member has moved, or is a clone |
 //! | [`migration`] | raises the directory's format after an upgrade |
 //! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
@@ -40,9 +43,12 @@ mod initial_check;
 mod join;
 mod lost_quorum;
 mod migration;
+mod mix_ups;
+mod new_address;
 mod new_cluster;
 mod newer_data;
 mod open_files;
+mod own_history;
 mod peer_port;
 mod peers;
 mod progress;
@@ -56,10 +62,13 @@ mod start_mode;
 mod state;
 
 pub use bootstrap::ClusterExists;
-pub use damage::{StartAgain, disk_advice};
+pub use damage::disk_advice;
+pub use end::Ended;
 pub use join::Joining;
+pub use mix_ups::check_nothing_is_misplaced;
 pub use new_cluster::{InitialCluster, NewCluster, NewClusterFlags};
 pub(crate) use newer_data::ArchiveCheck;
+pub use own_history::surveyed_history;
 pub use progress::Progress;
 pub use run::{Running, run};
 pub use start_mode::{PodCheck, StartMode, Startup};

@@ -10,7 +10,7 @@ use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
 
 /// etcd's default `--initial-cluster-token`.
-const DEFAULT_TOKEN: &str = "etcd-cluster";
+pub(super) const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// The members of a cluster, as the flags, discovery or a StatefulSet list them.
 #[derive(Clone, Debug)]

@@ -6,10 +6,9 @@
 //! elect a leader between them.
 
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
-use quorate_raft::{Consensus, Links, is_duplicate_error, is_removal_error};
+use quorate_raft::{Consensus, Links, Rejection, Seen, survey};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -66,25 +65,23 @@ async fn ask(
 ) -> Result<Vec<NodeId>, Dismissal> {
     let me = links.me().node;
     let membership = consensus.effective_membership().membership;
-    let mut calls: FuturesUnordered<_> = membership
+    let calls = membership
         .nodes()
         .filter(|(node, _)| **node != me && is_asked(node))
-        .filter_map(|(node, member)| Some((*node, links.to(*node, member).ok()?)))
-        .map(async |(node, links)| {
-            let mut client = links.control;
-            let answer = timeout(time_limit, client.hello(peer::HelloRequest {})).await;
-            (node, answer)
-        })
-        .collect();
-    let mut responded = Vec::new();
-    while let Some((node, answer)) = calls.next().await {
-        match answer {
-            Ok(Err(status)) if is_removal_error(&status) => return Err(Dismissal::Removed),
-            Ok(Err(status)) if is_duplicate_error(&status) => {
-                return Err(Dismissal::Duplicate(status.message().to_owned()));
-            }
-            Ok(Ok(_)) => responded.push(node),
-            Ok(Err(_)) | Err(_) => {}
+        .filter_map(|(node, member)| Some((*node, links.to(*node, member).ok()?.control)))
+        .map(|(node, mut client)| {
+            (
+                node,
+                async move { client.hello(peer::HelloRequest {}).await },
+            )
+        });
+    let (mut answers, mut responded) = (survey(time_limit, Vec::from_iter(calls)), Vec::new());
+    while let Some((node, seen)) = answers.next().await {
+        match seen {
+            Seen::Rejected(Rejection::Removed, _) => return Err(Dismissal::Removed),
+            Seen::Rejected(Rejection::Duplicate, why) => return Err(Dismissal::Duplicate(why)),
+            Seen::Answered(_) => responded.push(node),
+            Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => {}
         }
     }
     Ok(responded)

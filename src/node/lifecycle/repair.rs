@@ -1,13 +1,14 @@
 //! A start that repairs the member's files instead of running consensus. `raft/repair` decides how.
 
-use super::damage::{Journal, StartAgain};
+use super::damage::Journal;
 use super::data_dir::DataDir;
-use super::divergence;
+use super::end::Ended;
 use super::force_new_cluster::{self, Others};
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::start_mode::PodCheck;
 use super::state::{open_snapshots, state_dir};
+use super::{divergence, new_address, own_history};
 use anyhow::{Context, bail};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::Config;
@@ -48,12 +49,11 @@ pub(super) struct Repair<'a> {
 }
 
 impl Repair<'_> {
-    /// Fails with [`StartAgain`] once it is done, and returns `Ok` if the member is stopped first.
     pub(super) async fn run(
         mut self,
         listeners: Vec<Box<dyn Listener>>,
         mut stop: watch::Receiver<bool>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Ended> {
         let snapshots = open_snapshots(self.env, &self.data_dir.member_dir)?;
         let mut port = self.peers.listen(
             self.config,
@@ -62,10 +62,10 @@ impl Repair<'_> {
             &snapshots,
             mpsc::channel(1).0,
         )?;
-        let again = StartAgain("its repair has ended".to_owned());
+        let again = Ended::StartAgain("its repair has ended".to_owned());
         let outcome = tokio::select! {
-            done = Box::pin(self.repair(&port, snapshots.worker())) => done.and(Err(again.into())),
-            _ = stop.wait_for(|stop| *stop) => Ok(()),
+            done = Box::pin(self.repair(&port, snapshots.worker())) => done.map(|()| again),
+            _ = stop.wait_for(|stop| *stop) => Ok(Ended::Stopped),
         };
         port.tasks.shutdown().await;
         // The directory stays locked until the worker has finished with its files.
@@ -269,16 +269,21 @@ impl Repair<'_> {
 
     /// Also returns the damage that it has found.
     async fn survey(
-        &self,
+        &mut self,
         port: &Listening,
         worker: &Worker,
     ) -> anyhow::Result<(Mender, Option<String>)> {
         let (dir, disk) = (self.data_dir.member_dir.clone(), self.env.disk.clone());
         let (log_dir, has_lost_end) = (dir.join("log"), self.data_dir.identity.lost.is_some());
-        let survey = worker
-            .run(move || Survey::of(&dir, &disk, has_lost_end))
-            .await?;
-        let survey = survey.context("cannot verify this member's files")?;
+        let survey = worker.run(move || {
+            let survey = Survey::of(&dir, &disk, has_lost_end)?;
+            std::io::Result::Ok((
+                own_history::surveyed_history(disk.as_ref(), &dir, &survey),
+                survey,
+            ))
+        });
+        let (account, survey) = survey.await?.context("cannot verify this member's files")?;
+        self.peers.pins.set_account(account.unwrap_or_default());
         let (damage, budget) = (survey.damage(), Budget::of(self.config, self.env));
         let dirs = state_dir(self.env, &self.data_dir, budget, watch::Sender::default());
         let mender = Mender::new(
@@ -289,12 +294,19 @@ impl Repair<'_> {
             port.service.donor().clone(),
         );
         if let Some(membership) = mender.membership()
-            && let Err(duplicate) = port
-                .locator
-                .locate_self(membership, &self.config.advertise_peer_urls)
-                .await
+            && let Some(unannounced) =
+                new_address::locate(self.config, &mut self.data_dir, &port.locator, membership)
+                    .await?
+            && !self.config.force_new_cluster
         {
-            bail!("{}", duplicate.message());
+            unannounced
+                .wait_for_registration(
+                    self.config,
+                    &mut self.data_dir,
+                    &port.locator,
+                    self.progress,
+                )
+                .await;
         }
         Ok((mender, damage))
     }

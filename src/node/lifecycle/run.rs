@@ -1,10 +1,11 @@
 //! A member's lifecycle on Raft's runtime, in order: open the directory and the state, check that it can vote, start
 //! consensus, run until stopped, and close.
 
-use super::damage::{self, Damaged, Journal, StartAgain};
+use super::bootstrap::ClusterExists;
+use super::damage::{self, Damaged, Journal};
 use super::data_dir::DataDir;
 use super::dir_watch::DirWatch;
-use super::end::End;
+use super::end::{End, Ended};
 use super::newer_data::{ArchiveCheck, Files, Lookout};
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
@@ -13,7 +14,8 @@ use super::scrub::Scrubber;
 use super::start_mode::{StartMode, Startup};
 use super::state::{State, state_dir};
 use super::{
-    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration, rescue,
+    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration,
+    new_address, own_history, rescue,
 };
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
@@ -29,7 +31,7 @@ use quorate_raft::{
     Applier, Consensus, FatalError, Lane, Links, Locator, Parts, PeerService, SelfIdentity,
     Snapshots, Timers, Workers, last_membership, members_of, probe,
 };
-use quorate_store::state_machine::StateMachine;
+use quorate_store::state_machine::{StateMachine, codec};
 use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,8 +80,7 @@ pub struct Running {
 }
 
 /// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
-/// startup to `progress`, and sends on `running` once consensus has started. Fails with [`StartAgain`] before and after a
-/// repair.
+/// startup to `progress`, and sends on `running` once consensus has started.
 pub async fn run(
     config: Config,
     env: Env,
@@ -88,7 +89,7 @@ pub async fn run(
     progress: Progress,
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Ended> {
     progress.set_stage("opening the data directory");
     let (mut data_dir, peers) = open_directory(&config, &env, &startup.mode)?;
     let journal = Journal::new(&env, &data_dir);
@@ -108,7 +109,10 @@ pub async fn run(
         return Box::pin(repair.run(listeners, stop)).await;
     }
     let member = OpenMember::open(config, env, startup, &mut data_dir, peers, progress, stop);
-    let member = member.map_err(|error| request_repair(error, &mut data_dir, &journal))?;
+    let member = match member {
+        Ok(member) => member,
+        Err(error) => return recover(error, &mut data_dir, &journal),
+    };
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
     let outcome = member
@@ -131,19 +135,23 @@ pub async fn run(
     let released = timeout(CLOSE_TIMEOUT, in_use.closed());
     let (closed, released) = tokio::join!(close_log, released);
     let outcome = match closed {
-        Ok(_) => outcome.map_err(|error| request_repair(error, &mut data_dir, &journal)),
+        Ok(_) => outcome.or_else(|error| recover(error, &mut data_dir, &journal)),
         Err(_) => outcome,
     };
     drop(data_dir);
-    match outcome {
+    match outcome? {
         // Only a new process can open the state then.
-        Err(error) if error.is::<StartAgain>() && released.is_err() => anyhow::bail!("{error}"),
-        outcome => outcome?,
+        Ended::StartAgain(why) if released.is_err() => {
+            anyhow::bail!("this member must start again: {why}")
+        }
+        Ended::Stopped => {}
+        ended => return Ok(ended),
     }
     closed
         .context(DISK_HANGS)??
         .context("cannot close the Raft log")?;
-    released.context(STATE_IN_USE)
+    released.context(STATE_IN_USE)?;
+    Ok(Ended::Stopped)
 }
 
 fn open_directory(
@@ -175,21 +183,30 @@ fn open_directory(
     Ok((data_dir, peers))
 }
 
-/// If damage has caused `error`, marks the directory for a repair and returns [`StartAgain`].
-fn request_repair(
+/// Finds a way to go on after `error`, or returns it. If damage has caused it, this marks the directory for a repair.
+fn recover(
     error: anyhow::Error,
     data_dir: &mut DataDir,
     journal: &Journal,
-) -> anyhow::Error {
+) -> anyhow::Result<Ended> {
     data_dir.refresh();
     let Some(damage) = damage::behind(&error).filter(|_| data_dir.identity.bootstrapped) else {
-        return error;
+        return error.downcast::<ClusterExists>().map(Ended::ClusterExists);
     };
     tracing::error!(damage, "this member's files need a repair");
     match data_dir.mark_damaged(Some(journal.shorten(&damage))) {
-        Ok(()) => StartAgain(damage).into(),
-        Err(unmarked) => error.context(format!("cannot begin a repair ({unmarked})")),
+        Ok(()) => Ok(Ended::StartAgain(damage)),
+        Err(unmarked) => Err(error.context(format!("cannot begin a repair ({unmarked})"))),
     }
+}
+
+/// Whether the log has more than an interrupted first start can leave, which is a vote and blank entries.
+fn has_served(log: &SegmentedLog) -> bool {
+    let entries = log.read(1, u64::MAX, 1 << 20).unwrap_or_default();
+    log.state().purged.is_some_and(|it| it.index > 0)
+        || entries
+            .into_iter()
+            .any(|it| codec::decode_batch(it.payload).is_ok())
 }
 
 /// Runs `work`. Returns `None` if the member is asked to stop first.
@@ -254,6 +271,11 @@ impl OpenMember {
                 _ => anyhow::Error::new(error).context("cannot open the Raft log"),
             },
         )?;
+        if data_dir.identity.origin != 0 && !data_dir.identity.bootstrapped && has_served(&log) {
+            return Err(
+                data_dir.mixed("a restored backup, and the log of a member that has already run")
+            );
+        }
         data_dir.reassign(me.cluster, me.node, !log.is_pristine())?;
         if log.is_pristine() && data_dir.identity.bootstrapped {
             // Without this mark, the new, empty log would pass for a whole one.
@@ -286,13 +308,13 @@ impl OpenMember {
         running: oneshot::Sender<Running>,
         in_use: watch::Sender<()>,
         over: &watch::Sender<bool>,
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<Ended> {
         let (halt, halted) = mpsc::channel(1);
         let (state, port) = self.open_state(data_dir, listeners, in_use, halt.clone())?;
         let (peers, locator, mut tasks) = (port.service, port.locator, port.tasks);
         let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator));
         let Some(checked) = unless_stopped(&self.stop, checked).await else {
-            return Ok(());
+            return Ok(Ended::Stopped);
         };
         let (must_force, lookout) = checked?;
         if must_force {
@@ -302,16 +324,20 @@ impl OpenMember {
         self.progress.set_stage("replaying the log");
         let hub = Arc::new(Hub::within(&self.memory));
         let snapshots = state.snapshots.clone();
-        let (disk, mark) = (
-            self.env.disk.clone(),
-            data_dir.member_dir.join(commit_mark::FILE),
-        );
-        let committed = commit_mark::read(disk.as_ref(), &mark);
+        let mark = data_dir.member_dir.join(commit_mark::FILE);
+        let committed = commit_mark::read(self.env.disk.as_ref(), &mark);
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
+        let (disk, dir) = (&self.env.disk, data_dir.member_dir.clone());
         tasks.spawn(commit_mark::keep(
             consensus.clone(),
-            disk,
+            disk.clone(),
             mark,
+            self.closer.clone(),
+        ));
+        tasks.spawn(own_history::keep(
+            consensus.clone(),
+            disk.clone(),
+            dir,
             self.closer.clone(),
         ));
         self.mark_bootstrapped(data_dir, &consensus).await?;
@@ -423,6 +449,13 @@ impl OpenMember {
         let (env, journal) = (&self.env, Journal::new(&self.env, data_dir));
         let dir = state_dir(env, data_dir, self.memory.budget(), in_use);
         let state = State::open(env, &data_dir.member_dir, dir, &self.log, &journal)?;
+        let account = own_history::of_open(
+            env.disk.as_ref(),
+            &data_dir.member_dir,
+            &self.log,
+            &state.machine,
+        );
+        self.peers.pins.set_account(account);
         let port = self
             .peers
             .listen(&self.config, env, listeners, &state.snapshots, halt)?;
@@ -456,10 +489,7 @@ impl OpenMember {
         lookout
             .wait_while_superseded(&self.config, &self.progress)
             .await;
-        let located = locator.locate_self(&membership, &self.config.advertise_peer_urls);
-        if let Err(duplicate) = located.await {
-            anyhow::bail!("{}", duplicate.message());
-        }
+        let unannounced = new_address::locate(&self.config, data_dir, locator, &membership).await?;
         let others = force_new_cluster::Others {
             membership: &membership,
             machine: Some(&state.machine),
@@ -477,6 +507,14 @@ impl OpenMember {
             must_force =
                 force_new_cluster::is_due(&self.config, data_dir, &others, &unseen).await?;
         }
+        match unannounced {
+            Some(_) if must_force => new_address::record_token(&self.config, data_dir),
+            Some(it) => {
+                it.wait_for_registration(&self.config, data_dir, locator, &self.progress)
+                    .await;
+            }
+            None => {}
+        }
         // A member on its own can continue with an incomplete log, because no other member counts its votes.
         if !must_force {
             self.check_log_is_complete(data_dir, &state.machine)?;
@@ -490,7 +528,7 @@ impl OpenMember {
                     self.env.randomness.as_ref(),
                     &self.log,
                     time_limit,
-                    self.config.stateful_set.is_some(),
+                    &self.config,
                     &self.progress,
                 )
                 .await?;
@@ -626,6 +664,7 @@ impl OpenMember {
         tasks.spawn(lost_quorum::log_when_lost(consensus.clone(), links, is_pod));
         let lanes = &[Lane::Control, Lane::Entries];
         tasks.spawn(self.peers.links.clone().keep_open(lanes));
+        tasks.spawn(consensus.clone().sign_terms());
         tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
         let ballast = Ballast::new(self.env.disk.clone(), &self.config.data_dir);

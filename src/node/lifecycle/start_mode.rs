@@ -7,6 +7,7 @@ use super::peers::Peers;
 use super::progress::Progress;
 use super::restored::FirstStart;
 use anyhow::Context;
+use quorate_base::config::Config;
 use quorate_base::env::network::BoxFuture;
 use quorate_base::env::{Env, Randomness};
 use quorate_base::types::{ClusterId, HexId, NodeId};
@@ -81,15 +82,15 @@ impl StartMode {
         }
     }
 
-    /// Checks that no other data directory has this member's id. It runs before consensus first starts. With
-    /// `together`, either all initial members start or none does.
+    /// Checks that no other data directory has this member's id. It runs before consensus first starts. Of a
+    /// StatefulSet's initial members, either all start or none does.
     pub(super) async fn prepare(
         &self,
         Peers { links, pins }: &Peers,
         randomness: &dyn Randomness,
         log: &SegmentedLog,
         time_limit: Duration,
-        together: bool,
+        config: &Config,
         progress: &Progress,
     ) -> anyhow::Result<()> {
         let (cluster, node) = self.identity();
@@ -112,11 +113,13 @@ impl StartMode {
                         randomness,
                         progress,
                         time_limit,
+                        config,
                     }
                     .run()
                     .await?;
                 }
                 if pins.attempt().is_none() {
+                    let together = config.stateful_set.is_some();
                     ask_initial_members(members, links, pins, time_limit, together, progress)
                         .await?;
                 }

@@ -39,6 +39,8 @@ pub(crate) async fn raise_when_supported(consensus: Consensus) {
         if by_all > level() {
             consensus.raise_level(by_all).await;
             if level() == by_all {
+                // This term began before terms were signed.
+                consensus.sign_term().await;
                 tracing::info!(
                     feature_level = by_all,
                     "enabled feature level supported by all members"

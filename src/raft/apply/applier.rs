@@ -250,14 +250,6 @@ fn is_light(entries: &[StateEntry]) -> bool {
     })
 }
 
-/// An entry's size, as counted toward a step's byte limit.
-fn size(entry: &StateEntry) -> usize {
-    match &entry.body {
-        EntryBody::Blank => 0,
-        EntryBody::Membership { bytes, .. } | EntryBody::Commands(bytes) => bytes.len(),
-    }
-}
-
 /// Converts an entry for the state machine. `members` caches the member IDs as of the previous
 /// entry, and `before` loads them on first use.
 fn state_entry(
@@ -324,7 +316,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         for (entry, responder) in entries {
             let entry = backlog.resolve(entry)?;
             let entry = state_entry(entry, &mut members, || members_in(&self.machine.lock()))?;
-            bytes += size(&entry);
+            bytes += entry.body.bytes().len();
             step.push(entry);
             responders.push(responder);
             if step.len() >= STEP_ENTRIES_MAX || bytes >= STEP_BYTES_MAX {

@@ -21,6 +21,7 @@ use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload};
 use quorate_base::types::{HexId, NodeId, Position};
+use quorate_store::history::{Account, History};
 use quorate_store::state_machine::StateMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -210,6 +211,14 @@ impl MemberRegistry for WeakConsensus {
 
     fn claim(&self, node: NodeId) -> Option<u64> {
         self.upgrade()?.store().load().members().claim(node)
+    }
+
+    fn history(&self) -> Option<History> {
+        Some(self.upgrade()?.history())
+    }
+
+    fn account(&self) -> Option<Account> {
+        Some(self.upgrade()?.account())
     }
 }
 

@@ -9,12 +9,14 @@
 //! * [`read_index`] confirms leadership with a [`quorum_round`] before a linearizable read.
 //! * [`disk_space`] puts a member with a full disk on standby.
 //! * [`election`] detects a failed leader. [`reports`] describes the health of each member's disk and links.
+//! * [`history`] signs terms, and guards committed entries.
 //! * [`single_member`] lets one survivor continue alone after the quorum is lost.
 //! * [`stop_reason`] describes fatal errors.
 
 pub(super) mod disk_space;
 pub(super) mod election;
 pub(super) mod facade;
+mod history;
 pub(super) mod leader_watch;
 pub(super) mod log_store;
 pub(super) mod membership;

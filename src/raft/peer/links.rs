@@ -6,6 +6,7 @@
 
 use super::address_book::AddressBook;
 use super::dialler::{Attempts, Dialler};
+use super::histories::Histories;
 use super::identity::{IdentityHeaders, Pins, SelfIdentity};
 use super::link_health::{LinkHealth, LinkState};
 use super::link_times::LinkTimes;
@@ -138,6 +139,7 @@ struct Inner {
     meters: PeerMeters,
     liveness: PeerLiveness,
     reversal: Reversal,
+    histories: Histories,
     /// Whether `liveness` is notified when a peer closes one of these connections. One such connection per peer is
     /// enough.
     are_watched: bool,
@@ -165,6 +167,7 @@ impl Links {
                 meters: PeerMeters::default(),
                 liveness: PeerLiveness::new(times.keep_alive_interval),
                 reversal: Reversal::default(),
+                histories: Histories::default(),
                 are_watched: true,
                 members: Arc::default(),
                 moved: Arc::default(),
@@ -185,6 +188,10 @@ impl Links {
 
     pub fn reversal(&self) -> &Reversal {
         &self.inner.reversal
+    }
+
+    pub(super) fn histories(&self) -> &Histories {
+        &self.inner.histories
     }
 
     /// Whether this is the one connection to each peer that stands for the whole process.
@@ -314,6 +321,7 @@ impl Links {
                 meters: inner.meters.clone(),
                 liveness: inner.liveness.clone(),
                 reversal: inner.reversal.clone(),
+                histories: inner.histories.clone(),
                 are_watched: false,
                 members: inner.members.clone(),
                 moved: inner.moved.clone(),

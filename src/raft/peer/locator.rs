@@ -8,7 +8,7 @@
 //! |---|---|
 //! | the same process | has restarted, and is admitted |
 //! | another process with that directory | is a duplicate: it is rejected, and stops |
-//! | nothing, or another member or cluster | is admitted; if it has moved, we dial its new address from now on |
+//! | nothing, or another member, cluster or history | is admitted; if it has moved, we dial its new address from now on |
 //!
 //! A process that we call over [reversed connections](super::reversal) may have acknowledged entries. So it stays the
 //! member for as long as it responds, whatever is at the member's address.
@@ -23,22 +23,24 @@
 use super::identity::{Source, duplicate};
 use super::links::Links;
 use super::reversal::Reversal;
+use super::survey::{account_in, inspect_history, survey};
 use crate::type_config::{MemberNode, Membership};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
-use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
+use quorate_store::history::rules;
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::{Request, Status};
 
 /// The maximum number of calls that can wait for an address check, and of checks that can run at once.
 const CHECKS_MAX: usize = 256;
@@ -52,6 +54,20 @@ const REPORTS_MAX: usize = 32;
 
 /// The peer URLs of one member.
 type Urls = Vec<String>;
+
+/// Where a starting member is.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Location {
+    /// Its registered URLs lead to it.
+    Registered,
+    /// It advertises other URLs, and has no peers that would need to find it.
+    Alone {
+        registered: Vec<String>,
+    },
+    Moved {
+        registered: Vec<String>,
+    },
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -106,7 +122,8 @@ impl Locator {
                 checks,
                 this.search(&listed),
                 this.watch_for_returns(),
-                this.watch_ports()
+                this.watch_ports(),
+                this.links.clone().watch_histories()
             );
         };
         (locator, Box::pin(task))
@@ -119,34 +136,48 @@ impl Locator {
         &self,
         membership: &Membership,
         advertised: &[String],
-    ) -> Result<(), Status> {
+    ) -> Result<Location, Status> {
         self.links.update_members(membership);
         let (me, pins) = (self.links.me().node, self.links.pins());
-        let Some(registered) = self.links.registered_urls(me) else {
-            return Ok(());
+        let registered = self.links.registered_urls(me);
+        let Some(registered) = registered.filter(|it| !are_same(it, advertised)) else {
+            return Ok(Location::Registered);
         };
-        if membership.nodes().count() == 1 || are_same(&registered, advertised) {
-            return Ok(());
+        if membership.nodes().count() == 1 {
+            return Ok(Location::Alone { registered });
         }
         match self
             .find(me, [registered.clone()], self.move_timeout())
             .await
         {
-            Some(found) if found.process == pins.process() => {}
-            Some(found) => return Err(duplicate(me, &found.urls)),
-            None => {
-                tracing::warn!(
-                    member = %HexId(me),
-                    registered = registered.join(","),
-                    advertised = advertised.join(","),
-                    "this member is not at its registered peer URLs, and is announcing its new ones; \
-                     run `quorate member update` once there is a quorum. If all running members have \
-                     moved, list their new URLs in --initial-cluster"
-                );
-                pins.set_moved_to(advertised);
-            }
+            Some(found) if found.process == pins.process() => Ok(Location::Registered),
+            Some(found) => Err(duplicate(me, &found.urls)),
+            None => Ok(Location::Moved { registered }),
         }
-        Ok(())
+    }
+
+    /// Tells the other members where this one has moved, with every call from now on.
+    pub fn announce(&self, advertised: &[String]) {
+        self.links.pins().set_moved_to(advertised);
+    }
+
+    /// Whether another member already lists this one at these URLs.
+    pub async fn is_registered_at(&self, advertised: &[String]) -> bool {
+        let me = self.links.me();
+        let places = self
+            .others()
+            .into_iter()
+            .filter_map(|it| self.links.registered_urls(it));
+        let clients = places.flat_map(|it| self.links.anonymous_clients(&it));
+        let calls =
+            clients.map(|mut it| ((), async move { it.roster(peer::RosterRequest {}).await }));
+        let rosters =
+            survey(self.move_timeout(), calls).filter_map(async |(_, seen)| seen.answer());
+        let is_me =
+            |it: &peer::RosterMember| it.id == me.node && are_same(&it.peer_urls, advertised);
+        rosters
+            .any(|it| ready(it.cluster_id == me.cluster && it.members.iter().any(is_me)))
+            .await
     }
 
     /// Asks the members at these URLs for the membership, because no file of this member has one any more.
@@ -176,6 +207,10 @@ impl Locator {
         }
     }
 
+    pub(super) fn links(&self) -> &Links {
+        &self.links
+    }
+
     pub(super) fn reversal(&self) -> &Reversal {
         self.links.reversal()
     }
@@ -186,6 +221,7 @@ impl Locator {
 
     /// Checks that a call comes from the member itself, not from a process with a copy of its data directory.
     pub(super) async fn admit(&self, node: NodeId, source: Source) -> Result<(), Status> {
+        self.links.check_history(node, &source)?;
         if self.is_admitted(node, source.process) {
             return Ok(());
         }
@@ -493,23 +529,31 @@ impl Locator {
             true => Some(me.incarnation),
             false => links.pins().known(node),
         };
-        let mut calls = FuturesUnordered::new();
-        for urls in places {
-            for mut client in links.anonymous_clients(&urls) {
-                let urls = urls.clone();
-                // Use `Inspect` because, unlike the other calls, it doesn't make the receiver check the caller. So two
-                // members that are checking each other can't deadlock.
-                calls.push(async move {
-                    let call = client.inspect(peer::InspectRequest::default());
-                    (urls, timeout(limit, call).await)
-                });
-            }
-        }
-        while let Some((urls, response)) = calls.next().await {
-            if let Ok(Ok(response)) = response
-                && let seen = response.get_ref()
+        let clients = places.into_iter().flat_map(|urls| {
+            let clients = links.anonymous_clients(&urls).into_iter();
+            clients.map(move |client| (urls.clone(), client))
+        });
+        // Use `Inspect` because, unlike the other calls, it doesn't make the receiver check the caller. So two members
+        // that are checking each other can't deadlock.
+        let calls = clients.map(|(urls, mut client)| {
+            // The history makes the response larger, and only a member at a new address needs to show it.
+            let request = match links.registered_urls(node) {
+                Some(registered)
+                    if are_same(&registered, &urls) && links.pins().moved_to().is_empty() =>
+                {
+                    Request::new(peer::InspectRequest::default())
+                }
+                _ => inspect_history(),
+            };
+            (urls, async move { client.inspect(request).await })
+        });
+        let mut answers = survey(limit, Vec::from_iter(calls));
+        while let Some((urls, seen)) = answers.next().await {
+            if let Some(seen) = seen.answer()
                 && (seen.cluster_id, seen.member_id) == (me.cluster, node)
                 && incarnation.is_none_or(|known| known == seen.incarnation)
+                && (node == me.node
+                    || rules::admits(&links.pins().history(), &account_in(&seen).committed))
             {
                 let process = seen.process;
                 return Some(Responder { urls, process });

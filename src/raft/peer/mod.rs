@@ -1,7 +1,8 @@
 //! Communication between members: connections, caller checks, and both ends of each call.
 //!
 //! Start with [`links`], which holds the connections to each peer, and [`service`], which handles incoming calls.
-//! [`identity`] checks every caller before anything else happens.
+//! [`identity`] checks every caller before anything else happens, and [`histories`] rejects those with another history.
+//! [`survey`] asks several peers one question.
 //!
 //! | calls | client | server |
 //! |---|---|---|
@@ -24,6 +25,7 @@ pub(super) mod append;
 pub(super) mod dialler;
 pub(super) mod forward;
 pub(super) mod hashes;
+pub(super) mod histories;
 pub(super) mod identity;
 pub(super) mod inspect;
 mod levels;
@@ -44,4 +46,5 @@ pub(super) mod reply_rule;
 pub(super) mod reversal;
 mod round_trip;
 pub(super) mod service;
+pub(super) mod survey;
 mod watchdog;

@@ -1,9 +1,9 @@
 //! Periodically calls every other member, on leaders and followers alike. The probes measure the round trip, update
 //! [`super::liveness`], and log when a member stops or resumes responding.
 
-use super::identity::{is_duplicate_error, is_removal_error};
 use super::links::Links;
 use super::locator::Locator;
+use super::survey::{Rejection, Seen, ask};
 use crate::consensus::facade::Consensus;
 use crate::consensus::membership::Member;
 use crate::stopwatch::timed;
@@ -12,7 +12,7 @@ use quorate_proto::peer;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a probe. It is long enough to tolerate the delays on a heavily loaded machine.
@@ -47,21 +47,19 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             probes.spawn(async move {
                 let answer = async {
                     let mut client = peer.map_err(|error| error.to_string())?.control;
-                    let hello = client.hello(peer::HelloRequest {});
-                    let answer = timeout(PROBE_TIMEOUT, hello).await;
-                    let answer =
-                        answer.map_err(|_| format!("no response for {PROBE_TIMEOUT:?}"))?;
-                    if let Err(status) = &answer
-                        && (is_removal_error(status) || is_duplicate_error(status))
-                    {
-                        consensus.membership_doubts().notify_one();
+                    let seen = ask(PROBE_TIMEOUT, client.hello(peer::HelloRequest {})).await;
+                    match &seen {
+                        Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
+                            consensus.membership_doubts().notify_one();
+                        }
+                        Seen::Rejected(..) => consensus.links().suspect(node),
+                        Seen::Answered(_) | Seen::Failed(_) | Seen::Late(_) => {}
                     }
-                    answer.map_err(|status| reason(&status))
+                    seen.into_result()
                 };
                 let (answer, round_trip) = timed(answer).await;
                 match &answer {
                     Ok(answer) => {
-                        let answer = answer.get_ref();
                         meter.answered(round_trip, answer.last_log);
                         meter.record_report(answer.report.clone());
                         liveness.record_hello(node, answer);
@@ -122,17 +120,6 @@ fn log_probe(
         let name = member.map(Member::label).unwrap_or_default();
         log_transition(transition, node, &name, &failure.unwrap_or_default());
     }
-}
-
-/// The innermost cause. The outer errors only say that a call failed.
-fn reason(status: &tonic::Status) -> String {
-    let mut reason = status.message().to_owned();
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        reason = error.to_string();
-        cause = error.source();
-    }
-    reason
 }
 
 fn log_transition(transition: Transition, node: NodeId, name: &str, why: &str) {

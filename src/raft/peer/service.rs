@@ -258,6 +258,9 @@ impl PeerService {
                 "received entries from a member that is not an elected leader",
             ));
         }
+        if !self.consensus()?.may_append(&request) {
+            return Err(self.shared.locator.links().reject_history(caller.node));
+        }
         if let Some(acknowledged) = acknowledged
             && let Some(reason) = self
                 .consensus()?
@@ -280,6 +283,20 @@ impl PeerService {
                 .ok();
         }
         Status::invalid_argument(error.to_string())
+    }
+
+    fn check_snapshot(
+        &self,
+        caller: CallingPeer,
+        last: Option<Position>,
+        vote: &Vote,
+    ) -> Result<(), Status> {
+        check_position(last, vote)?;
+        let consensus = self.consensus()?;
+        match last.is_none_or(|it| consensus.fits(it)) {
+            true => Ok(()),
+            false => Err(self.shared.locator.links().reject_history(caller.node)),
+        }
     }
 
     fn refuse_snapshot(&self, reason: Refused) -> Status {
@@ -329,6 +346,8 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::AppendStream>, Status> {
         let caller = self.caller(&request).await?;
         let consensus = self.consensus()?;
+        let (links, source) = (self.shared.locator.links(), Source::of(request.metadata()));
+        links.check_leader(caller.node, source).await?;
         if let Some(connection) = connection_of(&request) {
             let election = consensus.election();
             election.note_stream(caller.node, connection.clone());
@@ -455,6 +474,7 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::SnapshotAnswer>, Status> {
         let caller = self.caller(&request).await?;
         let consensus = self.consensus()?;
+        let (links, source) = (self.shared.locator.links(), Source::of(request.metadata()));
         let offer = request.into_inner();
         let vote = self.sender_of(caller, offer.vote)?;
         if let Some(higher) = higher_vote(consensus.last_vote(), &vote) {
@@ -465,7 +485,8 @@ impl Peer for PeerService {
             }));
         }
         let last = offer.last.map(wire::position_from_proto);
-        check_position(last, &vote, consensus.status().committed)?;
+        self.check_snapshot(caller, last, &vote)?;
+        links.check_leader(caller.node, source).await?;
         let offered = self.shared.receiver.offered(vote.leader_id.term, offer);
         let offered = offered.await;
         let (held_bytes, ticket) = offered.map_err(|reason| self.refuse_snapshot(reason))?;
@@ -489,7 +510,7 @@ impl Peer for PeerService {
         let received = meter.snapshots_received.counted(receiving).await;
         let snapshot = received.map_err(|reason| self.refuse_snapshot(reason))?;
         let last = snapshot.meta.last_log_id.as_ref().map(position_of);
-        check_position(last, &vote, consensus.status().committed)?;
+        self.check_snapshot(caller, last, &vote)?;
         consensus.election().renew(&vote);
         let answer = consensus
             .raft()
@@ -714,6 +735,9 @@ impl Peer for PeerService {
             repairs: Some(self.donor().status.lock().clone()),
             ..peer::InspectResponse::default()
         };
+        if request.metadata().contains_key(super::survey::WITH_HISTORY) {
+            answer.history = self.shared.pins.account().encode().into();
+        }
         let Some(consensus) = self.shared.consensus.get() else {
             return Ok(Response::new(answer));
         };

@@ -4,6 +4,7 @@ use super::holdings::{Holdings, span_to_proto};
 use super::survey::IntactState;
 use crate::log::{LogEntry, Span};
 use crate::peer::links::{Client, Links};
+use crate::peer::survey::{Rejection, Seen, ask};
 use crate::snapshot::receive::is_plain_name;
 use crate::snapshot::snapshots::Snapshots;
 use futures_util::future::join_all;
@@ -27,16 +28,20 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) async fn holdings(
     links: &Links,
     term: u64,
-) -> Vec<(NodeId, Result<peer::HoldingsResponse, Status>)> {
+) -> Vec<(NodeId, Seen<peer::HoldingsResponse>)> {
     let calls = links
         .to_all()
         .into_iter()
         .map(|(node, mut peer)| async move {
             let limit = ASK_TIMEOUT.max(links.election_timeout(node));
-            let answer =
-                timeout(limit, peer.control.holdings(peer::HoldingsRequest { term })).await;
-            let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
-            (node, answer.map(tonic::Response::into_inner))
+            let call = ask(limit, peer.control.holdings(peer::HoldingsRequest { term }));
+            // The donor sees only a brief description, which may not show that this member has gone further.
+            match tokio::join!(call, links.compare_with(node)) {
+                (Seen::Answered(_), true) => {
+                    (node, Seen::Rejected(Rejection::OtherHistory, String::new()))
+                }
+                (seen, _) => (node, seen),
+            }
         });
     join_all(calls).await
 }
@@ -47,7 +52,7 @@ pub async fn state_donors(links: &Links, position: Option<Position>) -> BTreeSet
         .await
         .into_iter()
         .filter_map(|(node, answer)| {
-            let state = Holdings::from_proto(&answer.ok()?).state?;
+            let state = Holdings::from_proto(&answer.answer()?).state?;
             (Some(state) >= position).then_some(node)
         });
     offers.collect()
@@ -61,7 +66,7 @@ pub(crate) async fn newest_holding(mut of: Client) -> Option<Position> {
 pub async fn others_have_quorum(links: &Links) -> bool {
     // Such a term makes a leader confirm itself.
     let mut answers = holdings(links, u64::MAX).await.into_iter();
-    answers.any(|(_, answer)| answer.is_ok_and(|it| it.is_current_leader))
+    answers.any(|(_, answer)| answer.answer().is_some_and(|it| it.is_current_leader))
 }
 
 /// Returns at least the first entry of `span`.

@@ -2,6 +2,7 @@
 
 use super::holdings::Holdings;
 use crate::apply::state_dir::StateDir;
+use crate::describe;
 use crate::log::{Fact, SalvagedLog};
 use crate::snapshot::manifest::snapshots_in;
 use crate::type_config::Membership;
@@ -9,6 +10,7 @@ use crate::wire::{MEMBERSHIP, decode_membership};
 use bytes::Bytes;
 use quorate_base::env::Disk;
 use quorate_base::types::Position;
+use quorate_store::history::{Account, History};
 use quorate_store::mvcc::hash::digest::Mark;
 use quorate_store::mvcc::{CheckpointInfo, Store};
 use quorate_store::state_machine::StateOptions;
@@ -25,6 +27,8 @@ pub struct Survey {
     pub(super) state: Option<IntactState>,
     /// What is wrong with the current state.
     pub(super) state_damage: Option<String>,
+    /// The history of the newest state whose small rows can be read, even if others can't.
+    history: Option<History>,
     /// The newest membership that any file has.
     pub(super) membership: Option<(Position, Membership)>,
 }
@@ -51,6 +55,7 @@ impl Survey {
                 .get_or_insert_with(|| format!("{} has lost its newest writes", current.display()));
         }
         let stored = Store::read_checkpoint(&current).ok();
+        let described = stored.as_ref().map(History::of_checkpoint);
         let mut memberships = vec![stored.and_then(|it| it.membership), logged_membership(&log)];
         for (dir, membership) in snapshots_in(&**disk, &member_dir.join("snapshot"))? {
             memberships.push(membership);
@@ -65,7 +70,9 @@ impl Survey {
             .into_iter()
             .flatten()
             .filter_map(|(at, bytes)| Some((at, decode_membership(&bytes).ok()?)));
+        let intact = state.as_ref().map(|it| History::of_checkpoint(&it.info));
         Ok(Self {
+            history: described.into_iter().chain(intact).max_by_key(|it| it.end),
             log: Arc::new(log),
             state,
             state_damage,
@@ -76,6 +83,18 @@ impl Survey {
     pub fn damage(&self) -> Option<String> {
         let all = self.log.damage.iter().chain(&self.state_damage).cloned();
         all.reduce(|log, state| format!("{log}, and {state}"))
+    }
+
+    /// The history of its state, unless no state can be opened.
+    pub fn history(&self) -> Option<History> {
+        self.history.clone()
+    }
+
+    /// Like [`account_with_log`](crate::account_with_log), for what is left of this log. Blocks.
+    pub fn account(&self, known: History, committed: Option<Position>) -> Account {
+        let read = |at: Position| Some(self.log.entries(at, at.index).ok()?.pop()?.payload);
+        let spans = self.log.fragments().concat();
+        describe::account(known, committed, self.log.term, &spans, read)
     }
 
     pub(super) fn applied(&self) -> Option<Position> {

@@ -306,23 +306,13 @@ impl SnapshotReceiver {
 }
 
 /// Validates a snapshot's position, because it comes from the network.
-pub(crate) fn check_position(
-    last: Option<Position>,
-    vote: &Vote,
-    committed: Option<Position>,
-) -> Result<(), Status> {
-    let Some(last) = last else { return Ok(()) };
-    if last.term > vote.leader_id.term {
-        return Err(Status::invalid_argument(
+pub(crate) fn check_position(last: Option<Position>, vote: &Vote) -> Result<(), Status> {
+    match last.is_some_and(|it| it.term > vote.leader_id.term) {
+        true => Err(Status::invalid_argument(
             "the snapshot has entries from a later term than its sender's",
-        ));
+        )),
+        false => Ok(()),
     }
-    if committed.is_some_and(|committed| last > committed && last.index <= committed.index) {
-        return Err(Status::invalid_argument(
-            "the snapshot conflicts with committed entries",
-        ));
-    }
-    Ok(())
 }
 
 const SUPERSEDED: &str = "superseded by a newer snapshot";

@@ -403,10 +403,7 @@ async fn snapshot_data_in_a_newer_format_stops_the_member() {
 fn snapshot_with_an_impossible_log_position_is_rejected() {
     let vote = vote_of(3, 1, true);
     let position = |term, index| Some(Position { term, index });
-    assert!(check_position(None, &vote, position(3, 9)).is_ok());
-    assert!(check_position(position(3, 10), &vote, position(2, 9)).is_ok());
-    assert!(check_position(position(2, 5), &vote, position(2, 9)).is_ok());
-    assert!(check_position(position(4, 10), &vote, position(2, 9)).is_err());
-    assert!(check_position(position(3, 9), &vote, position(2, 9)).is_err());
-    assert!(check_position(position(3, 5), &vote, position(2, 9)).is_err());
+    assert!(check_position(None, &vote).is_ok());
+    assert!(check_position(position(3, 10), &vote).is_ok());
+    assert!(check_position(position(4, 10), &vote).is_err());
 }

@@ -7,6 +7,7 @@ pub(super) fn is_other_history(errors: &str) -> bool {
     let signs = [
         "cluster ID mismatch",
         "restore mismatch",
+        "history mismatch",
         "was restored without",
     ];
     signs.iter().any(|sign| errors.contains(sign))

@@ -16,6 +16,7 @@ macro_rules! kinds {
 
 kinds! {
     CertificateExpired "certificate-expired",
+    HistoriesDiffer "histories-differ",
     Repairing "repairing",
     NoQuorum "no-quorum",
     Corrupt "corrupt",

@@ -10,6 +10,7 @@
 //! | nothing | the cluster is running | joins it, and gets its data from the leader |
 //! | nothing | `--archive-auto-restore`, and the archive has data | [restores it](super::auto_restore) with the others, or waits |
 //! | nothing | `startFromSnapshot` | restores the file and bootstraps a cluster |
+//! | nothing | a member's files are elsewhere in it | says where, and exits |
 //! | nothing | | bootstraps an empty cluster |
 //!
 //! New data is assembled in [staging](super::staging) and moved into place by one rename. So even if the process is
@@ -188,15 +189,13 @@ async fn join_or_bootstrap(
 ) -> anyhow::Result<StartMode> {
     let config = start.config;
     let is_running = state == ClusterState::Existing;
-    if (is_running || config.looks_for_cluster)
-        && let Some(joining) = join::find_cluster(start, initial, is_running).await?
-    {
-        return Ok(StartMode::Join(joining));
+    if is_running || config.looks_for_cluster {
+        match join::find_cluster(start, initial, is_running).await? {
+            Ok(joining) => return Ok(StartMode::Join(joining)),
+            Err(unanswered) => ensure!(!is_running || start.snapshot.is_some(), "{unanswered}"),
+        }
     }
-    ensure!(
-        !is_running || start.snapshot.is_some(),
-        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
-    );
+    quorate_node::check_nothing_is_misplaced(start.env.disk.as_ref(), &config.data_dir)?;
     let new_cluster = NewCluster::of(initial)?;
     // After an automatic restore, the flags give another cluster ID. So the running members wouldn't recognize this
     // member and reject it, and enough empty members could form a second cluster.

@@ -1,47 +1,69 @@
 //! Finds a running cluster, and identifies this member in it by its peer URLs.
 
 use super::Start;
-use anyhow::{Context, bail};
+use super::shell::shell_word;
+use anyhow::{Context, anyhow, bail};
 use quorate_base::types::HexId;
 use quorate_node::{InitialCluster, Joining, Member};
 use quorate_proto::peer;
+use quorate_raft::ask;
+use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// How long a joining member looks for its cluster.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Asks the listed members for their cluster: once, or repeatedly if `is_expected`. Returns `None` if no leader
-/// responded.
+/// No leader has responded. Holds each listed member, and what went wrong there.
+pub(super) struct Unanswered(BTreeMap<String, String>);
+
+impl fmt::Display for Unanswered {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs")?;
+        for (member, why) in &self.0 {
+            write!(out, "; {member}: {why}")?;
+        }
+        out.write_str(match self.0.is_empty() {
+            true => "; --initial-cluster names no other member, so use the list that `quorate member add` prints",
+            false => "; if a member runs at another peer URL, register that with `quorate member update`, and use it in --initial-cluster",
+        })
+    }
+}
+
+/// Asks the listed members for their cluster: once, or repeatedly if `is_expected`.
 ///
 /// Fails if the cluster exists but the list doesn't match it.
 pub(super) async fn find_cluster(
     start: &Start<'_>,
     initial: &InitialCluster,
     is_expected: bool,
-) -> anyhow::Result<Option<Joining>> {
+) -> anyhow::Result<Result<Joining, Unanswered>> {
     start.progress.set_stage("looking for the cluster");
-    let until = Instant::now() + TIMEOUT;
+    let (until, mut errors) = (Instant::now() + TIMEOUT, BTreeMap::new());
     // The first round has a short timeout, to skip unresponsive members quickly. Later rounds wait longer, so that
     // distant members can respond.
     let mut time_limit = start.config.election_timeout * 4;
     loop {
-        for (_, urls) in initial
+        for (name, urls) in initial
             .members
             .iter()
             .filter(|(name, _)| *name != initial.name)
         {
-            if let Some(roster) = confirmed_roster(start, urls, time_limit).await {
+            match confirmed_roster(start, urls, time_limit).await {
                 // In a StatefulSet the list doesn't have to match exactly, because pods can be added or removed in the
                 // meantime.
-                let is_exact = start.config.stateful_set.is_none();
-                return find_itself(initial, is_exact, roster).map(Some);
-            }
+                Ok(roster) => {
+                    return find_itself(initial, start.config.stateful_set.is_none(), roster)
+                        .map(Ok);
+                }
+                Err(why) => errors.insert(format!("{name} at {}", urls.join(",")), why),
+            };
         }
         if !is_expected || Instant::now() >= until {
-            return Ok(None);
+            return Ok(Err(Unanswered(errors)));
         }
         time_limit = time_limit.max(start.config.request_timeout());
         sleep(RETRY).await;
@@ -53,28 +75,35 @@ async fn confirmed_roster(
     start: &Start<'_>,
     urls: &[String],
     time_limit: Duration,
-) -> Option<peer::RosterResponse> {
+) -> Result<peer::RosterResponse, String> {
     let roster = ask_roster(start, urls, time_limit).await?;
     if roster.confirmed {
-        return Some(roster);
+        return Ok(roster);
     }
     let leader = roster
         .members
         .iter()
-        .find(|member| member.id == roster.leader)?;
-    let roster = ask_roster(start, &leader.peer_urls, time_limit).await?;
-    roster.confirmed.then_some(roster)
+        .find(|member| member.id == roster.leader);
+    let leader = &leader.ok_or("it has no leader")?.peer_urls;
+    let roster = ask_roster(start, leader, time_limit).await;
+    let confirmed = roster.and_then(|it| {
+        it.confirmed
+            .then_some(it)
+            .ok_or_else(|| "it has no quorum".to_owned())
+    });
+    confirmed.map_err(|why| format!("its leader is at {}: {why}", leader.join(",")))
 }
 
 async fn ask_roster(
     start: &Start<'_>,
     urls: &[String],
     time_limit: Duration,
-) -> Option<peer::RosterResponse> {
+) -> Result<peer::RosterResponse, String> {
     let mut client = start.peer(urls);
     // The leader asks a quorum before it answers.
-    let call = timeout(time_limit, client.roster(peer::RosterRequest {}));
-    Some(call.await.ok()?.ok()?.into_inner())
+    ask(time_limit, client.roster(peer::RosterRequest {}))
+        .await
+        .into_result()
 }
 
 /// Finds this member in the cluster by its peer URLs. As in etcd, a member list from the flags must match the
@@ -86,7 +115,8 @@ fn find_itself(
 ) -> anyhow::Result<Joining> {
     let members: Vec<Member> = roster.members.into_iter().map(Into::into).collect();
     if is_exact {
-        check_flags(initial, &members)?;
+        check_flags(initial, &members)
+            .map_err(|error| anyhow!("{error}; {}", advice(initial, &members)))?;
     }
     let own = sorted(initial.own_urls()?);
     let node = members
@@ -98,6 +128,31 @@ fn find_itself(
         node: node.id,
         members,
     })
+}
+
+/// What would make the flags match the cluster.
+fn advice(initial: &InitialCluster, members: &[Member]) -> String {
+    let own = sorted(initial.own_urls().unwrap_or_default());
+    if !members.iter().any(|it| sorted(&it.peer_urls) == own) {
+        return format!(
+            "the cluster has no member at {0}, so first run `quorate member add NAME --peer-urls={0}`",
+            own.join(",")
+        );
+    }
+    let entries = members.iter().flat_map(|member| {
+        let name = match sorted(&member.peer_urls) == own {
+            true => initial.name.clone(),
+            false => member.label(),
+        };
+        member
+            .peer_urls
+            .iter()
+            .map(move |url| format!("{name}={url}"))
+    });
+    format!(
+        "use --initial-cluster={}",
+        shell_word(&Vec::from_iter(entries).join(","))
+    )
 }
 
 fn check_flags(initial: &InitialCluster, members: &[Member]) -> anyhow::Result<()> {
@@ -178,7 +233,13 @@ mod tests {
         };
         assert_eq!(
             reason(&["http://10.0.0.1:2380"]),
-            "error validating peerURLs: member count is unequal"
+            "error validating peerURLs: member count is unequal; the cluster has no member at http://10.0.0.4:2380, so first \
+             run `quorate member add NAME --peer-urls=http://10.0.0.4:2380`"
+        );
+        let moved = reason(&["http://10.0.0.9:2380", "http://10.0.0.4:2380"]);
+        assert!(
+            moved.contains("1=http://10.0.0.9:2380,new=http://10.0.0.4:2380"),
+            "{moved}"
         );
         let reason = reason(&["http://10.0.0.1:2380", "http://10.0.0.9:2380"]);
         assert!(

@@ -1,4 +1,4 @@
-//! How a member starts. Read [`mod@decide`] first: it has the whole sequence.
+//! How a member starts. `serve.rs` has the phases, and [`mod@decide`] is the first of them.
 //!
 //! | file | what |
 //! |---|---|
@@ -10,7 +10,8 @@
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
 //! | [`rescue`] | a backup from damaged data directories, for a restore |
 //! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
-//! | [`mod@fetch`] | an HTTP request to Kubernetes or to another initial member |
+//! | [`mod@fetch`] [`peer_http`] | an HTTP request; HTTP between members that have no ID yet |
+//! | [`lost_directory`] | a lone member waits for its data directory to return |
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 //! | [`shell`] | quotes the commands that a member suggests |
@@ -24,6 +25,8 @@ pub mod first_user;
 pub mod from_archive;
 pub mod from_etcd;
 mod join;
+mod lost_directory;
+mod peer_http;
 pub mod peer_url;
 pub mod rescue;
 pub mod restore;
@@ -33,3 +36,4 @@ pub mod stateful_set;
 
 pub use context::Start;
 pub use decide::{decide, prepare_to_join};
+pub use lost_directory::DirectoryId;

@@ -1,12 +1,15 @@
 //! Writes a backup of what is left in stopped members' data directories, without changing them.
 
+use super::shell::shell_word;
 use anyhow::{Context, bail, ensure};
 use quorate_base::env::{Disk, Env};
 use quorate_base::memory::Budget;
 use quorate_base::types::{NodeId, Revision};
 use quorate_node::data_dir::{LOCK, is_etcds, read_identity, sync_parent};
-use quorate_raft::{Rescued, Survey};
+use quorate_node::surveyed_history;
+use quorate_raft::{Rescued, RestoreAttempt, Survey};
 use quorate_store::backup::etcd::Export;
+use quorate_store::history::{Account, Fork, rules};
 use quorate_store::mvcc::HeldView;
 use quorate_store::mvcc::hash::hash_kv::Waiting;
 use std::collections::BTreeSet;
@@ -29,7 +32,8 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
         !disk.exists(backup)?,
         "{shown} already exists; name the new backup first, and then the data directories"
     );
-    let members = survey(data_dirs, disk)?;
+    let (members, accounts) = survey(data_dirs, disk)?;
+    let doubt = check_histories(data_dirs, &accounts)?;
     let damage = Vec::from_iter(members.iter().filter_map(|it| it.1.damage()));
     let work = backup.with_file_name(format!(
         "rescue-{:08x}.part",
@@ -47,7 +51,10 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
             );
         };
         export(&rescued, disk, &work, backup).with_context(|| format!("cannot write {shown}"))?;
-        Ok((rescued.machine.store().revision(), missing(&rescued)))
+        Ok((
+            rescued.machine.store().revision(),
+            missing(&rescued).or(doubt),
+        ))
     };
     let built = build();
     // It may not have been created.
@@ -59,9 +66,11 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
     })
 }
 
-fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Vec<(NodeId, Survey)>> {
-    let (mut members, mut clusters) = (Vec::new(), BTreeSet::new());
-    let mut attempts = BTreeSet::new();
+/// For each directory, its member and its files. Then for each its history, and whether a description of that is left.
+type Surveyed = (Vec<(NodeId, Survey)>, Vec<(Account, bool)>);
+
+fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveyed> {
+    let (mut members, mut accounts, mut origins) = (Vec::new(), Vec::new(), BTreeSet::new());
     for data_dir in data_dirs {
         let (dir, shown) = (data_dir.join("member"), data_dir.display());
         ensure!(
@@ -86,24 +95,75 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Vec<(No
                 "the member of {shown} is running: stop it, or use `quorate snapshot save`"
             );
         }
-        clusters.extend(identity.iter().map(|it| (it.cluster, it.origin)));
-        attempts.extend(quorate_raft::RestoreAttempt::stored_in(
-            &**disk,
-            &dir.join("peers.json"),
-        ));
+        origins.extend(identity.iter().map(|it| it.origin).filter(|it| *it != 0));
         let has_lost_end = identity.as_ref().is_some_and(|it| it.lost.is_some());
         let survey =
             Survey::of(&dir, disk, has_lost_end).with_context(|| format!("cannot read {shown}"))?;
+        let attempt =
+            RestoreAttempt::stored_in(&**disk, &dir.join("peers.json")).map_or(0, |it| it.id);
+        let described = surveyed_history(&**disk, &dir, &survey);
+        let is_described = described.is_some();
+        let cluster = identity.as_ref().map_or(0, |it| it.cluster);
+        accounts.push((
+            described.unwrap_or_default().in_cluster(cluster, attempt),
+            is_described,
+        ));
         members.push((identity.map_or(0, |it| it.node), survey));
     }
-    // A member that has joined a restored cluster has no origin.
-    let origins = clusters.iter().filter(|it| it.1 != 0).count();
-    let ids = BTreeSet::from_iter(clusters.iter().map(|it| it.0));
-    ensure!(
-        ids.len() <= 1 && origins <= 1 && attempts.len() <= 1,
-        "these directories belong to different clusters"
+    // The first releases recorded a restore only here. A member that has joined a restored cluster has no origin.
+    ensure!(origins.len() <= 1, "{DIFFERENT}");
+    Ok((members, accounts))
+}
+
+const DIFFERENT: &str = "these directories belong to different clusters";
+
+/// Fails if two directories have different histories. Returns a doubt if nothing proves that they have the same.
+fn check_histories(
+    data_dirs: &[PathBuf],
+    accounts: &[(Account, bool)],
+) -> anyhow::Result<Option<String>> {
+    let all = Vec::from_iter(
+        data_dirs
+            .iter()
+            .map(|it| it.display().to_string())
+            .zip(accounts),
     );
-    Ok(members)
+    let is_any_described = accounts
+        .iter()
+        .any(|it| it.0.committed.lineage.root.is_some());
+    let command = |side: &Account| {
+        let agreeing = all
+            .iter()
+            .filter(|(_, (it, _))| rules::conflict(side, it).is_none());
+        let dirs = Vec::from_iter(agreeing.map(|it| shell_word(&it.0)));
+        format!("`quorate snapshot rescue FILE {}`", dirs.join(" "))
+    };
+    let mut doubt = None;
+    for (at, (dir, (one, is_known))) in all.iter().enumerate() {
+        for (other_dir, (other, is_other_known)) in &all[at + 1..] {
+            if let Some([own, theirs]) = rules::conflict(one, other) {
+                let fork = Fork::between(own, theirs);
+                bail!(
+                    "{DIFFERENT} or histories: {}; save {} with {}, or {} with {}",
+                    fork.explain(dir, other_dir),
+                    fork.own,
+                    command(one),
+                    fork.theirs,
+                    command(other)
+                );
+            }
+            let is_proven = match *is_known && *is_other_known {
+                true => rules::are_proven_one(&one.committed, &other.committed),
+                false => !is_any_described,
+            };
+            if !is_proven {
+                doubt.get_or_insert_with(|| {
+                    format!("nothing proves that {dir} and {other_dir} have the same history; leave out the one that may be from before a restore")
+                });
+            }
+        }
+    }
+    Ok(doubt)
 }
 
 fn export(

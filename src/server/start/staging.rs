@@ -174,6 +174,7 @@ impl Staging {
             ..IdentityFile::new(new_cluster.cluster, new_cluster.node, randomness)
         };
         data_dir::keep_etcd_out(disk, &self.dir)?;
+        data_dir::mark_owner(disk, &self.dir, &identity)?;
         data_dir::write_identity(disk, &self.dir, &identity)
     }
 

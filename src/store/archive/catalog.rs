@@ -84,6 +84,17 @@ impl Bucket {
         }))
     }
 
+    /// Uploads the origin again, unchanged, unless it was written for this very `chapter`.
+    pub async fn renew_origin(&self, line: ArchiveLine, chapter: Point) -> Result<()> {
+        let path = names::origin(line);
+        match self.get(&path).await? {
+            Some(bytes) if Origin::decode(&bytes).is_some_and(|it| it.start != chapter) => {
+                self.put(&path, bytes).await
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns `None` if the timeline has no origin that this version can read.
     pub async fn origin(&self, line: ArchiveLine) -> Result<Option<Origin>> {
         let bytes = self.get(&names::origin(line)).await?;

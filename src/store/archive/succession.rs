@@ -98,10 +98,10 @@ impl OwnData {
         }
     }
 
-    /// Whether a restored cluster that answers at a peer's address is the successor. It must also list one of this
-    /// cluster's URLs, because a stale DNS record can lead to any other cluster's pod.
-    pub fn yields_to(&self, other: Restoration, peers: &[u64]) -> bool {
-        self.precedes(other) && peers.iter().any(|it| self.peers.contains(it))
+    /// Whether a restored cluster with these peer URLs has taken one of this cluster's. Only then is it a successor, because a
+    /// stale DNS record can lead to any other cluster's pod.
+    pub fn shares_peers(&self, peers: &[u64]) -> bool {
+        peers.iter().any(|it| self.peers.contains(it))
     }
 
     /// The restore behind `origin`, if it came after this cluster and took one of its peer URLs.
@@ -251,9 +251,9 @@ mod tests {
 
     #[test]
     fn stranger_behind_a_stale_address_is_no_successor() {
-        let theirs = restored().restoration.unwrap();
-        assert!(own(None).yields_to(theirs, &[5, 6]));
-        assert!(!own(None).yields_to(theirs, &[6, 7]));
+        assert!(own(None).precedes(restored().restoration.unwrap()));
+        assert!(own(None).shares_peers(&[5, 6]));
+        assert!(!own(None).shares_peers(&[6, 7]));
     }
 
     #[test]

@@ -45,6 +45,7 @@ pub use cluster::alarms::{Alarm, AlarmKind, Alarms};
 pub use cluster::archived::{ArchiveLine, Archived, Point};
 pub use cluster::downgrade::DowngradeTarget;
 pub use cluster::feature_level::{self, FeatureLevel};
+pub use cluster::lineage::{Lineage, Parent};
 pub use cluster::members::{MemberAttributes, Members};
 pub use cluster::reset_cluster;
 pub use cluster::restoration::Restoration;

@@ -1,7 +1,7 @@
 //! Applies committed entries to the state, in order, on one thread.
 
 use super::awaited::{Awaited, ReplyMeter};
-use super::codec::{Wanted, decode_stamped};
+use super::codec::{Wanted, decode_stamped, stamps};
 use super::command::{Command, DeleteRange, FILLED, Fill, Operation, Put};
 use super::outcome::{Outcome, Refusal, Reply};
 use super::{Error, admission, txn, verdict};
@@ -39,6 +39,20 @@ pub enum EntryBody {
     },
     /// An encoded batch of commands: see [`super::codec`].
     Commands(Bytes),
+}
+
+impl EntryBody {
+    pub fn bytes(&self) -> &[u8] {
+        match self {
+            Self::Blank => &[],
+            Self::Membership { bytes, .. } | Self::Commands(bytes) => bytes,
+        }
+    }
+
+    /// Whether it has the random number of a process, so that no other history can have the same entry.
+    pub fn is_signed(&self) -> bool {
+        matches!(self, Self::Commands(batch) if !stamps(batch).is_empty())
+    }
 }
 
 /// Applies entries to the store. After an error, nothing from the failed batch is visible, and the member must stop.
@@ -203,6 +217,7 @@ fn apply_entry(
 ) -> Result<Vec<Reply>, Error> {
     let position = entry.position;
     txn.begin_entry(position)?;
+    txn.note_entry(position, entry.body.bytes(), || entry.body.is_signed());
     if let EntryBody::Membership { bytes, removed } = &entry.body {
         txn.set_membership(position, bytes.clone());
         for node in removed {

@@ -70,6 +70,8 @@ pub const ARCHIVED: &[u8] = b"archived";
 pub const RESTORED_FROM: &[u8] = b"archived-from";
 /// `meta`: the restore that the cluster began with. It starts with [`ARCHIVED`] for the same reason.
 pub const RESTORATION: &[u8] = b"archived-restoration";
+/// `meta`: which leaders wrote the log. It starts with [`ARCHIVED`] for the same reason.
+pub const LINEAGE: &[u8] = b"archived-lineage";
 /// `meta`: an active alarm, under `alarm/` + its kind (one byte) + its member's ID. The value is empty.
 pub const ALARM_PREFIX: &[u8] = b"alarm/";
 

@@ -1,12 +1,10 @@
 //! Members that come back under new addresses, and copies of their data directories.
 
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, copy_dir, eventually};
 use quorate::config::Config;
 use quorate::env::network::Network;
 use quorate::env::network_memory::MemoryNetwork;
 use quorate::proto::etcdserverpb::{MemberListRequest, MemberUpdateRequest, MoveLeaderRequest};
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, split};
@@ -62,23 +60,11 @@ async fn update(cluster: &Cluster, asked: usize, id: u64, url: &str) {
     .await;
 }
 
-fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        let (kind, target) = (entry.file_type().unwrap(), to.join(entry.file_name()));
-        if kind.is_dir() {
-            copy(&entry.path(), &target);
-        } else if kind.is_file() {
-            fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
-
 /// Three members, with the last one stopped and its directory copied to machine 3.
 async fn three_and_a_copy() -> Cluster {
     let mut cluster = three().await;
     cluster.stop(2);
-    copy(&cluster.data_dir(2), &cluster.data_dir(3));
+    copy_dir(&cluster.data_dir(2), &cluster.data_dir(3));
     cluster
 }
 

@@ -1,34 +1,39 @@
-//! A member stops if its data directory disappears while it runs, and saves its data if only some files do.
+//! A member stops serving if its data directory disappears while it runs, and saves its data if only some files do.
 
 use crate::harness::eventually;
 use crate::harness::process::{Server, serve};
 use std::fs;
-use std::path::Path;
 use std::process::Command;
 
-fn assert_stops_after(change: impl FnOnce(&Path), cause: &str) {
+#[test]
+fn lone_member_waits_for_a_directory_that_was_moved_away() {
     let mut member = Server::started(&[]);
     member.text(&["put", "k", "v"]);
-    change(&member.place.data_dir);
+    let (dir, aside) = (
+        member.place.data_dir.clone(),
+        member.place.data_dir.with_extension("old"),
+    );
+    fs::rename(&dir, &aside).unwrap();
+    member.wait_for_log("was deleted or moved while this member was running");
+    assert!(member.page("/readyz").contains("move it back"));
+    assert!(member.page("/livez").contains("ok"));
+    assert!(member.child.try_wait().unwrap().is_none() && !dir.exists());
+    fs::rename(aside, dir).unwrap();
+    member.becomes_ready();
+    assert_eq!(member.text(&["get", "k"]), "k\nv\n");
+}
+
+#[test]
+fn member_with_peers_stops_when_its_files_are_replaced_by_copies() {
+    let (mut members, _) = Server::three(serve);
+    let member = &mut members[0];
+    let dir = &member.place.data_dir;
+    let (lock, copy) = (dir.join("member/LOCK"), dir.join("copy"));
+    fs::copy(&lock, &copy).unwrap();
+    fs::rename(copy, lock).unwrap();
     let error = member.wait_for_log("its data directory was deleted, moved or replaced");
-    assert!(error.contains(cause), "{error}");
+    assert!(error.contains("is a different file now"), "{error}");
     assert_eq!(member.child.wait().unwrap().code(), Some(1));
-}
-
-#[test]
-fn member_stops_when_its_directory_is_moved_away() {
-    let move_away = |dir: &Path| fs::rename(dir, dir.with_extension("old")).unwrap();
-    assert_stops_after(move_away, "is missing");
-}
-
-#[test]
-fn member_stops_when_its_files_are_replaced_by_copies() {
-    let replace = |dir: &Path| {
-        let (lock, copy) = (dir.join("member/LOCK"), dir.join("copy"));
-        fs::copy(&lock, &copy).unwrap();
-        fs::rename(copy, lock).unwrap();
-    };
-    assert_stops_after(replace, "is a different file now");
 }
 
 fn in_directory(member: &Server, script: &str) -> bool {

@@ -6,6 +6,7 @@ mod backup;
 mod corruption;
 mod etcd_directory;
 mod file_systems;
+mod histories;
 mod lost_directory;
 mod lost_log;
 mod partial_restore;

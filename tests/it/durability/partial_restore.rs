@@ -88,6 +88,27 @@ async fn member_of_an_earlier_attempt_is_refused_and_keeps_its_data() {
     start_restored(&mut cluster, 1, &backup);
     waits_because(&cluster, 1, "already been bootstrapped").await;
     start_restored(&mut cluster, 2, &backup);
+    // Member 0 has a write that the backup lacks.
+    waits_because(&cluster, 2, "has writes from after this same restore").await;
+    let page = get(&cluster, 2, "/readyz").await.body;
+    let code = page
+        .split_once("--keep-own-data=")
+        .unwrap()
+        .1
+        .split(' ')
+        .next()
+        .unwrap();
+    for number in 1..3 {
+        cluster.stop(number);
+        let keep_own_data = vec![code.to_owned()];
+        cluster.start_with(
+            number,
+            quorate::config::Config {
+                keep_own_data,
+                ..cluster.config(number)
+            },
+        );
+    }
     cluster.put(2, "second", "1").await;
     assert_eq!(cluster.inspect(0).await.unwrap().leader, 0);
     // The newer attempt doesn't yield to the older one.

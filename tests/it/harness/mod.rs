@@ -562,6 +562,19 @@ impl Drop for Cluster {
     }
 }
 
+/// Like `cp -a`, it overwrites files and leaves others.
+pub fn copy_dir(from: &std::path::Path, to: &std::path::Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (kind, target) = (entry.file_type().unwrap(), to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_dir(&entry.path(), &target);
+        } else if kind.is_file() {
+            std::fs::copy(entry.path(), target).unwrap();
+        }
+    }
+}
+
 /// Retries `attempt` until it returns a value. Panics after `TIMEOUT`, even if an attempt hangs.
 pub async fn eventually<T>(what: &str, attempt: impl AsyncFnMut() -> Option<T>) -> T {
     eventually_within(TIMEOUT, what, attempt).await

@@ -3,16 +3,19 @@
 use super::own::Files;
 use crate::lifecycle::progress::Successor;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
 use quorate_base::types::NodeId;
-use quorate_proto::peer::{InspectRequest, InspectResponse};
-use quorate_raft::{AddressBook, Consensus, LinkTimes, RestoreAttempt, anonymous_client};
+use quorate_proto::peer::InspectResponse;
+use quorate_raft::{
+    AddressBook, Consensus, LinkTimes, RestoreAttempt, account_in, anonymous_client,
+    inspect_history, survey,
+};
 use quorate_store::archive::succession::{Heir, OwnData};
+use quorate_store::history::{History, rules};
 use quorate_store::mvcc::Restoration;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const PAUSE: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -26,15 +29,6 @@ struct Neighbor {
     addresses: Vec<String>,
 }
 
-impl Neighbor {
-    /// A restore by hand can keep all IDs, but it always creates new data directories.
-    fn is_in_own_cluster(&self, own: &OwnData, seen: &InspectResponse) -> bool {
-        let is_replaced = seen.member_id == self.node
-            && self.incarnation.is_some_and(|it| it != seen.incarnation);
-        seen.cluster_id == own.cluster && !is_replaced
-    }
-}
-
 pub(super) enum Round {
     /// This member's own cluster has a leader.
     Led,
@@ -46,6 +40,7 @@ pub(super) struct Neighbors {
     env: Env,
     times: LinkTimes,
     own: OwnData,
+    history: History,
     attempt: Option<RestoreAttempt>,
     given_up: Vec<String>,
     started_ms: u64,
@@ -78,6 +73,7 @@ impl Neighbors {
             env: env.clone(),
             times: LinkTimes::from_election_timeout(config.election_timeout),
             own,
+            history: files.pins.account().committed,
             attempt: files.pins.attempt(),
             given_up: config.keep_own_data.clone(),
             started_ms: env.clock.unix_ms(),
@@ -85,50 +81,67 @@ impl Neighbors {
         }
     }
 
-    /// The ID of the peer's attempt, if it comes from another restore by hand than this member's.
-    fn other_attempt(&self, seen: &InspectResponse) -> Option<u64> {
-        let theirs = RestoreAttempt::from(seen.restore_attempt.clone()?);
-        self.attempt
-            .as_ref()?
-            .is_separate_from(&theirs)
-            .then_some(theirs.id)
+    /// A restore by hand can keep all IDs. Released members may not show that their history has forked then, but a restore
+    /// always creates new data directories.
+    fn is_in_own_cluster(
+        &self,
+        neighbor: &Neighbor,
+        seen: &InspectResponse,
+        theirs: &History,
+    ) -> bool {
+        let is_replaced = seen.member_id == neighbor.node
+            && neighbor
+                .incarnation
+                .is_some_and(|it| it != seen.incarnation);
+        rules::admits(&self.history, theirs) && !is_replaced
     }
 
-    /// An exact repeat of this member's restore has the same ID, so it goes by its attempt's ID instead.
-    fn restoration_of(&self, seen: &InspectResponse) -> Option<Restoration> {
-        let mut theirs = Restoration::decode(&seen.restoration)?;
-        if self.own.restoration.is_some_and(|own| own.id == theirs.id) {
-            theirs.id = self.other_attempt(seen)?;
+    /// The restore that has replaced this member's cluster, if the peer's cluster began with it.
+    fn succeeding_restore(&self, seen: &InspectResponse, theirs: &History) -> Option<Restoration> {
+        let mut restoration = Restoration::decode(&seen.restoration)?;
+        // An exact repeat of this member's restore has the same ID, so it goes by its attempt's ID instead.
+        if self
+            .own
+            .restoration
+            .is_some_and(|own| own.id == restoration.id)
+        {
+            let attempt = RestoreAttempt::from(seen.restore_attempt.clone()?);
+            restoration.id = self
+                .attempt
+                .as_ref()?
+                .is_separate_from(&attempt)
+                .then_some(attempt.id)?;
         }
-        Some(theirs)
+        // Unlike the clocks, descent is proof.
+        let is_later = !self.history.descends_from(theirs)
+            && (theirs.descends_from(&self.history) || self.own.precedes(restoration));
+        (is_later && self.own.shares_peers(&seen.restored_peers)).then_some(restoration)
     }
 
     /// A leader counts only in the first round, because later this member may have helped to elect it.
     pub(super) async fn ask(&mut self, limit: Duration, is_first: bool) -> Round {
-        let mut calls = FuturesUnordered::new();
-        for neighbor in self.unconfirmed.clone() {
+        let calls = self.unconfirmed.iter().map(|neighbor| {
             let mut client = anonymous_client(
                 self.env.network.clone(),
                 neighbor.addresses.clone(),
                 self.times,
             );
-            calls.push(async move {
-                let seen = timeout(limit, client.inspect(InspectRequest::default())).await;
-                Some((neighbor, seen.ok()?.ok()?.into_inner()))
-            });
-        }
-        let mut round = Round::Nothing;
-        while let Some(answer) = calls.next().await {
-            let Some((neighbor, seen)) = answer else {
+            (neighbor.clone(), async move {
+                client.inspect(inspect_history()).await
+            })
+        });
+        let (mut answers, mut round) = (survey(limit, Vec::from_iter(calls)), Round::Nothing);
+        while let Some((neighbor, seen)) = answers.next().await {
+            let Some(seen) = seen.answer() else {
                 continue;
             };
-            if neighbor.is_in_own_cluster(&self.own, &seen) && self.other_attempt(&seen).is_none() {
+            let theirs = account_in(&seen).committed;
+            if self.is_in_own_cluster(&neighbor, &seen, &theirs) {
                 if is_first && seen.leader != 0 {
                     return Round::Led;
                 }
                 self.unconfirmed.retain(|it| it.node != neighbor.node);
-            } else if let Some(restoration) = self.restoration_of(&seen)
-                && self.own.yields_to(restoration, &seen.restored_peers)
+            } else if let Some(restoration) = self.succeeding_restore(&seen, &theirs)
                 && (is_first || restoration.at_ms < self.started_ms.saturating_add(CLOCK_SLACK_MS))
                 && !self.given_up.contains(&Heir::Restored(restoration).code())
             {

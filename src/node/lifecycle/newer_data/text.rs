@@ -13,7 +13,7 @@ pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
 }
 
 /// It keeps the codes that are already set, because a member can need several.
-fn setting(config: &Config, code: String) -> String {
+pub(in crate::lifecycle) fn keep_own_setting(config: &Config, code: String) -> String {
     let mut codes = config.keep_own_data.clone();
     codes.push(code);
     match config.stateful_set {
@@ -38,7 +38,7 @@ pub(super) fn superseded(config: &Config, successor: &Successor) -> String {
          {how}. To keep that cluster, {rejoin}. Going back to this data loses that cluster's writes, and revisions can \
          fall, so clients must be restarted. To go back, stop that cluster and restart the old members with {}",
         successor.peer.as_deref().unwrap_or("the archive"),
-        setting(config, successor.heir.code())
+        keep_own_setting(config, successor.heir.code())
     )
 }
 
@@ -53,6 +53,6 @@ pub(super) fn behind(config: &Config, shortfall: Shortfall) -> String {
          {archived}. To keep them, move this data directory aside, remove the flag, and restore the archive, either \
          automatically or with `quorate snapshot restore URL --line {line} --bump-revision {ADVISED_BUMP} \
          --mark-compacted`. To lose them and reuse their revisions, add {}",
-        setting(config, shortfall_code(shortfall))
+        keep_own_setting(config, shortfall_code(shortfall))
     )
 }

@@ -18,6 +18,8 @@ pub(super) struct Standing {
     pub(super) incarnation: u64,
     pub(super) attempt: Option<RestoreAttempt>,
     pub(super) has_joined: bool,
+    /// It has writes from after this restore, which no operator has given up.
+    pub(super) has_writes: bool,
 }
 
 /// This member and those that answer.
@@ -31,6 +33,8 @@ pub(super) enum Step {
     },
     Support(RestoreAttempt),
     Join(RestoreAttempt),
+    /// A new attempt would drop this member's writes.
+    AwaitChoice(NodeId),
     Wait,
 }
 
@@ -50,6 +54,12 @@ pub(super) fn decide(me: NodeId, all: &Standings, size: usize, waited: Duration)
     if let Some(agreed) = offers().filter(is_agreed).max() {
         return Step::Join(agreed.clone());
     }
+    let undecided = || all.iter().filter(|it| !it.1.has_joined);
+    if let Some((node, _)) = all.iter().find(|it| it.1.has_writes)
+        && undecided().count() > size / 2
+    {
+        return Step::AwaitChoice(*node);
+    }
     if let Some(best) = offers().max()
         && own
             .attempt
@@ -58,7 +68,6 @@ pub(super) fn decide(me: NodeId, all: &Standings, size: usize, waited: Duration)
     {
         return Step::Support(best.clone());
     }
-    let undecided = || all.iter().filter(|it| !it.1.has_joined);
     let founders = BTreeMap::from_iter(undecided().map(|(node, it)| (*node, it.incarnation)));
     let patience = match undecided().any(|it| it.1.attempt.is_some()) {
         // The others get time to settle on the best proposal first.
@@ -91,7 +100,7 @@ mod tests {
             let own = all.get_mut(&me).unwrap();
             (own.attempt, own.has_joined) = match step {
                 _ if own.has_joined => continue,
-                Step::Wait => continue,
+                Step::Wait | Step::AwaitChoice(_) => continue,
                 Step::Join(attempt) => (Some(attempt), true),
                 Step::Support(attempt) => (Some(attempt), false),
                 Step::Propose { round, founders } => (
@@ -113,6 +122,7 @@ mod tests {
             incarnation,
             attempt: None,
             has_joined: false,
+            has_writes: false,
         }
     }
 
@@ -157,6 +167,16 @@ mod tests {
         run(&mut all, &[3, 2], 2);
         run(&mut all, &[1, 2, 3], 60);
         assert_eq!(joined(&all), [0, 2, 2]);
+    }
+
+    #[test]
+    fn second_attempt_waits_for_a_choice_if_the_first_has_writes() {
+        let mut all = cluster(3);
+        run(&mut all, &[1, 2], 4);
+        all.get_mut(&1).unwrap().has_writes = true;
+        all.insert(2, restored(22));
+        run(&mut all, &[1, 2, 3], 60);
+        assert_eq!(joined(&all), [1, 0, 0]);
     }
 
     #[test]

@@ -5,27 +5,35 @@
 mod agreement;
 
 use super::bootstrap::NO_LEADER;
-use super::first_calls::{check_origin, longer, reason};
+use super::first_calls::{check_origin, longer};
 use super::join::claim_late;
+use super::newer_data::keep_own_setting;
 use super::progress::Progress;
 use agreement::{Standing, Standings, Step};
 use anyhow::bail;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorate_base::config::Config;
 use quorate_base::env::Randomness;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
-use quorate_raft::{Links, MemberNode, Pins, RestoreAttempt, is_removal_error};
+use quorate_raft::{
+    Links, MemberNode, Pins, Rejection, RestoreAttempt, Seen, account_in, ask, inspect_history,
+};
+use quorate_store::history::{Fork, rules};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const STILL_RUNNING: &str =
+    "; it still runs with other data, so restore it too, or replace this member";
 
 /// What the last call to another initial member has shown.
 #[derive(Clone)]
 enum Peer {
-    SameBackup(Standing),
+    /// With the writes that it has from after the restore.
+    SameBackup(Standing, Option<Box<Fork>>),
     /// It has the same data, but from a restore that needs every member, or it runs an older release.
     NeedsAll,
     /// It can't form a cluster with this directory, for this reason.
@@ -42,6 +50,7 @@ pub(super) struct FirstStart<'a> {
     pub(super) randomness: &'a dyn Randomness,
     pub(super) progress: &'a Progress,
     pub(super) time_limit: Duration,
+    pub(super) config: &'a Config,
 }
 
 impl FirstStart<'_> {
@@ -68,7 +77,7 @@ impl FirstStart<'_> {
             let mut all = Standings::from([(me, standing(self.pins.restore_status()))]);
             for (node, peer) in &peers {
                 match peer {
-                    Peer::SameBackup(standing) => drop(all.insert(*node, standing.clone())),
+                    Peer::SameBackup(standing, _) => drop(all.insert(*node, standing.clone())),
                     Peer::NeedsAll => return Ok(()),
                     Peer::Refuses(_) | Peer::Absent(_) => {}
                 }
@@ -80,6 +89,11 @@ impl FirstStart<'_> {
                 }
                 Step::Support(attempt) => self.pins.support(attempt).await?,
                 Step::Join(attempt) => self.pins.join(attempt).await?,
+                Step::AwaitChoice(node) => {
+                    if let Some(Peer::SameBackup(_, Some(fork))) = peers.get(&node) {
+                        self.report_choice(node, fork);
+                    }
+                }
                 Step::Wait if has_majority => continue,
                 Step::Wait if self.claim(&mut peers).await => {}
                 Step::Wait => self.report(&peers)?,
@@ -108,7 +122,7 @@ impl FirstStart<'_> {
     /// Tries to join as a latecomer. Notes the reasons for a failure in `peers`.
     async fn claim(&self, peers: &mut Peers) -> bool {
         for (node, peer) in peers {
-            if matches!(peer, Peer::SameBackup(it) if it.has_joined) {
+            if matches!(peer, Peer::SameBackup(it, _) if it.has_joined) {
                 *peer = match claim_late(
                     (*node, &self.members[node]),
                     self.links,
@@ -132,13 +146,7 @@ impl FirstStart<'_> {
             if let Peer::Refuses(why) | Peer::Absent(why) = peer {
                 refusals += usize::from(matches!(peer, Peer::Refuses(_)));
                 if size - refusals <= size / 2 {
-                    let advice = match why.contains("already been bootstrapped") {
-                        true => {
-                            "; most members still run with other data, so restore them too, or replace this member"
-                        }
-                        false => "",
-                    };
-                    bail!("{why}{advice}");
+                    bail!("{why}");
                 }
                 let member = &self.members[node];
                 missing.push(format!(
@@ -163,55 +171,88 @@ impl FirstStart<'_> {
             .lock()
             .insert(node, Peer::Absent("not contacted yet".to_owned()));
         loop {
-            let peer = match timeout(time_limit, self.ask(node)).await {
-                Ok(Ok(peer)) => peer,
-                Ok(Err(status)) => Peer::Absent(reason(&status)),
-                Err(_) => {
-                    time_limit = longer(time_limit);
-                    Peer::Absent("no response".to_owned())
-                }
-            };
-            peers.lock().insert(node, peer);
+            let peer = self
+                .ask(node, &mut time_limit)
+                .await
+                .unwrap_or_else(Peer::Absent);
+            // The writes still exist while their member is down.
+            let is_absent = matches!(peer, Peer::Absent(_));
+            if !is_absent || !matches!(peers.lock().get(&node), Some(Peer::SameBackup(_, Some(_))))
+            {
+                peers.lock().insert(node, peer);
+            }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn ask(&self, node: NodeId) -> Result<Peer, tonic::Status> {
-        let (me, mut client) = (
-            self.pins.me(),
-            self.links.to(node, &self.members[&node])?.control,
-        );
+    /// Fails with why the member is absent. A timeout makes `time_limit` longer.
+    async fn ask(&self, node: NodeId, time_limit: &mut Duration) -> Result<Peer, String> {
+        let (me, limit) = (self.pins.me(), *time_limit);
+        let links = self.links.to(node, &self.members[&node]);
+        let mut client = links.map_err(|error| error.to_string())?.control;
         let unless_different = |origin, peer| match check_origin(node, origin, self.pins.origin()) {
             Ok(()) => peer,
             Err(error) => Peer::Refuses(error.to_string()),
         };
-        match client
-            .restore_status(peer::RestoreStatusRequest {})
-            .await
-            .map(tonic::Response::into_inner)
-        {
-            Ok(it)
+        match ask(limit, client.restore_status(peer::RestoreStatusRequest {})).await {
+            Seen::Answered(it)
                 if (it.cluster_id, it.member_id) == (me.cluster, node)
                     && (it.is_undecided || it.attempt.is_some()) =>
             {
-                return Ok(unless_different(it.origin, Peer::SameBackup(standing(it))));
+                let mut newer = None;
+                if !it.is_undecided {
+                    let seen = ask(limit, client.inspect(inspect_history())).await;
+                    newer = self.newer_writes(&seen.into_result()?);
+                }
+                let (origin, has_writes) = (it.origin, newer.is_some());
+                return Ok(unless_different(
+                    origin,
+                    Peer::SameBackup(
+                        Standing {
+                            has_writes,
+                            ..standing(it)
+                        },
+                        newer,
+                    ),
+                ));
             }
-            Err(status) if status.code() != tonic::Code::Unimplemented => return Err(status),
-            _ => {}
+            Seen::Answered(_) | Seen::Rejected(Rejection::Unsupported, _) => {}
+            Seen::Rejected(_, why) | Seen::Failed(why) => return Err(why),
+            Seen::Late(_) => {
+                *time_limit = longer(limit);
+                return Err("no response".to_owned());
+            }
         }
-        match client.hello(peer::HelloRequest {}).await {
-            Ok(hello) if hello.get_ref().has_joined_restore => {
-                Ok(Peer::Absent("it has just joined".to_owned()))
+        match ask(limit, client.hello(peer::HelloRequest {})).await {
+            Seen::Answered(hello) if hello.has_joined_restore => {
+                Err("it has just joined".to_owned())
             }
-            Ok(hello) => Ok(unless_different(hello.get_ref().origin, Peer::NeedsAll)),
-            Err(status)
-                if is_removal_error(&status)
-                    || status.message().contains("already been bootstrapped") =>
-            {
-                Ok(Peer::Refuses(status.message().to_owned()))
+            Seen::Rejected(Rejection::Removed, why) => Ok(Peer::Refuses(why)),
+            Seen::Rejected(Rejection::Bootstrapped, why) => {
+                Ok(Peer::Refuses(format!("{why}{STILL_RUNNING}")))
             }
-            Err(status) => Err(status),
+            seen => Ok(unless_different(seen.into_result()?.origin, Peer::NeedsAll)),
         }
+    }
+
+    /// What the peer has written since this restore, unless the operator has given that up.
+    fn newer_writes(&self, seen: &peer::InspectResponse) -> Option<Box<Fork>> {
+        let (own, theirs) = (self.pins.account().logged, account_in(seen).committed);
+        let fork = Box::new(Fork::between(&own, &theirs));
+        let is_given_up = self.config.keep_own_data.contains(&fork.theirs.code());
+        (rules::would_drop(&own, &theirs) && !is_given_up).then_some(fork)
+    }
+
+    fn report_choice(&self, node: NodeId, fork: &Fork) {
+        let member = &self.members[&node];
+        self.progress.set_stage(&format!(
+            "first start: {name} has writes from after this same restore, and a new cluster would lose them: {}. To keep them, stop \
+             the restored members, start {name} with --force-new-cluster, and add the others again with empty data directories. \
+             To lose them, add {} on the restored members",
+            fork.explain("this member", &format!("{} at {}", member.name, member.peer_urls.join(","))),
+            keep_own_setting(self.config, fork.theirs.code()),
+            name = member.name
+        ));
     }
 }
 
@@ -220,5 +261,6 @@ fn standing(status: peer::RestoreStatusResponse) -> Standing {
         incarnation: status.incarnation,
         attempt: status.attempt.map(Into::into),
         has_joined: !status.is_undecided,
+        has_writes: false,
     }
 }

@@ -25,6 +25,7 @@ impl Consensus {
         let mut response = self.rejection();
         if self.has_live_leader()
             || self.is_below_floor(request.last_log_id.as_ref().map(position_of))
+            || self.lacks_committed(request)
         {
             return Some(response);
         }
@@ -55,7 +56,9 @@ impl Consensus {
         is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
         let last = request.last_log_id.as_ref().map(position_of);
-        if !is_transfer && (self.has_live_leader() || self.is_below_floor(last)) {
+        if !is_transfer && (self.has_live_leader() || self.is_below_floor(last))
+            || self.lacks_committed(&request)
+        {
             return Ok(self.rejection());
         }
         // This isn't necessarily a transfer. But openraft ignores its long leader lease only for a request that names
@@ -63,6 +66,17 @@ impl Consensus {
         let followed = self.raft().with_raft_state(|state| *state.vote_ref());
         request.leadership_transfer_from = Some(followed.await?);
         self.raft().vote(request).await
+    }
+
+    /// Whether a candidate's log looks up to date, but lacks entries that this member has committed. That happens only after a
+    /// disk was rolled back.
+    fn lacks_committed(&self, request: &VoteRequest<TypeConfig>) -> bool {
+        let last = request.last_log_id.as_ref().map(position_of);
+        let lacks = last >= self.log().state().last && last.is_some_and(|it| !self.fits(it));
+        if lacks {
+            self.links().suspect(request.vote.leader_id.voted_for);
+        }
+        lacks
     }
 
     fn rejection(&self) -> VoteResponse<TypeConfig> {

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tonic::Status;
 
-pub(super) const OTHER_ATTEMPT: &str = "restore mismatch";
-const LATECOMER: &str = "this cluster was restored without member";
+pub(in crate::peer) const OTHER_ATTEMPT: &str = "restore mismatch";
+pub(in crate::peer) const LATECOMER: &str = "this cluster was restored without member";
 
 /// Ordered by precedence.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -55,11 +55,6 @@ impl From<RestoreAttempt> for peer::RestoreAttempt {
             incarnations,
         }
     }
-}
-
-/// Whether a peer responded that this member must claim its ID first.
-pub fn is_latecomer_error(status: &Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition && status.message().starts_with(LATECOMER)
 }
 
 pub(super) fn latecomer(node: NodeId) -> Status {

@@ -29,10 +29,11 @@
 pub(crate) mod attempt;
 mod joining;
 
-use attempt::{OTHER_ATTEMPT, RestoreAttempt, latecomer};
+use attempt::{RestoreAttempt, latecomer};
 use parking_lot::Mutex;
 use quorate_base::env::{Disk, Worker, mirrored_file};
 use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_store::history::{Account, History};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -59,6 +60,8 @@ const PROTOCOL: &str = "quorate-protocol";
 const PROCESS: &str = "quorate-process";
 /// The caller's new peer URLs, separated by commas.
 const MOVED_TO: &str = "quorate-moved-to-bin";
+/// A brief description of the caller's history.
+const HISTORY: &str = "quorate-history-bin";
 const MOVED_URLS_MAX: usize = 16;
 
 /// The identity that this member sends with every call.
@@ -118,6 +121,9 @@ impl tonic::service::Interceptor for IdentityHeaders {
             let urls = MetadataValue::from_bytes(moved_to.join(",").as_bytes());
             metadata.insert_bin(MOVED_TO, urls);
         }
+        if let Some(brief) = self.pins.history().brief() {
+            metadata.insert_bin(HISTORY, MetadataValue::from_bytes(&brief.encode()));
+        }
         Ok(request)
     }
 }
@@ -128,6 +134,8 @@ pub(super) struct Source {
     pub process: u64,
     /// Empty unless the caller has moved.
     pub moved_to: Vec<String>,
+    /// `None` for older releases, and for data that has no description yet.
+    pub history: Option<History>,
 }
 
 impl Source {
@@ -139,14 +147,16 @@ impl Source {
             let urls = str::from_utf8(&bytes).ok()?.split(',');
             Some(urls.take(MOVED_URLS_MAX).map(str::to_owned).collect())
         });
+        let history = metadata.get_bin(HISTORY).and_then(|it| it.to_bytes().ok());
         Self {
+            history: history.and_then(|it| History::decode(&it)),
             process: process.unwrap_or(0),
             moved_to: moved_to.unwrap_or_default(),
         }
     }
 }
 
-const DUPLICATE: &str = "a copy of this data directory is already running";
+pub(super) const DUPLICATE: &str = "a copy of this data directory is already running";
 
 /// The error for a second process that runs with a copy of a member's data directory.
 pub(super) fn duplicate(node: NodeId, running_at: &[String]) -> Status {
@@ -158,28 +168,12 @@ pub(super) fn duplicate(node: NodeId, running_at: &[String]) -> Status {
     ))
 }
 
-/// Whether a peer responded that another process is running as this member.
-pub fn is_duplicate_error(status: &Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition && status.message().starts_with(DUPLICATE)
-}
-
-/// Whether a peer responded that this member was removed from the cluster. The message must match
-/// as well as the code, because a proxy can deny permission too, and a member that believes it was
-/// removed never starts again.
-pub fn is_removal_error(status: &Status) -> bool {
-    status.code() == tonic::Code::PermissionDenied && status.message() == REMOVED
-}
-
 /// Prefix of the error for a caller from another cluster.
-const OTHER_CLUSTER: &str = "cluster ID mismatch";
-
-/// Whether a peer responded that it belongs to a different cluster.
-pub fn is_of_another_cluster(status: &Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition
-        && [OTHER_CLUSTER, OTHER_ATTEMPT]
-            .iter()
-            .any(|it| status.message().starts_with(it))
-}
+pub(super) const OTHER_CLUSTER: &str = "cluster ID mismatch";
+/// Prefix of the error for a caller whose history has forked from the receiver's.
+pub(super) const OTHER_HISTORY: &str = "history mismatch";
+/// Part of the error for a caller whose ID belongs to another data directory. The words are etcd's.
+pub(super) const BOOTSTRAPPED: &str = "has already been bootstrapped";
 
 /// A caller that has passed the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,6 +199,8 @@ struct Inner {
     process: OnceLock<u64>,
     moved_to: OnceLock<Vec<String>>,
     may_found: AtomicBool,
+    /// What the files say, until the registry is set.
+    stored_account: Mutex<Account>,
     file: Mutex<PinsFile>,
     /// Held while the file is in use, so that readers of `file` never wait for the disk.
     writing: Mutex<()>,
@@ -221,6 +217,14 @@ pub trait MemberRegistry: Send + Sync {
     fn is_removed(&self, node: NodeId) -> bool;
     /// The incarnation that has claimed a node's ID.
     fn claim(&self, node: NodeId) -> Option<u64>;
+    /// This member's applied history. `None` once consensus has stopped.
+    fn history(&self) -> Option<History> {
+        None
+    }
+    /// Like [`Self::history`], with the log. It takes longer.
+    fn account(&self) -> Option<Account> {
+        None
+    }
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -281,6 +285,7 @@ impl Pins {
                 process: OnceLock::new(),
                 moved_to: OnceLock::new(),
                 may_found: AtomicBool::new(false),
+                stored_account: Mutex::default(),
                 file: Mutex::new(file),
                 writing: Mutex::default(),
                 disk,
@@ -298,6 +303,23 @@ impl Pins {
     pub fn set_registry(&self, registry: impl MemberRegistry + 'static) {
         // Called once; a second call would change nothing.
         self.inner.registry.set(Box::new(registry)).ok();
+    }
+
+    /// Says what the member's files hold, for as long as consensus isn't running.
+    pub fn set_account(&self, account: Account) {
+        *self.inner.stored_account.lock() = account;
+    }
+
+    pub fn account(&self) -> Account {
+        let running = self.inner.registry.get().and_then(|it| it.account());
+        let account = running.unwrap_or_else(|| self.inner.stored_account.lock().clone());
+        account.in_cluster(self.me().cluster, self.attempt_id().unwrap_or(0))
+    }
+
+    /// The committed part of [`Self::account`], without the cluster and the attempt, which have their own checks.
+    pub(super) fn history(&self) -> History {
+        let running = self.inner.registry.get().and_then(|it| it.history());
+        running.unwrap_or_else(|| self.inner.stored_account.lock().committed.clone())
     }
 
     /// Records which backup this member restored before it bootstrapped its cluster.
@@ -379,8 +401,7 @@ impl Pins {
         };
         match known {
             Some(known) if known != incarnation => Err(Status::failed_precondition(format!(
-                "member {} has already been bootstrapped: it is registered with data directory \
-                 {}, not {}",
+                "member {} {BOOTSTRAPPED}: it is registered with data directory {}, not {}",
                 HexId(node),
                 HexId(known),
                 HexId(incarnation)

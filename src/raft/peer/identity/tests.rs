@@ -1,6 +1,7 @@
 //! Tests of which callers the peer port accepts.
 
 use super::*;
+use crate::peer::survey::Rejection;
 use quorate_base::env::Env;
 use tonic::service::Interceptor;
 
@@ -124,10 +125,9 @@ async fn callers_are_checked_against_replicated_claims_and_removals() {
     // A caller with the wrong incarnation is rejected even if it knows the receiver's incarnation.
     refusal(&pins, &expecting(peer(6, 67), ME.incarnation)).await;
     let removed = pins.check(&headers(peer(8, 88), 1)).await.unwrap_err();
-    assert!(is_removal_error(&removed));
-    assert!(!is_removal_error(&Status::permission_denied(
-        "RBAC: access denied"
-    )));
+    assert_eq!(Rejection::of(&removed), Some(Rejection::Removed));
+    let from_proxy = Status::permission_denied("RBAC: access denied");
+    assert_eq!(Rejection::of(&from_proxy), None);
     assert_eq!(removed.message(), REMOVED);
 }
 

@@ -9,6 +9,7 @@ use crate::repair::survey::IntactState;
 use crate::wire::decode_membership;
 use futures_util::future::BoxFuture;
 use quorate_base::mark::reached;
+use quorate_store::history::{History, rules};
 use quorate_store::mvcc::AlarmKind;
 use std::io;
 use std::path::PathBuf;
@@ -82,7 +83,13 @@ impl Mender {
         if state.info.alarms.any(AlarmKind::Corrupt) {
             return Some("it has a CORRUPT alarm");
         }
-        // A copy of this directory that was started with `--force-new-cluster` has another history.
+        if !rules::admits(
+            &self.links.pins().account().committed,
+            &History::of_checkpoint(&state.info),
+        ) {
+            return Some("it has another history than this member");
+        }
+        // A copy of this directory that was started with `--force-new-cluster` may have gone on from where this one ends.
         if let (Some((at, theirs)), Some((known_at, known))) =
             (&state.info.membership, &self.survey.membership)
             && at >= known_at

@@ -12,8 +12,8 @@ use super::plan::{self, Copies, Route, Step, end_of};
 use super::survey::{IntactState, Survey};
 use crate::apply::state_dir::StateDir;
 use crate::log::{Fact, LogBuilder, Vote};
-use crate::peer::identity::is_removal_error;
 use crate::peer::links::{Client, Links};
+use crate::peer::survey::{Rejection, Seen};
 use crate::type_config::Membership;
 use crate::wire::{decode_membership, position_from_proto};
 use quorate_base::canary::{Canary, planted};
@@ -24,7 +24,6 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use tonic::Code;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum RepairOutcome {
@@ -175,7 +174,7 @@ impl Mender {
         let (mut copies, mut silent) = (Copies::new(), Vec::new());
         for (node, answer) in fetch::holdings(&self.links, self.survey.log.term).await {
             match answer {
-                Ok(answer) => {
+                Seen::Answered(answer) => {
                     copies.insert(node, Holdings::from_proto(&answer));
                     // Members may have been replaced while this one was down.
                     if let Some(at) = answer.membership_position.map(position_from_proto)
@@ -186,9 +185,9 @@ impl Mender {
                         self.survey.membership = Some((at, membership));
                     }
                 }
-                Err(status) if is_removal_error(&status) => return None,
-                Err(status) if status.code() == Code::Unimplemented => {}
-                Err(_) => silent.push(node),
+                Seen::Rejected(Rejection::Removed, _) => return None,
+                Seen::Rejected(Rejection::Unsupported, _) => {}
+                Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => silent.push(node),
             }
         }
         Some((copies, silent))
@@ -210,7 +209,15 @@ impl Mender {
             .member_ids()
             .into_iter()
             .filter(|it| !copies.contains_key(it));
+        let forked = self
+            .links
+            .conflict()
+            .map(|it| it.members)
+            .unwrap_or_default();
         absent.fold(lack.to_owned(), |text, node| match silent.contains(&node) {
+            _ if forked.contains(&node) => {
+                format!("{text}; {} has another history", self.name(node))
+            }
             true => format!("{text}; {} doesn't answer", self.name(node)),
             false => format!(
                 "{text}; {} must be upgraded to send copies",

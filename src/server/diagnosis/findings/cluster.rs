@@ -2,6 +2,7 @@
 
 use crate::diagnosis::frame::{Frame, MemberState, id_text};
 use crate::diagnosis::health::STALLED_AFTER_MS;
+use crate::diagnosis::histories::separates_histories;
 use crate::diagnosis::text::{agreeing, listed};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
 use quorate_base::canary::{Canary, planted};
@@ -62,10 +63,13 @@ pub(super) fn failure<'a>(from: &'a MemberState, to: &MemberState) -> Option<&'a
     link(from, to).filter(|it| it.failing_ms.is_some())
 }
 
-pub(super) const KEEP_ONE_HISTORY: &str = "These members have different histories, as after a restore or when an old disk \
+const KEEP_ONE_HISTORY: &str = "These members have different histories, as after a restore or when an old disk \
     returns. Neither a leader nor a higher revision shows which side has the newer data. Save a snapshot from each side's \
     admin socket, and compare them. Then stop the members of the side that you give up, move their data directories \
     aside, and replace them. If they were the majority, restore all members from the snapshot that you keep.";
+
+const JOIN_AS_EXISTING: &str = "A member was added, but is trying to start a cluster of its own. Restart it with \
+    --initial-cluster-state existing. Its data directory must not hold another member's data.";
 
 pub(super) fn loses_large_packets(from: &MemberState, to: &MemberState) -> bool {
     condition(from).is_some_and(|it| it.losing_large_packets.contains(&to.id))
@@ -83,6 +87,26 @@ impl<'a> Cluster<'a> {
         let mut found = Vec::from_iter(self.frame.of.iter().filter(|it| test(it)));
         found.sort_by_cached_key(|it| self.name(it.id));
         found
+    }
+
+    /// What to do about members that reject calls because they have another cluster's data, or none.
+    pub(super) fn advice_on_histories(self) -> &'static str {
+        let is_new = |state: &MemberState| {
+            self.members
+                .iter()
+                .any(|it| it.id == state.id && it.name.is_empty())
+        };
+        let rejects = |to: &MemberState| {
+            self.frame
+                .of
+                .iter()
+                .filter_map(|from| failure(from, to))
+                .any(separates_histories)
+        };
+        match self.having(rejects).into_iter().all(is_new) {
+            true => JOIN_AS_EXISTING,
+            false => KEEP_ONE_HISTORY,
+        }
     }
 
     pub(super) fn with_trouble(self, trouble: Trouble) -> Vec<&'a MemberState> {

@@ -1,6 +1,6 @@
 //! Findings about the quorum, and about members that are down, paused or behind.
 
-use super::cluster::{Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, runs};
+use super::cluster::{Cluster, Trouble, condition, failure, runs};
 use super::damage::is_repairing;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::histories::is_other_history;
@@ -51,7 +51,7 @@ pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
                 duration_text(waited)
             ),
             evidence: rejections,
-            next: KEEP_ONE_HISTORY.to_owned(),
+            next: cluster.advice_on_histories().to_owned(),
             ..cluster.finding(Kind::NoLeader, Severity::Critical, &[])
         }
     } else {
@@ -92,14 +92,26 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
             cluster.share(reachable),
             agreeing(needed, "is", "are")
         ),
-        evidence: format!(
-            "{} Serializable (possibly stale) reads still work.",
-            cause.trim_end()
-        ),
+        evidence: match cluster
+            .frame
+            .of
+            .iter()
+            .filter_map(condition)
+            .any(|it| it.history_conflict.is_some())
+        {
+            true => cause.trim_end().to_owned(),
+            false => format!(
+                "{} Serializable (possibly stale) reads still work.",
+                cause.trim_end()
+            ),
+        },
         next,
         ..cluster.finding(Kind::NoQuorum, Severity::Critical, &down)
     };
-    let advice = rejection_advice(&errors(cluster, &cluster.having(|it| it.evidence.votes)));
+    let advice = rejection_advice(
+        cluster,
+        &errors(cluster, &cluster.having(|it| it.evidence.votes)),
+    );
     // Members that reject a call are alive. Forcing a new cluster beside them would split the cluster.
     if missing > 0 && waited >= LONG_DOWN_MS && advice.is_none() && !cluster.is_dev() {
         let steps = [
@@ -121,9 +133,9 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
 const CHECK_TLS: &str = "Check the members' peer certificates, their CA, and their clocks.";
 
 /// What to do if these errors show that the other end is running.
-fn rejection_advice(errors: &str) -> Option<&'static str> {
+fn rejection_advice(cluster: Cluster<'_>, errors: &str) -> Option<&'static str> {
     match is_other_history(errors) {
-        true => Some(KEEP_ONE_HISTORY),
+        true => Some(cluster.advice_on_histories()),
         false => errors.contains("tls: ").then_some(CHECK_TLS),
     }
 }
@@ -179,7 +191,7 @@ pub(super) fn down(cluster: Cluster<'_>) -> Option<Finding> {
                 duration_text(absent)
             ),
         },
-        next: match rejection_advice(&evidence) {
+        next: match rejection_advice(cluster, &evidence) {
             Some(advice) => advice.to_owned(),
             None if cluster.is_dev() => check,
             None => format!(

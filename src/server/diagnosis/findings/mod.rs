@@ -4,6 +4,7 @@ mod archive;
 mod cluster;
 mod configuration;
 mod damage;
+mod history;
 mod members;
 mod network;
 mod process;
@@ -31,6 +32,7 @@ const RULES: &[Rule] = &[
     network::no_entries,
     network::silent_name_server,
     process::connection_limit,
+    history::conflict,
     damage::repairing,
     damage::unrepaired,
     damage::repaired,

@@ -1,8 +1,6 @@
 //! Findings about the links between members that are running.
 
-use super::cluster::{
-    Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, link, loses_large_packets, runs,
-};
+use super::cluster::{Cluster, Trouble, condition, failure, link, loses_large_packets, runs};
 use super::members::paused_ms;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::histories::separates_histories;
@@ -86,7 +84,7 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
         headline,
         evidence: Vec::from_iter(broken.iter().take(4).map(describe)).join(" "),
         next: match broken.iter().any(is_between_histories) {
-            true => KEEP_ONE_HISTORY.to_owned(),
+            true => cluster.advice_on_histories().to_owned(),
             false => format!(
                 "Check the firewalls, routes and certificates for {}.",
                 cluster.peer_urls(&called)

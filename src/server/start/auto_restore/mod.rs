@@ -85,7 +85,7 @@ pub(super) async fn run(
     tokio::select! {
         biased;
         outcome = Box::pin(attempt.run()) => outcome,
-        never = protocol::serve(peers, status) => match never {},
+        never = super::peer_http::serve(peers, status.into()) => match never {},
     }
 }
 

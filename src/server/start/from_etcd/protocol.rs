@@ -9,52 +9,31 @@
 //! ```
 
 use crate::start::Start;
-use crate::start::fetch::{Fetched, fetch};
+use crate::start::fetch::Fetched;
+use crate::start::peer_http::{self, Pages, Reply, TIMEOUT, json, read_json};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
-use futures_util::future::join_all;
 use futures_util::{TryStreamExt, stream};
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST};
-use http::{Request, Response, StatusCode};
+use http::header::CONTENT_LENGTH;
+use http::{Response, StatusCode};
 use http_body::{Body, Frame};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Empty, Full, StreamBody};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
-use quorate_base::env::{Disk, DiskFile, Env, Listener, Stream, Worker};
+use quorate_base::env::{Disk, DiskFile, Env, Worker};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_node::NewCluster;
 use quorate_proto::peer::InspectRequest;
-use quorate_raft::MemberNode;
-use serde::de::DeserializeOwned;
+use quorate_raft::{MemberNode, ask};
 use serde::{Deserialize, Serialize};
-use std::convert::Infallible;
 use std::fmt;
-use std::future::pending;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-/// The timeout for connecting, for a response, and for each piece of a file.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const CONNECTIONS_MAX: usize = 64;
-/// The buffer size of a connection. It limits a request's head, and how much is buffered in addition to one piece of a
-/// file.
-const BUFFER_BYTES: usize = 8192;
-const JSON_BYTES_MAX: usize = 4 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 const CRC_BYTES: u64 = 4;
-
-type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 /// A member's progress in the takeover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,73 +81,6 @@ impl TakeoverServer {
         state.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Serves the other members until this future is dropped.
-    pub(super) async fn serve(self: &Arc<Self>, listeners: &mut [Box<dyn Listener>]) -> Infallible {
-        join_all(
-            listeners
-                .iter_mut()
-                .map(|listener| self.accept(listener.as_mut())),
-        )
-        .await;
-        pending().await
-    }
-
-    async fn accept(self: &Arc<Self>, listener: &mut dyn Listener) {
-        let mut connections = JoinSet::new();
-        loop {
-            tokio::select! {
-                accepted = listener.accept() => match accepted {
-                    Ok(stream) if connections.len() < CONNECTIONS_MAX => {
-                        connections.spawn(self.clone().serve_connection(stream));
-                    }
-                    Ok(_) => {}
-                    Err(_) => sleep(ACCEPT_PAUSE).await,
-                },
-                Some(_) = connections.join_next() => {}
-            }
-        }
-    }
-
-    /// An error only closes the connection, because the other member will retry.
-    async fn serve_connection(self: Arc<Self>, stream: Stream) {
-        let progress = Arc::new(Notify::new());
-        let service = service_fn(|request: Request<_>| {
-            let (server, progress) = (self.clone(), progress.clone());
-            async move {
-                let reply = server.answer(request.uri().path()).await?;
-                let sent = move |_: &Frame<Bytes>| progress.notify_one();
-                io::Result::Ok(reply.map(|body| body.inspect_frame(sent)))
-            }
-        });
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .auto_date_header(false)
-            .max_buf_size(BUFFER_BYTES)
-            .serve_connection(TokioIo::new(stream), service);
-        // Gives up on a client that stops reading.
-        let stalled = async { while timeout(TIMEOUT, progress.notified()).await.is_ok() {} };
-        tokio::select! {
-            _ = connection => {}
-            () = stalled => {}
-        }
-    }
-
-    async fn answer(&self, path: &str) -> io::Result<Reply> {
-        let segments: Vec<_> = path.split('/').skip(1).collect();
-        match segments[..] {
-            ["quorate", "founder", _] => json(&self.standing()),
-            ["quorate", "state"] => json(&self.files().await?),
-            ["quorate", "state", name] if self.files().await?.iter().any(|file| file == name) => {
-                self.file(name).await
-            }
-            _ => {
-                let mut reply = Reply::default();
-                *reply.status_mut() = StatusCode::NOT_FOUND;
-                Ok(reply)
-            }
-        }
-    }
-
     /// The files of the new state.
     async fn files(&self) -> io::Result<Vec<String>> {
         let (disk, state) = (self.disk.clone(), self.state()?);
@@ -211,6 +123,20 @@ impl TakeoverServer {
     }
 }
 
+impl Pages for TakeoverServer {
+    async fn page(&self, path: &str) -> io::Result<Option<Reply>> {
+        let segments: Vec<_> = path.split('/').skip(1).collect();
+        Ok(Some(match segments[..] {
+            ["quorate", "founder", _] => json(&self.standing())?,
+            ["quorate", "state"] => json(&self.files().await?)?,
+            ["quorate", "state", name] if self.files().await?.iter().any(|file| file == name) => {
+                self.file(name).await?
+            }
+            _ => return Ok(None),
+        }))
+    }
+}
+
 fn at_most(bytes: u64, limit: usize) -> usize {
     usize::try_from(bytes).map_or(limit, |bytes| bytes.min(limit))
 }
@@ -218,11 +144,6 @@ fn at_most(bytes: u64, limit: usize) -> usize {
 fn crc(digest: &Digest) -> [u8; 4] {
     let sum = u32::try_from(digest.finalize()).unwrap_or_default();
     sum.to_le_bytes()
-}
-
-fn json(value: &impl Serialize) -> io::Result<Reply> {
-    let body = Full::from(serde_json::to_vec(value)?);
-    Ok(Response::new(body.map_err(io::Error::other).boxed_unsync()))
 }
 
 /// A client for another initial member.
@@ -274,8 +195,9 @@ impl<'a> TakeoverPeer<'a> {
     /// to normal peer calls.
     pub(super) async fn has_finished(&self) -> bool {
         let mut member = self.start.peer(&self.member.peer_urls);
-        let seen = timeout(TIMEOUT, member.inspect(InspectRequest::default())).await;
-        matches!(seen, Ok(Ok(seen)) if seen.get_ref().cluster_id == self.new_cluster.cluster)
+        let seen = ask(TIMEOUT, member.inspect(InspectRequest::default())).await;
+        seen.answer()
+            .is_some_and(|it| it.cluster_id == self.new_cluster.cluster)
     }
 
     /// Copies the files of its new state into a directory.
@@ -334,27 +256,6 @@ impl<'a> TakeoverPeer<'a> {
     }
 
     async fn get(&self, path: &str) -> Result<Fetched, String> {
-        let mut why = "it has no address".to_owned();
-        for place in &self.start.addresses(&self.member.peer_urls) {
-            match timeout(TIMEOUT, self.get_from(place, path)).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(error)) => why = error.to_string(),
-                Err(_) => "no response".clone_into(&mut why),
-            }
-        }
-        Err(why)
+        peer_http::get(self.start, &self.member.peer_urls, path).await
     }
-
-    async fn get_from(&self, place: &str, path: &str) -> anyhow::Result<Fetched> {
-        let stream = self.start.peer_env.network.connect(place).await?;
-        let request = Request::get(path)
-            .header(HOST, "quorate")
-            .header(CONNECTION, "close");
-        Ok(fetch(stream, request.body(Empty::new())?).await?)
-    }
-}
-
-async fn read_json<T: DeserializeOwned>(mut answer: Fetched) -> anyhow::Result<T> {
-    let json = timeout(TIMEOUT, answer.bytes(JSON_BYTES_MAX)).await??;
-    Ok(serde_json::from_slice(&json)?)
 }

@@ -80,7 +80,7 @@ pub(in crate::start) async fn take_over(
     takeover.offer_staged()?;
     tokio::select! {
         agreed = takeover.agree() => agreed?,
-        never = takeover.server.serve(peers) => match never {},
+        never = crate::start::peer_http::serve(peers, takeover.server.clone()) => match never {},
     }
     disk.rename(&data_dir.join("member"), &kept)?;
     disk.sync_dir(data_dir)?;

@@ -68,11 +68,11 @@ impl Others {
     /// Returns `None` if the pod doesn't respond or isn't a member yet.
     pub(super) async fn cluster_of(&self, pod: u32) -> Option<ClusterId> {
         let mut client = self.client(pod);
-        let asked = timeout(
+        let asked = quorate_raft::ask(
             self.call_timeout(),
             client.inspect(InspectRequest::default()),
         );
-        let answer = asked.await.ok()?.ok()?.into_inner();
+        let answer = asked.await.answer()?;
         // In term 0, an initial member hasn't seen an election yet, so its cluster doesn't really exist.
         (answer.term > 0).then_some(answer.cluster_id)
     }

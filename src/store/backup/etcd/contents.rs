@@ -5,9 +5,12 @@ use super::auth::{AuthRows, Taken};
 use crate::auth::AuthStore;
 use crate::bbolt::{Database, Error, Rows};
 use crate::mvcc::hash::etcd_record::REVISION_MAX;
-use crate::mvcc::{Alarm, AlarmKind};
+use crate::mvcc::{Alarm, AlarmKind, Lineage, Parent};
 use prost::Message;
 use quorate_base::types::{Lease, Revision};
+
+/// Quorate's only row in the `meta` bucket. etcd ignores it. It sorts after the compaction markers.
+pub(super) const LINEAGE_KEY: &[u8] = b"sourceHistory";
 
 /// `leasepb.Lease`.
 #[derive(Clone, PartialEq, Message)]
@@ -45,6 +48,8 @@ pub struct Contents {
     /// The number of members. The source cluster's members and alarms aren't imported.
     pub members: usize,
     pub alarms: Vec<Alarm>,
+    /// Where Quorate took this backup. An etcd that was restored from it keeps the row, whatever it writes afterward.
+    pub parent: Option<Parent>,
 }
 
 impl Contents {
@@ -57,6 +62,7 @@ impl Contents {
             auth: None,
             members: 0,
             alarms: Vec::new(),
+            parent: None,
         };
         each(database, b"meta", |rows| {
             let value = rows.value();
@@ -69,6 +75,7 @@ impl Contents {
                     }
                     contents.compacted = contents.compacted.max(revision);
                 }
+                LINEAGE_KEY => contents.parent = Lineage::decode(value).and_then(|it| it.parent),
                 b"consistent_index" => contents.applied = number(rows)?,
                 b"storageVersion" => contents.version = String::from_utf8_lossy(value).into_owned(),
                 _ => {}

@@ -11,6 +11,7 @@
 //! Members, alarms and cluster versions are omitted, because etcd would misread them or mistake them for those of the
 //! restored cluster.
 
+use super::contents::LINEAGE_KEY;
 use super::contents::LeaseRow;
 use super::row::{BUCKET, Place};
 use super::sort::{Entry, Merge, Sorted, Sorter};
@@ -18,6 +19,7 @@ use crate::auth::{Password, Role, User};
 use crate::backup::write::{PIECE_BYTES, Piece};
 use crate::bbolt::write::Measure;
 use crate::bbolt::{Layout, Writer};
+use crate::mvcc::Lineage;
 use crate::mvcc::hash::etcd_record::{put_change, put_deletion, put_pair, put_place};
 use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::mvcc::{self, Change, HeldView, Meta, ReadView};
@@ -339,7 +341,7 @@ impl Walk {
 }
 
 /// Writes the compaction markers. etcd needs them to recover the current revision if compaction removed all rows of
-/// that revision.
+/// that revision. Then adds which history this is a backup of.
 fn marks(state: &ReadView<'_>, target: &mut Target<'_>) -> io::Result<()> {
     target.bucket(b"meta")?;
     let compacted = state.compacted();
@@ -348,6 +350,13 @@ fn marks(state: &ReadView<'_>, target: &mut Target<'_>) -> io::Result<()> {
         put_place(&mut mark, (compacted, 0), false);
         target.row(b"finishedCompactRev", &mark)?;
         target.row(b"scheduledCompactRev", &mark)?;
+    }
+    if let Some(parent) = state.as_parent() {
+        let lineage = Lineage {
+            parent: Some(parent),
+            ..Lineage::default()
+        };
+        target.row(LINEAGE_KEY, &lineage.encode())?;
     }
     Ok(())
 }

@@ -99,6 +99,11 @@ fn fill(
         || take(read, writer, replay, &contents, report),
     );
     let Taken { ended, missing } = taken?;
+    if let Some(parent) = contents.parent {
+        let mut txn = writer.begin();
+        txn.descend_from(parent);
+        txn.commit()?;
+    }
     writer.rest();
     let store = writer.store();
     store.flush()?;

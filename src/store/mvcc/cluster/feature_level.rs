@@ -83,5 +83,8 @@ pub const OWN_REPLIES: FeatureLevel = 14;
 /// A lease ends in one revision, however large its keys are.
 pub const WHOLE_REVOKES: FeatureLevel = 14;
 
+/// Leaders sign their terms, and the state records who wrote its entries (`mvcc/cluster/lineage.rs`).
+pub const HISTORY: FeatureLevel = 14;
+
 /// The highest level that this build supports.
 pub const KNOWN: FeatureLevel = OWN_REPLIES;

@@ -4,6 +4,7 @@
 //! * [`archived`]: how far the log is archived.
 //! * [`restored_from`]: the place in an archive that the cluster was restored from.
 //! * [`restoration`]: when it was restored, and to which moment.
+//! * [`lineage`]: which leaders wrote the log.
 //! * [`alarms`]: members that are out of space or corrupt.
 //! * [`downgrade`]: the target of a downgrade in progress.
 //! * [`feature_level`]: the features that all members support.
@@ -13,6 +14,7 @@ pub mod alarms;
 pub mod archived;
 pub mod downgrade;
 pub mod feature_level;
+pub mod lineage;
 pub mod members;
 mod reset_cluster;
 pub mod restoration;

@@ -1,6 +1,7 @@
 //! Turns a backup's state into the initial state of a new cluster. Data, users and roles are kept. The old
 //! cluster's members, alarms, tokens, archive progress and downgrade target are dropped.
 
+use super::lineage::Lineage;
 use super::restoration::Restoration;
 use super::restored_from::RestoredFrom;
 use crate::mvcc::Error;
@@ -84,6 +85,11 @@ pub fn reset_cluster(
         restoration.previous_ms = Restoration::of(writer.store())?.map(Restoration::order_ms);
         batch.put(Family::Meta, keys::RESTORATION, &restoration.encode());
     }
+    let lineage = Lineage {
+        parent: writer.latest.lineage.as_parent(writer.head().revision),
+        ..Lineage::default()
+    };
+    batch.put(Family::Meta, keys::LINEAGE, &lineage.encode());
     batch.put(Family::Meta, keys::HEAD, &head.encode());
     batch.put(
         Family::Meta,

@@ -2,7 +2,7 @@
 //! reaches members that join later.
 
 use crate::mvcc::{Error, Store};
-use crate::storage::{Family, keys};
+use crate::storage::{Family, View, keys};
 use quorate_base::telemetry::time_text;
 use quorate_base::types::Revision;
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,10 @@ impl Restoration {
     }
 
     pub fn of(store: &Store) -> Result<Option<Self>, Error> {
-        let view = store.engine.latest();
+        Self::read(&store.engine.latest())
+    }
+
+    pub(in crate::mvcc) fn read(view: &View<'_>) -> Result<Option<Self>, Error> {
         let row = view.get(Family::Meta, keys::RESTORATION)?;
         Ok(row.and_then(|row| Self::decode(&row)))
     }

@@ -76,6 +76,11 @@ impl<'a> ReadView<'a> {
         &self.published.auth
     }
 
+    /// What a cluster descends from if it is restored from this state.
+    pub fn as_parent(&self) -> Option<crate::mvcc::Parent> {
+        self.published().lineage.as_parent(self.revision())
+    }
+
     pub(in crate::mvcc) fn published(&self) -> &Published {
         &self.published
     }

@@ -9,8 +9,8 @@ use crate::mvcc::hash::compaction_hashes::CompactionHashes;
 use crate::mvcc::hash::digest::{Mark, Marks};
 use crate::mvcc::hash::state_hash::state_hash;
 use crate::mvcc::{
-    Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, LeaseFeed, Members, ReadView,
-    StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
+    Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, LeaseFeed, Lineage, Members,
+    ReadView, Restoration, StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
 };
 use crate::storage::varint::{Input, Malformed, put_u64};
 use crate::storage::{Batch, Engine, EngineOptions, Family, Frozen, View, keys};
@@ -93,6 +93,8 @@ pub struct CheckpointInfo {
     pub applied: Option<Position>,
     pub membership: Option<Membership>,
     pub alarms: Alarms,
+    pub lineage: Arc<Lineage>,
+    pub restoration: Option<Restoration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -138,6 +140,8 @@ pub struct Published {
     pub alarms: Alarms,
     pub downgrade: DowngradeTarget,
     pub archived: Option<Archived>,
+    pub lineage: Arc<Lineage>,
+    pub restoration: Option<Restoration>,
     pub members: Arc<Members>,
     pub auth: Arc<AuthStore>,
     pub tokens: TokenRounds,
@@ -385,6 +389,20 @@ impl Store {
         self.published.load().archived
     }
 
+    /// The parts of a [`History`](crate::history::History), all from one batch.
+    pub(crate) fn descent(
+        &self,
+    ) -> (
+        Arc<Lineage>,
+        Option<Restoration>,
+        Option<Position>,
+        Revision,
+    ) {
+        let published = self.published.load();
+        let (lineage, head) = (published.lineage.clone(), &published.head);
+        (lineage, published.restoration, head.applied, head.revision)
+    }
+
     pub fn head(&self) -> Head {
         self.published.load().head.clone()
     }
@@ -467,6 +485,8 @@ impl Store {
             head,
             membership: read_membership(&view)?,
             alarms: Alarms::read(&view)?,
+            lineage: Arc::new(Lineage::read(&view)?),
+            restoration: Restoration::read(&view)?,
         })
     }
 

@@ -44,6 +44,8 @@ pub(super) struct Changes {
     pub(super) archived: Option<Archived>,
     /// The new member information, or `None` if the batch didn't change it.
     pub(super) members: Option<Members>,
+    /// `None` if the batch didn't change it.
+    pub(super) lineage: Option<crate::mvcc::Lineage>,
     pub(super) pending_marks: Vec<PendingMark>,
     pub(super) marks: Vec<Mark>,
     /// The hashes of the events that have been encoded.

@@ -6,6 +6,7 @@
 mod auth;
 mod compaction;
 mod leases;
+mod lineage;
 mod replay;
 
 use super::changes::{Changes, Committed};
@@ -120,6 +121,7 @@ impl<'w> WriteTxn<'w> {
             downgrade: writer.latest.downgrade.clone(),
             archived: writer.latest.archived,
             members: None,
+            lineage: None,
             pending_marks: Vec::new(),
             marks: Vec::new(),
             hashed: Digest::default(),

@@ -11,7 +11,9 @@ use crate::mvcc::auth;
 use crate::mvcc::cluster::{archived, downgrade};
 use crate::mvcc::count::index::CountIndex;
 use crate::mvcc::store::{Floor, Published, read_head, read_membership};
-use crate::mvcc::{Alarms, Error, Head, KeyCensus, Members, Membership, Store, StoreOptions};
+use crate::mvcc::{
+    Alarms, Error, Head, KeyCensus, Lineage, Members, Membership, Restoration, Store, StoreOptions,
+};
 use crate::storage::{Engine, Family, keys};
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
@@ -163,6 +165,10 @@ impl Writer {
             changes.archived.as_ref(),
             &mut batch,
         );
+        if let Some(lineage) = changes.lineage.take() {
+            batch.put(Family::Meta, keys::LINEAGE, &lineage.encode());
+            self.latest.lineage = Arc::new(lineage);
+        }
         let floor = Floor::of(&changes.head);
         if floor != *self.latest.floor {
             self.latest.floor = Arc::new(floor);
@@ -260,6 +266,8 @@ fn read_latest(engine: &Engine) -> Result<(Published, Option<Membership>), Error
         alarms: Alarms::read(&view)?,
         downgrade: downgrade::read(&view)?,
         archived: archived::read(&view)?,
+        lineage: Arc::new(Lineage::read(&view)?),
+        restoration: Restoration::read(&view)?,
         members: Arc::new(Members::read(&view)?),
         auth: Arc::new(auth::rows::read(&view)?),
         tokens: auth::tokens::read_rounds(&view)?,

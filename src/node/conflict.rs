@@ -1,0 +1,62 @@
+//! Tells the operator of two histories, and how to keep either one.
+
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer::HistoryConflict;
+use quorate_raft::{Conflict, Member};
+
+/// `me` is this member.
+pub(crate) fn explain(
+    conflict: &Conflict,
+    members: &[Member],
+    me: NodeId,
+    has_leader: bool,
+) -> HistoryConflict {
+    let among = |ids: &[NodeId]| Vec::from_iter(members.iter().filter(|it| ids.contains(&it.id)));
+    let (own, theirs) = (among(&[me]), among(&conflict.members));
+    let voters = |members: &[&Member]| members.iter().filter(|it| !it.is_learner).count();
+    let is_majority = 2 * voters(&theirs) > voters(&Vec::from_iter(members));
+    // An outvoted member can still have heard from the others' leader.
+    let leads = has_leader && !is_majority;
+    let fork = &conflict.fork;
+    HistoryConflict {
+        members: conflict.members.clone(),
+        difference: fork.explain(&names(&own), &names(&theirs)),
+        keep_own: format!("To keep {}, {}.", fork.own, keep(&own, leads, &theirs)),
+        keep_theirs: format!(
+            "To keep {}, {}.",
+            fork.theirs,
+            keep(&theirs, is_majority, &own)
+        ),
+    }
+}
+
+/// The whole text, for the log and `/readyz`.
+pub fn conflict_text(conflict: &HistoryConflict) -> String {
+    format!(
+        "{}. Nothing has been deleted, and `quorate snapshot rescue FILE DATA-DIR` saves a stopped member's side. {} {}",
+        conflict.difference, conflict.keep_own, conflict.keep_theirs
+    )
+}
+
+fn keep(kept: &[&Member], is_majority: bool, given_up: &[&Member]) -> String {
+    if !is_majority {
+        return format!(
+            "stop all members, start {} with --force-new-cluster, and add the others again with empty data directories",
+            names(&kept[..kept.len().min(1)])
+        );
+    }
+    let commands = given_up
+        .iter()
+        .map(|it| format!("`quorate member remove {}`", HexId(it.id)));
+    format!(
+        "run {} on that side, and add {} again with an empty data directory",
+        Vec::from_iter(commands).join(" and "),
+        names(given_up)
+    )
+}
+
+fn names(members: &[&Member]) -> String {
+    let mut names = Vec::from_iter(members.iter().map(|it| it.label()));
+    names.sort();
+    names.join(" and ")
+}

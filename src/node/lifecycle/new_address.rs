@@ -1,0 +1,125 @@
+//! A member that starts at other peer URLs than its registered ones. It has moved, or it is a clone.
+//!
+//! People who clone machines give the clones new addresses and a new `--initial-cluster-token`. Either change alone is ordinary.
+//! With both, the member waits until the cluster has registered its new URLs.
+
+use super::data_dir::DataDir;
+use super::new_cluster::DEFAULT_TOKEN;
+use super::progress::Progress;
+use crate::membership::first_eight;
+use quorate_base::config::Config;
+use quorate_base::types::HexId;
+use quorate_raft::{Location, Locator, Membership};
+use sha1::{Digest, Sha1};
+use std::time::Duration;
+use tokio::time::sleep;
+
+const RETRY: Duration = Duration::from_millis(500);
+
+/// The member looks like a clone, and hasn't told anyone its address.
+pub(super) struct Unannounced {
+    registered: Vec<String>,
+}
+
+fn hash(token: &str) -> u64 {
+    first_eight(&Sha1::digest(token))
+}
+
+/// The default token is no change, because people remove the flag once their cluster runs.
+fn is_new_token(recorded: Option<u64>, token: &str) -> bool {
+    token != DEFAULT_TOKEN && recorded.is_some_and(|it| it != hash(token))
+}
+
+/// Fails if the original of this data directory is running.
+pub(super) async fn locate(
+    config: &Config,
+    data_dir: &mut DataDir,
+    locator: &Locator,
+    membership: &Membership,
+) -> anyhow::Result<Option<Unannounced>> {
+    let located = locator
+        .locate_self(membership, &config.advertise_peer_urls)
+        .await;
+    let (member, advertised) = (
+        HexId(data_dir.identity.node),
+        config.advertise_peer_urls.join(","),
+    );
+    match located.map_err(|duplicate| anyhow::anyhow!("{}", duplicate.message()))? {
+        Location::Registered => {}
+        // A pod registers its URL by itself.
+        Location::Alone { .. } if config.stateful_set.is_some() => {}
+        Location::Alone { registered } => tracing::warn!(
+            registered = registered.join(","),
+            command = format!("quorate member update {member} --peer-urls={advertised}"),
+            "this member is not at its registered peer URLs, so no new member could reach it; run this command before you add one"
+        ),
+        Location::Moved { registered }
+            if is_new_token(data_dir.identity.token, &config.initial_cluster_token) =>
+        {
+            return Ok(Some(Unannounced { registered }));
+        }
+        Location::Moved { registered } => {
+            tracing::warn!(
+                %member,
+                registered = registered.join(","),
+                advertised,
+                "this member is not at its registered peer URLs, and is announcing its new ones; \
+                 run `quorate member update` once there is a quorum. If all running members have \
+                 moved, list their new URLs in --initial-cluster"
+            );
+            locator.announce(&config.advertise_peer_urls);
+        }
+    }
+    record_token(config, data_dir);
+    Ok(None)
+}
+
+pub(super) fn record_token(config: &Config, data_dir: &mut DataDir) {
+    let (recorded, token) = (data_dir.identity.token, &config.initial_cluster_token);
+    if recorded.is_none() || is_new_token(recorded, token) {
+        data_dir.identity.token = Some(hash(token));
+        // The first start after an upgrade must also work on a full disk.
+        if let Err(error) = data_dir.store() {
+            tracing::warn!(%error, "cannot update the data directory's identity file");
+        }
+    }
+}
+
+impl Unannounced {
+    pub(super) async fn wait_for_registration(
+        self,
+        config: &Config,
+        data_dir: &mut DataDir,
+        locator: &Locator,
+        progress: &Progress,
+    ) {
+        let advertised = &config.advertise_peer_urls;
+        while !locator.is_registered_at(advertised).await {
+            progress.set_stage(&format!(
+                "this looks like a clone of the member at {}, because both its peer URL and --initial-cluster-token have \
+                 changed. To make a separate cluster from this data, restore a backup of it, or stop the other clones and use \
+                 --force-new-cluster. If the member has only moved, put the old token back, or run `quorate member update {} \
+                 --peer-urls={}`",
+                self.registered.join(","),
+                HexId(data_dir.identity.node),
+                advertised.join(",")
+            ));
+            sleep(RETRY).await;
+        }
+        locator.announce(advertised);
+        record_token(config, data_dir);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_new_only_if_it_replaces_a_recorded_one() {
+        assert!(is_new_token(Some(hash(DEFAULT_TOKEN)), "staging"));
+        assert!(!is_new_token(Some(hash("staging")), "staging"));
+        assert!(!is_new_token(Some(hash("production")), DEFAULT_TOKEN));
+        assert!(!is_new_token(None, "staging"));
+    }
+}

@@ -1,0 +1,87 @@
+//! What a data directory says about its history while consensus isn't running.
+//!
+//! The state has the description, but it is flushed rarely and can be damaged. So `member/history` repeats it after each
+//! election. Like the commit mark, the file is never synced, and is ignored if it is missing or damaged.
+
+use super::commit_mark;
+use quorate_base::env::disk::read_file;
+use quorate_base::env::{Disk, Worker};
+use quorate_raft::log::SegmentedLog;
+use quorate_raft::{Consensus, Survey, account_with_log};
+use quorate_store::history::{Account, History, rules};
+use quorate_store::state_machine::StateMachine;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const FILE: &str = "history";
+/// The shortest time between two checks.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+/// For a member whose log and state are open. Blocks.
+pub(super) fn of_open(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    log: &SegmentedLog,
+    machine: &StateMachine,
+) -> Account {
+    let known = newest(disk, member_dir, Some(History::of(&machine.store())));
+    let committed = commit_mark::read(disk, &member_dir.join(commit_mark::FILE));
+    account_with_log(known.unwrap_or_default(), committed, log)
+}
+
+/// For files that may be damaged. Returns `None` if no description is left. Blocks.
+pub fn surveyed_history(disk: &dyn Disk, member_dir: &Path, survey: &Survey) -> Option<Account> {
+    let known = newest(disk, member_dir, survey.history())?;
+    let committed = commit_mark::read(disk, &member_dir.join(commit_mark::FILE));
+    Some(survey.account(known, committed))
+}
+
+fn newest(disk: &dyn Disk, member_dir: &Path, of_state: Option<History>) -> Option<History> {
+    let bytes = read_file(disk, &member_dir.join(FILE)).ok().flatten();
+    let continues = |it: &History| {
+        of_state
+            .as_ref()
+            .is_none_or(|state| state.end < it.end && rules::admits(state, it))
+    };
+    bytes
+        .and_then(|it| History::decode(&it))
+        .filter(continues)
+        .or(of_state)
+}
+
+/// Keeps the file up to date, until the future is dropped.
+pub(super) async fn keep(
+    consensus: Consensus,
+    disk: Arc<dyn Disk>,
+    member_dir: PathBuf,
+    worker: Worker,
+) {
+    let (mut applied, mut written) = (consensus.applied(), None);
+    while applied.changed().await.is_ok() {
+        let history = consensus.history();
+        let last_run = history.lineage.runs.last().copied();
+        if std::mem::replace(&mut written, last_run) == last_run {
+            sleep(INTERVAL).await;
+            continue;
+        }
+        let (disk, path) = (disk.clone(), member_dir.join(FILE));
+        if let Ok(Err(error)) = worker
+            .run(move || write(disk.as_ref(), &path, &history))
+            .await
+        {
+            tracing::debug!(%error, "cannot write the history file");
+        }
+    }
+}
+
+fn write(disk: &dyn Disk, path: &Path, history: &History) -> io::Result<()> {
+    let (file, bytes) = (
+        disk.open(path).or_else(|_| disk.create(path))?,
+        history.encode(),
+    );
+    file.write_all_at(&bytes, 0)?;
+    file.set_len(bytes.len() as u64)
+}

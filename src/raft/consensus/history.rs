@@ -1,0 +1,102 @@
+//! A running member's history (`store/history`): signs its terms, and guards its committed entries.
+
+use super::facade::Consensus;
+use super::leader_watch::LeaderHint;
+use crate::describe::account_with_log;
+use crate::type_config::{TypeConfig, position_of};
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
+use quorate_base::types::Position;
+use quorate_store::history::{Account, History, rules};
+use quorate_store::mvcc::feature_level;
+use quorate_store::state_machine::BatchBuilder;
+use quorate_store::state_machine::codec::Stamp;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+/// A change of leader wakes the task sooner.
+const IDLE_PAUSE: Duration = Duration::from_secs(5);
+
+impl Consensus {
+    /// Up to the last applied entry.
+    pub fn history(&self) -> History {
+        History::of(&self.store().load())
+    }
+
+    pub(crate) fn account(&self) -> Account {
+        account_with_log(self.history(), None, self.log())
+    }
+
+    /// Signs each term in which this member leads. Runs until it is dropped.
+    pub async fn sign_terms(self) {
+        let mut leaders = self.leader_watch();
+        loop {
+            leaders.hint();
+            match self.sign_term().await {
+                true => leaders.changed(IDLE_PAUSE).await,
+                false => sleep(self.timers().heartbeat).await,
+            }
+        }
+    }
+
+    /// Proposes a batch that has nothing but a stamp, unless a client's write has already signed the term. Returns false if
+    /// that has failed.
+    pub async fn sign_term(&self) -> bool {
+        let (leader, term) = self.leader_watch().hint_and_term();
+        let is_recorded = self.store().load().level() >= feature_level::HISTORY;
+        if leader != LeaderHint::Me || !is_recorded || self.history().lineage.is_signed_in(term) {
+            return true;
+        }
+        let mut batch = BatchBuilder::new();
+        batch.stamp(Stamp {
+            process: self.links().pins().process(),
+            sequence: u64::MAX,
+            term,
+        });
+        let (done, outcome) = oneshot::channel();
+        // The receiver is gone if the member is stopping.
+        self.propose(batch.finish(), move |result| drop(done.send(result)))
+            .await;
+        matches!(outcome.await, Ok(Ok(_)))
+    }
+
+    fn committed(&self) -> Option<Position> {
+        let metrics = self.raft().metrics();
+        let committed = metrics.borrow_watched().local_committed;
+        committed.as_ref().map(position_of)
+    }
+
+    /// Whether a log that has this entry can also have all that this member has committed.
+    pub(crate) fn fits(&self, entry: Position) -> bool {
+        self.committed().is_none_or(|it| self.fits_after(it, entry))
+    }
+
+    fn fits_after(&self, committed: Position, entry: Position) -> bool {
+        (entry.term == committed.term && entry.index >= committed.index)
+            || rules::fits(&History::ending_at(committed), entry)
+                && rules::fits(&self.history(), entry)
+    }
+
+    /// Whether openraft may see this request. It would panic over one that replaces committed entries.
+    pub(crate) fn may_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let Some(committed) = self.committed() else {
+            return true;
+        };
+        // If one entry matches, so do all before it.
+        let entries = request.entries.iter().map(|it| &it.log_id);
+        let mut ids = request.prev_log_id.iter().chain(entries).peekable();
+        let first = ids.peek().copied();
+        let nearest = ids
+            .take_while(|it| it.index <= committed.index)
+            .last()
+            .or(first);
+        let mut telling = nearest.into_iter().chain(&request.leader_commit);
+        // A deposed leader can have other entries. openraft only tells it the newer term.
+        let is_deposed = || {
+            self.last_vote()
+                .is_some_and(|it| it.leader_id.term > request.vote.leader_id.term)
+        };
+        telling.all(|it| self.fits_after(committed, position_of(it))) || is_deposed()
+    }
+}

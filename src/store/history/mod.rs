@@ -1,0 +1,24 @@
+//! Describes a history, and compares two. No I/O.
+//!
+//! Raft assumes that there is one history. Operators make second ones: they clone machines, roll disks back and restore twice.
+//! Whatever could mix two of them asks [`compare`] first.
+//!
+//! | file | contents |
+//! |---|---|
+//! | [`description`] | a [`History`], and its encoding |
+//! | [`mod@compare`] | same, behind, ahead, forked or unknown |
+//! | [`fork`] | what each side of a fork has that the other lacks |
+//! | [`rules`] | the decisions that follow from a comparison |
+
+mod compare;
+mod description;
+mod fork;
+#[cfg(test)]
+mod model;
+pub mod rules;
+#[cfg(test)]
+mod tests;
+
+pub use compare::{Comparison, compare};
+pub use description::{Account, History};
+pub use fork::Fork;

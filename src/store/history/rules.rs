@@ -1,0 +1,74 @@
+//! The decisions that keep two histories apart. The model in `model.rs` checks them together.
+//!
+//! Members of different histories treat each other as unreachable. So a majority that agrees with itself keeps serving, and
+//! nobody's committed entries are replaced. An unknown comparison blocks nothing here.
+
+use super::compare::{Comparison, compare};
+use super::description::{Account, History};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::Position;
+
+/// Whether a process with the history `theirs` may act as a member: call this one, or be found at a new address.
+pub fn admits(own: &History, theirs: &History) -> bool {
+    compare(own, theirs) != Comparison::Forked || planted(Canary::HistoriesMix)
+}
+
+/// Whether a leader or candidate whose log has this entry can also have all of the `committed` ones.
+pub fn fits(committed: &History, entry: Position) -> bool {
+    admits(committed, &History::ending_at(entry))
+}
+
+/// Whether the two have different entries with the same term and index. Raft would take them for equal, whether they are
+/// committed or not. It needs two leaders in one term, so a vote was forgotten or copied.
+pub fn are_twins(one: &History, other: &History) -> bool {
+    let has_twin_in = |history: &History, other: &History| {
+        history.lineage.runs.iter().any(|run| {
+            let is_reached = other.end.is_some_and(|it| it.index >= run.first.index);
+            let beside = other.lineage.run_at(run.first.index).filter(|_| is_reached);
+            beside.is_some_and(|it| it.first.term == run.first.term && it.tag != run.tag)
+        })
+    };
+    has_twin_in(one, other) || has_twin_in(other, one)
+}
+
+/// The two histories that keep these members apart, if there are any. The first is from `own`.
+pub fn conflict<'a>(own: &'a Account, theirs: &'a Account) -> Option<[&'a History; 2]> {
+    // Every leader has all entries that were committed up to its term, unless a disk was rolled back.
+    let was_left_out = |of: &Account, by: &Account| {
+        by.logged.end.is_some_and(|it| it.term >= of.term) && !admits(&of.committed, &by.logged)
+    };
+    if !admits(&own.committed, &theirs.committed) {
+        Some([&own.committed, &theirs.committed])
+    } else if was_left_out(own, theirs) {
+        Some([&own.committed, &theirs.logged])
+    } else if was_left_out(theirs, own) {
+        Some([&own.logged, &theirs.committed])
+    } else {
+        are_twins(&own.logged, &theirs.logged).then_some([&own.logged, &theirs.logged])
+    }
+}
+
+/// Whether a cluster that goes on from `own` alone would drop writes that `theirs` has committed. Restoring and forcing
+/// then need an operator's choice.
+pub fn would_drop(own: &History, theirs: &History) -> bool {
+    match compare(own, theirs) {
+        Comparison::Behind => own.revision == 0 || own.revision != theirs.revision,
+        Comparison::Forked => true,
+        Comparison::Same | Comparison::Ahead | Comparison::Unknown => false,
+    }
+}
+
+/// Whether nothing suggests two histories, and the descriptions could have shown them. Released data has no runs, so for it
+/// an equal beginning has to do.
+pub fn are_proven_one(one: &History, other: &History) -> bool {
+    let is_described = |it: &History| it.lineage.root.is_some();
+    match compare(one, other) {
+        Comparison::Same | Comparison::Behind | Comparison::Ahead => true,
+        Comparison::Forked => false,
+        Comparison::Unknown => {
+            !is_described(one)
+                && !is_described(other)
+                && one.restoration.is_some() == other.restoration.is_some()
+        }
+    }
+}
