@@ -145,8 +145,10 @@ impl Consensus {
         let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
         let audiences = applier.audiences();
         let stream_resets = StreamResets::default();
-        let stored_term = log.state().vote.map_or(0, |vote| vote.term);
-        let election = Arc::new(ElectionState::new(stored_term, timers.election));
+        let vote = log.state().vote;
+        let stored_term = vote.map_or(0, |vote| vote.term);
+        let was_leader = vote.is_some_and(|it| it.committed && it.node == pins.me().node);
+        let election = ElectionState::at_start(stored_term, timers.election, was_leader);
         let refresher = Refresher::new(
             applier.snapshots(),
             store.clone(),
@@ -157,13 +159,8 @@ impl Consensus {
         let networks =
             PeerNetworks::new(links.clone(), election.clone(), progress, resets, refresher);
         let log_store = LogStore::new(log.clone(), committed, election.clone());
-        let raft = Raft::new(
-            pins.me().node,
-            Arc::new(config),
-            networks,
-            log_store,
-            applier,
-        );
+        let (me, config) = (pins.me().node, Arc::new(config));
+        let raft = Raft::new(me, config, networks, log_store, applier);
         let raft = raft.await.map_err(|error| match error {
             RaftError::Fatal(fatal) => stop_reason::io_error(&fatal),
             RaftError::APIError(error) => io::Error::other(error),

@@ -68,6 +68,14 @@ impl ElectionState {
         }
     }
 
+    pub(crate) fn at_start(term: u64, timeout: Duration, was_leader: bool) -> Arc<Self> {
+        let state = Self::new(term, timeout);
+        if was_leader {
+            state.timer.lock().yield_to_followers(timeout);
+        }
+        Arc::new(state)
+    }
+
     /// A heartbeat or entries have arrived from this leader.
     pub(crate) fn renew(&self, leader: &Vote) {
         let (term, node) = (leader.leader_id.term, leader.leader_id.voted_for);

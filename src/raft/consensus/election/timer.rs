@@ -57,6 +57,12 @@ impl ElectionTimer {
         }
     }
 
+    /// This member was the leader when it crashed. Its followers wait `timeout` for it before their own timers start, so it must
+    /// wait as long. Otherwise a member that keeps crashing would win every election.
+    pub(super) fn yield_to_followers(&mut self, timeout: Duration) {
+        self.campaigned = self.campaigned.map(|at| at + timeout);
+    }
+
     pub(super) fn term(&self) -> u64 {
         self.term
     }
@@ -194,6 +200,14 @@ mod tests {
 
     fn wait(timer: &ElectionTimer, from: Instant) -> Option<Duration> {
         Some(timer.deadline(SLOW_DISKS, 1000)? - from)
+    }
+
+    #[test]
+    fn leader_that_restarts_at_once_campaigns_no_sooner_than_its_followers() {
+        let (follower, crashed) = follower();
+        let mut restarted = ElectionTimer::new(5, crashed);
+        restarted.yield_to_followers(SLOW_DISKS.configured);
+        assert_eq!(wait(&restarted, crashed), wait(&follower, crashed));
     }
 
     #[test]
