@@ -92,6 +92,8 @@ impl<S> Watchdog<S> {
             let mut limits = [suspect, dead].into_iter();
             let next = limits.find(|limit| *limit > silence);
             let next = next.unwrap_or(silence + self.times.keep_alive_interval / 2);
+            // One slow round trip raises the limits only for a moment, so don't sleep all the way to them.
+            let next = next.min(silence + self.times.keep_alive_interval * 2);
             self.timer.as_mut().reset(self.last_read + next);
         }
     }
