@@ -139,8 +139,15 @@ impl DiskWatch {
             _ => space.wanted_for_recovery().saturating_sub(space.free),
         });
         let step = streaks.step(space, plan, &others, Instant::now());
-        if step == AlarmStep::Clear && alarm.is_raised() {
-            match alarm.clear(Instant::now() + self.time_limit).await {
+        // The quorum may need this member at any moment, so nothing must keep it on standby for long.
+        let (is_on_standby, is_resuming) = (before == DiskSpace::Standby, plan != Plan::StandBy);
+        if step == AlarmStep::Clear && alarm.is_raised() && !(is_on_standby && is_resuming) {
+            let time_limit = if is_on_standby {
+                2 * INTERVAL
+            } else {
+                self.time_limit
+            };
+            match alarm.clear(Instant::now() + time_limit).await {
                 Ok(()) => {}
                 Err(NodeError::Stopped) => return Err(NodeError::Stopped),
                 Err(error) => tracing::warn!(%error, "cannot clear NOSPACE alarm"),
