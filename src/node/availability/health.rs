@@ -172,10 +172,11 @@ impl Health {
 
     fn stuck(&self, seen: &Observation) -> Option<NodeError> {
         if self.verdict.state == CutOff {
-            // Entries still reach a member that merely can't call the leader.
+            // Entries usually still reach a member that can't call the leader.
             let is_left_out = seen.others_have_leader
                 && !self.report_age_max(seen.election.timeout).is_zero()
-                && self.verdict.fault != Some(WriteFault::Disconnected);
+                && (self.verdict.fault != Some(WriteFault::Disconnected)
+                    || self.symptoms.missed.waited > LAG_MAX);
             return (is_left_out || self.verdict.is_starved()).then_some(NodeError::NoQuorum);
         }
         let is_far_behind = self.symptoms.lag.waited > STREAM_LAG_MAX;

@@ -24,6 +24,8 @@ pub(super) struct Symptoms {
     pub(super) leaderless: Duration,
     /// How long this member has waited to apply an entry that the leader has already applied.
     pub(super) lag: Wait,
+    /// Like `lag`, but it also counts while the leader can be heard and not called.
+    pub(super) missed: Wait,
     /// The wait for an entry in this member's log to be committed.
     pub(super) commit: Wait,
     /// The time spent behind the leader with nothing to write or apply, and nothing arriving.
@@ -34,6 +36,7 @@ pub(super) struct Symptoms {
 
 impl Symptoms {
     pub(super) fn update(&mut self, passed: Duration, log: &Progress, has_leader: bool) {
+        self.missed.update(log.applied, log.leader_applied, passed);
         if !has_leader {
             self.leaderless += passed;
             (self.lag, self.commit, self.starved) = Default::default();

@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+/// A renewal needs no disk, so one that takes this long has met a broken link.
+const RENEWAL_WAIT_MIN: Duration = Duration::from_secs(3);
+
 /// Our default election timeout. It is shorter than etcd's, but with this timeout we still use etcd's default minimum
 /// TTL.
 const DEFAULT_ELECTION: Duration = Duration::from_millis(300);
@@ -174,7 +177,18 @@ impl Leases {
         if self.replica.is_auth_enabled() {
             self.may_renew(caller, id, deadline).await?;
         }
-        let (left, _) = self.ask_keeper(Question::Renew(id), deadline).await?;
+        // A member whose links keep failing and returning never counts as cut off. Its client must move on while the lease lasts.
+        let limit =
+            Instant::now() + RENEWAL_WAIT_MIN.max(self.replica.consensus.election_duration() * 3);
+        let (left, _) = match self
+            .ask_keeper(Question::Renew(id), deadline.min(limit))
+            .await
+        {
+            Err(_) if (limit..deadline).contains(&Instant::now()) => {
+                return Err(NodeError::NoQuorum);
+            }
+            answer => answer?,
+        };
         Ok(left.map(|left| left.ttl))
     }
 

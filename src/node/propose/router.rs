@@ -6,6 +6,7 @@ use crate::availability::{Availability, AvailabilityWatch};
 use crate::pacing::Pacing;
 use crate::rounds::next_leader;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
@@ -18,8 +19,12 @@ use quorate_store::state_machine::Reply;
 use quorate_store::state_machine::codec::decode_replies;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{RwLock, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
+
+/// Clients usually give up after five seconds, and need time to try another member.
+const BLOCKED_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -29,6 +34,8 @@ pub(super) struct Router {
     /// Shared by the batches being forwarded that were stuck here. This member's link may be unable to carry them, and
     /// every batch behind them would be lost too. So other batches wait, where they can still be rejected safely.
     suspects: Arc<RwLock<()>>,
+    /// The leader that batches can't be sent to, and when that first and last happened.
+    blocked: Arc<Mutex<Option<(NodeId, Instant, Instant)>>>,
 }
 
 impl Router {
@@ -38,6 +45,7 @@ impl Router {
             availability,
             links,
             suspects: Arc::default(),
+            blocked: Arc::default(),
         }
     }
 
@@ -199,6 +207,20 @@ impl Router {
         }
     }
 
+    /// The batch can't be sent yet. If that has lasted, its clients had better try another member before their deadline.
+    fn held_back(&self, leader: NodeId, batch: &mut Batch) -> Attempt {
+        let (now, mut blocked) = (Instant::now(), self.blocked.lock());
+        let since = match *blocked {
+            Some((node, since, last)) if node == leader && now - last < BLOCKED_MAX => since,
+            _ => now,
+        };
+        *blocked = Some((leader, since, now));
+        if now - since > BLOCKED_MAX {
+            batch.reject_clients();
+        }
+        Attempt::NotTaken
+    }
+
     async fn forward(
         &self,
         leader: NodeId,
@@ -210,13 +232,14 @@ impl Router {
             return Attempt::NotTaken;
         };
         if links.is_silent(Lane::Entries) {
-            return Attempt::NotTaken;
+            return self.held_back(leader, batch);
         }
         let suspect = match batch.was_stuck_here {
             true => Some(self.suspects.read().await),
-            false if self.suspects.try_write().is_err() => return Attempt::NotTaken,
+            false if self.suspects.try_write().is_err() => return self.held_back(leader, batch),
             false => None,
         };
+        *self.blocked.lock() = None;
         let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
         self.pacing()
             .set_round_trip(self.links.meters().of(leader).round_trip());
@@ -341,7 +364,6 @@ mod tests {
     use quorate_store::state_machine::command::MemberAttributes;
     use quorate_store::state_machine::{Caller, Command, Reply};
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::time::Duration;
     use tokio::io::AsyncReadExt;
 
     const LEADER: NodeId = 2;
