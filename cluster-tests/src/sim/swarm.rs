@@ -26,7 +26,7 @@ use super::archive::ArchiveSettings;
 use super::saved::Settings;
 use super::world::Setup;
 use crate::schedule::Schedule;
-use crate::schedule::fault::Fault;
+use crate::schedule::fault::{Fault, Store};
 use crate::schedule::generate::{Pace, ScheduleSpec};
 use crate::schedule::nemesis::{self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, Nemesis, OVER_QUOTA};
 use crate::workload::Workload;
@@ -128,7 +128,11 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
         ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
     };
     let schedule = spec.schedule()?;
-    setup.old_levels = old_levels(streams, nodes, setup.archive.is_some());
+    setup.old_levels = old_levels(
+        streams,
+        nodes,
+        lowest_level(&schedule, setup.archive.is_some()),
+    );
     setup.flags.extend(limits(streams, &schedule));
     let settings = Settings {
         workloads,
@@ -138,12 +142,32 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     Ok((schedule, settings))
 }
 
-fn old_levels(streams: Streams, nodes: usize, has_archive: bool) -> Vec<(usize, u32)> {
+/// The place in [`RELEASED_LEVELS`] of the oldest one that a run can use. Only the last has a second copy of the vote, and
+/// without that a member with a damaged log must be replaced.
+fn lowest_level(schedule: &Schedule, has_archive: bool) -> usize {
+    let damages_log = |it: &Fault| {
+        matches!(
+            it,
+            Fault::Damage {
+                what: Store::Log,
+                ..
+            } | Fault::DamageRunning {
+                what: Store::Log,
+                ..
+            }
+        )
+    };
+    match schedule.faults().any(damages_log) {
+        true => RELEASED_LEVELS.len() - 1,
+        false => usize::from(has_archive),
+    }
+}
+
+fn old_levels(streams: Streams, nodes: usize, lowest: usize) -> Vec<(usize, u32)> {
     let Some(mut random) = streams.one_in(6, "versions") else {
         return Vec::new();
     };
-    let level =
-        RELEASED_LEVELS[random.random_range(usize::from(has_archive)..RELEASED_LEVELS.len())];
+    let level = RELEASED_LEVELS[random.random_range(lowest..RELEASED_LEVELS.len())];
     let old = (1..=nodes).filter(|_| random.random());
     old.map(|node| (node, level)).collect()
 }

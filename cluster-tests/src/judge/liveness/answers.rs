@@ -15,7 +15,7 @@ const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
 /// How long a member can take to notice, in microseconds.
 const NOTICE: u64 = 1_000_000;
-/// Below this feature level, a member can't recognize its own writes in the log.
+/// Below this feature level, a member can't tell from the log whether a write was applied or lost.
 const STAMPS: u32 = 11;
 
 pub fn answers(case: &Case<'_>) -> Finding {
@@ -47,7 +47,7 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         return None;
     }
     let fact = match revision_of(case, put) {
-        Some(_) if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
+        _ if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
         Some(revision) => {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
