@@ -34,8 +34,8 @@ pub(crate) struct Hunt {
     rate: u32,
     /// Whether the hunt needs the archive. Only the simulation has a bucket and a judge for the archive.
     needs_archive: bool,
-    /// Whether the hunt plays life stories, which have no workloads or faults to choose.
-    pub(crate) is_life_story: bool,
+    /// The flag for the stories that the hunt plays, if any. They have no workloads or faults to choose.
+    pub(crate) story: Option<&'static str>,
     /// With `--quick`: the first seed, and the seconds to ask for. If that seed stops catching the bug, later ones run.
     pub(crate) quick: (u64, u64),
 }
@@ -53,7 +53,7 @@ const fn hunt(
         nodes: None,
         rate: 400,
         needs_archive: false,
-        is_life_story: false,
+        story: None,
         quick: (1, 5),
     }
 }
@@ -97,7 +97,7 @@ const fn simulated_hunt(canary: &'static str, nemeses: &'static [&'static str]) 
 const fn life_story_hunt(canary: &'static str) -> Hunt {
     Hunt {
         needs_archive: true,
-        is_life_story: true,
+        story: Some("--life-story"),
         ..hunt(canary, &[], &[])
     }
 }
@@ -130,6 +130,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     // The rate is high enough that the follower needs a snapshot while its watchers stay connected.
     Hunt {
         rate: 2000,
+        quick: (2, 5),
         ..hunt(
             "watch-over-snapshot-gap",
             &[Workload::Watch, Workload::Register, Workload::Append],
@@ -196,7 +197,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     Hunt {
-        quick: (21, 5),
+        quick: (27, 5),
         ..hunt(
             "proposed-again-early",
             &[Workload::Register, Workload::Set],
@@ -207,7 +208,8 @@ pub(crate) const HUNTS: &[Hunt] = &[
         "stale-batch-applied",
         &[Workload::Register, Workload::Set],
         &["bounce"],
-    ),
+    )
+    .first_seed(2),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
         quick: (5, 5),
@@ -221,6 +223,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     // The rate is high enough that the follower needs a snapshot.
     Hunt {
         rate: 2000,
+        quick: (2, 5),
         ..hunt(
             "snapshot-without-rights",
             &[Workload::Users, Workload::Register],
@@ -229,18 +232,22 @@ pub(crate) const HUNTS: &[Hunt] = &[
     },
     // A leader that is partitioned still appends to its log for a moment.
     archive_hunt("archive-uncommitted", &["isolate-leader"]).first_seed(4),
-    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(4),
+    archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(5),
     // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
     life_story_hunt("archive-stop-skips-rest"),
     life_story_hunt("archive-trusts-listing").first_seed(4),
+    Hunt {
+        story: Some("--accidents"),
+        ..life_story_hunt("histories-mix")
+    },
     light_hunt("slow-is-dead", &[Workload::Register], &["slow-sync-all"]),
     light_hunt(
         "unreachable-leader-stays",
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(6),
+    .first_seed(15),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
@@ -256,7 +263,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["isolate-follower"],
     ),
-    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(18),
+    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(25),
     // Only some seeds ask `doctor`.
     simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
     Hunt {
@@ -309,8 +316,8 @@ impl Hunt {
 
     /// The simulator's flags for this hunt's workloads and faults.
     pub(crate) fn sim_arguments(&self, is_quick: bool) -> Vec<String> {
-        if self.is_life_story {
-            return vec!["--life-story".to_owned()];
+        if let Some(story) = self.story {
+            return vec![story.to_owned()];
         }
         let workloads: Vec<&str> = self.workloads.iter().map(|it| it.name()).collect();
         let pairs = [
@@ -586,7 +593,7 @@ mod tests {
                 ..of_quorate(1)
             };
             let has_faults = || !command::plan(&arguments).unwrap().schedule.steps.is_empty();
-            assert!(hunt.is_life_story || hunt.nodes.is_some() || has_faults());
+            assert!(hunt.story.is_some() || hunt.nodes.is_some() || has_faults());
         }
         assert!(seen.len() >= 12);
     }

@@ -90,6 +90,7 @@ part seeds ci shared "simulates a few clusters with faults, and a few that are l
 part_seeds() {
     "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
     "$LAB" sim --seeds 4..7 --life-story
+    "$LAB" sim --seeds 0..2 --accidents
 }
 
 part manual ci shared "runs the commands of the tutorial and the Fix pages as printed"
@@ -144,6 +145,7 @@ part_simulation() {
     "$OPTIMIZED_LAB" sim --seed 3 --time 20s --workload serializable,register --nemesis lost-packets-follower --rate 50
     "$OPTIMIZED_LAB" sim --seeds 0..6 --life-story --repeat 2
     "$OPTIMIZED_LAB" sim --seeds 6..50 --life-story
+    "$OPTIMIZED_LAB" sim --seeds 0..50 --accidents
     [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --budget 60m
     [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --life-story --budget 10m
 }

@@ -31,6 +31,9 @@ pub struct RunArgs {
     /// Play a life story instead: clusters are lost and restored from their archive, one after another.
     #[arg(long, conflicts_with_all = ["nodes", "workload", "nemesis", "rate", "archive", "schedule"])]
     pub life_story: bool,
+    /// Play an operator's accidents instead: disks are cloned, rolled back, restored, forced and brought back.
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "nemesis", "rate", "archive", "schedule", "life_story"])]
+    pub accidents: bool,
     /// Replay the fault schedule in this file instead of generating one. It can come from a simulated or a real run, and
     /// its settings are used if it has any.
     #[arg(long, conflicts_with = "nemesis")]
@@ -60,6 +63,7 @@ impl RunArgs {
         }
         words.extend(self.archive.then(|| "--archive".to_owned()));
         words.extend(self.life_story.then(|| "--life-story".to_owned()));
+        words.extend(self.accidents.then(|| "--accidents".to_owned()));
         words
     }
 

@@ -149,8 +149,12 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
         introduce(&sweep, &simulator, &ledger);
     }
     let swept = sweep.run(&simulator, &mut ledger).await?;
-    // A life story has no schedule to shrink.
-    if !arguments.shrink_budget.is_zero() && !swept.interrupted && !arguments.args.life_story {
+    // A story has no schedule to shrink.
+    if !arguments.shrink_budget.is_zero()
+        && !swept.interrupted
+        && !arguments.args.life_story
+        && !arguments.args.accidents
+    {
         for failure in firsts(&swept.failures) {
             shrink(arguments, &sweep, &simulator, failure).await?;
         }

@@ -157,13 +157,13 @@ impl Hunt {
     }
 
     fn run_of(&self, at: usize, seed: u64) -> Run {
-        let mut wishes = if self.swarm && !HUNTS[at].is_life_story {
+        let mut wishes = if self.swarm && HUNTS[at].story.is_none() {
             Vec::new()
         } else {
             HUNTS[at].sim_arguments(self.quick)
         };
         let (mut nodes, mut seconds) = (HUNTS[at].nodes, self.seconds);
-        if self.quick && !HUNTS[at].is_life_story {
+        if self.quick && HUNTS[at].story.is_none() {
             (nodes, seconds) = (nodes.or(Some(3)), HUNTS[at].quick.1);
         }
         if let Some(nodes) = nodes {

@@ -20,6 +20,7 @@
 //! | [`swarm`] | draws a run's configuration from its seed |
 //! | [`saved`] [`regressions`] | a run as a file; the runs that have found a fault |
 //! | [`archive`] | an unreliable bucket, the judge that restores from it, and life stories |
+//! | [`accidents`] | an operator clones, rolls back, restores and forces |
 //! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
 //! | [`fairness`] | checks that no client starves during a flood |
 //! | [`hunt`] | how many seeds it takes to catch each planted bug |
@@ -29,6 +30,7 @@
 //! | [`sweep`] [`ledger`] | runs many seeds; records their results |
 //! | [`schedule_reducer`] [`minimize`] | shrinking a failing schedule: chooses candidates; runs them |
 
+pub mod accidents;
 pub mod archive;
 pub mod args;
 mod channels;

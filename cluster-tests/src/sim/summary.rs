@@ -1,6 +1,7 @@
 //! One seed's result as a single line, for the terminal and the ledger.
 
 use super::args::Run;
+use super::world::World;
 use crate::history::operation::Outcome;
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
@@ -77,6 +78,34 @@ pub fn is_coverage(property: &str) -> bool {
 }
 
 impl Summary {
+    /// The result of a story, and its text with the verdict.
+    pub(super) fn of_story(
+        judge: &str,
+        world: &World,
+        played: &anyhow::Result<()>,
+        mut lines: Vec<String>,
+    ) -> (Self, Vec<String>) {
+        let mut summary = Self {
+            seed: world.setup().seed,
+            passed: played.is_ok(),
+            trace: format!("{:016x}", world.trace().hash()),
+            events: world.trace().events(),
+            simulated_ms: world.simulated_ms(),
+            nodes: world.setup().nodes,
+            ..Self::default()
+        };
+        match played {
+            Ok(()) => lines.push(format!("PASSED, with the trace {}", summary.trace)),
+            Err(error) => {
+                lines.push(format!("FAILED: {error:#}"));
+                summary.failed.clone_from(&lines);
+                (summary.violated, summary.broken) =
+                    (vec![judge.to_owned()], vec![judge.to_owned()]);
+            }
+        }
+        (summary, lines)
+    }
+
     /// The property that represents the failure: the first one that isn't a coverage check. If there are only coverage
     /// checks, the first of those.
     pub fn property(&self) -> Option<&str> {

@@ -116,6 +116,7 @@ pub fn node_of(peer_url: &str) -> Result<usize> {
     node.with_context(|| format!("{peer_url} is nobody's in the simulation"))
 }
 
+/// The copy is durable, as the result of a restore is.
 fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
@@ -124,10 +125,12 @@ fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
             disk.create_dir_all(&to)?;
             copy_onto(disk, &from, &to)?;
         } else {
-            disk.create(&to)?.write_all_at(&std::fs::read(from)?, 0)?;
+            let file = disk.create(&to)?;
+            file.write_all_at(&std::fs::read(from)?, 0)?;
+            file.sync()?;
         }
     }
-    Ok(())
+    Ok(disk.sync_dir(to)?)
 }
 
 impl World {
@@ -251,7 +254,8 @@ impl World {
             ..self.config(node, member)?
         };
         restore(&config)?;
-        copy_onto(member.disk(), &config.data_dir, member.disk().root())
+        copy_onto(member.disk(), &config.data_dir, member.disk().root())?;
+        Ok(std::fs::remove_dir_all(&config.data_dir)?)
     }
 
     /// Kills all members, and replaces them with the initial members of a cluster of `nodes`. They have the same
@@ -272,6 +276,24 @@ impl World {
                 .set_initial_cluster("new", (1..=nodes).collect());
         }
         Ok(())
+    }
+
+    /// Adds a machine with an empty disk, whose member lists these `others`.
+    pub(super) fn add_machine(&mut self, node: usize, others: Vec<usize>) -> Result<()> {
+        let enlisted = self.roster.lock().enlisted;
+        self.roster.lock().enlisted = enlisted.max(node);
+        self.prepare_member(node)?;
+        self.member(node)?.set_initial_cluster("new", others);
+        Ok(())
+    }
+
+    pub(super) fn running(&self) -> Vec<usize> {
+        Vec::from_iter(self.roster.lock().running.iter().copied())
+    }
+
+    /// The members that have exited with an error or a panic.
+    pub(super) fn exits(&self) -> BTreeMap<usize, String> {
+        self.roster.lock().ended.clone()
     }
 
     pub(super) fn image_of(&mut self, node: usize) -> Result<DiskImage> {
@@ -491,8 +513,18 @@ impl World {
     }
 
     pub(super) fn start(&mut self, node: usize) -> Result<()> {
+        self.start_with(node, |_| {})
+    }
+
+    /// `adjust` changes the settings for this start only.
+    pub(super) fn start_with(
+        &mut self,
+        node: usize,
+        adjust: impl FnOnce(&mut Config),
+    ) -> Result<()> {
         let member = self.members.get(&node).context("there is no such node")?;
-        let config = self.config(node, member)?;
+        let mut config = self.config(node, member)?;
+        adjust(&mut config);
         let is_old = member.has_booted() && member.knobs.feature_level.is_some();
         if is_old && self.random.random_ratio(2, 3) {
             self.member(node)?.knobs.feature_level = None;

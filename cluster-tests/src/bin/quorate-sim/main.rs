@@ -12,6 +12,7 @@ use clap::{Parser, Subcommand};
 use cluster_tests::judge::judge;
 use cluster_tests::run::plan::Plan;
 use cluster_tests::run::verdict;
+use cluster_tests::sim::accidents;
 use cluster_tests::sim::archive::story;
 use cluster_tests::sim::args::{self, RunArgs};
 use cluster_tests::sim::distance::Distance;
@@ -90,7 +91,11 @@ fn main() -> Result<ExitCode> {
             if let Some(filter) = &run.log {
                 cluster_tests::sim::logs::print(filter)?;
             }
-            let play = if run.args.life_story { life_story } else { one };
+            let play = if run.args.life_story || run.args.accidents {
+                one_story
+            } else {
+                one
+            };
             seeded(seed, move || play(seed, &run))
         }
         Command::Fairness { seed } => seeded(seed, move || {
@@ -198,9 +203,14 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
     conclude(summary)
 }
 
-fn life_story(seed: u64, run: &Run) -> Result<ExitCode> {
+fn one_story(seed: u64, run: &Run) -> Result<ExitCode> {
     let files = scratch()?;
-    let played = story::play(seed, &files.0, shim::set_clock);
+    let play = if run.args.accidents {
+        accidents::play
+    } else {
+        story::play
+    };
+    let played = play(seed, &files.0, shim::set_clock);
     shim::clock_off();
     drop(files);
     let (mut summary, lines) = played?;

@@ -66,27 +66,7 @@ struct Story {
 pub fn play(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<(Summary, Vec<String>)> {
     let mut story = Story::draw(seed, root, set_clock)?;
     let played = story.play_lives();
-    let Story {
-        world, mut lines, ..
-    } = story;
-    let mut summary = Summary {
-        seed,
-        passed: played.is_ok(),
-        trace: format!("{:016x}", world.trace().hash()),
-        events: world.trace().events(),
-        simulated_ms: world.simulated_ms(),
-        nodes: story.nodes,
-        ..Summary::default()
-    };
-    match played {
-        Ok(()) => lines.push(format!("PASSED, with the trace {}", summary.trace)),
-        Err(error) => {
-            lines.push(format!("FAILED: {error:#}"));
-            summary.failed.clone_from(&lines);
-            (summary.violated, summary.broken) = (vec![JUDGE.to_owned()], vec![JUDGE.to_owned()]);
-        }
-    }
-    Ok((summary, lines))
+    Ok(Summary::of_story(JUDGE, &story.world, &played, story.lines))
 }
 
 impl Story {
