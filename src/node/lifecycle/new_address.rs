@@ -97,9 +97,9 @@ impl Unannounced {
         while !locator.is_registered_at(advertised).await {
             progress.set_stage(&format!(
                 "this looks like a clone of the member at {}, because both its peer URL and --initial-cluster-token have \
-                 changed. To make a separate cluster from this data, restore a backup of it, or stop the other clones and use \
-                 --force-new-cluster. If the member has only moved, put the old token back, or run `quorate member update {} \
-                 --peer-urls={}`",
+                 changed. To make a separate cluster from this data, restore a backup of it, or stop the other clones, use \
+                 --force-new-cluster, and then run `member update` there. If the member has only moved, put the old token back, or \
+                 run `quorate member update {} --peer-urls={}`",
                 self.registered.join(","),
                 HexId(data_dir.identity.node),
                 advertised.join(",")

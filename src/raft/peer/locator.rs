@@ -315,6 +315,10 @@ impl Locator {
         if self.is_admitted(node, source.process) {
             return Ok(());
         }
+        // A member that is joining replays old memberships. Their addresses may lead to the cluster that ours was cloned from.
+        if self.links.registered_urls(self.links.me().node).is_none() {
+            return Ok(());
+        }
         // A member that joined while we were away has no known address yet.
         let Some(registered) = self.links.registered_urls(node) else {
             return Ok(());
