@@ -78,11 +78,27 @@ async fn ask(
     let (mut answers, mut responded) = (survey(time_limit, Vec::from_iter(calls)), Vec::new());
     while let Some((node, seen)) = answers.next().await {
         match seen {
-            Seen::Rejected(Rejection::Removed, _) => return Err(Dismissal::Removed),
+            Seen::Rejected(Rejection::Removed, _) => {
+                warn_of_own_history(links, node).await;
+                return Err(Dismissal::Removed);
+            }
             Seen::Rejected(Rejection::Duplicate, why) => return Err(Dismissal::Duplicate(why)),
             Seen::Answered(_) => responded.push(node),
             Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => {}
         }
     }
     Ok(responded)
+}
+
+/// After `--force-new-cluster`, a removed member can have the only copy of acknowledged writes.
+async fn warn_of_own_history(links: &Links, remover: NodeId) {
+    if links.compare_with(remover).await
+        && let Some(conflict) = links.conflict()
+    {
+        tracing::error!(
+            difference = conflict.fork.explain("this member", "the running cluster"),
+            "this member has committed entries that its cluster lacks; before you delete its data directory, save them with \
+             `quorate snapshot rescue FILE DATA-DIR`"
+        );
+    }
 }

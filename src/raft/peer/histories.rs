@@ -98,7 +98,7 @@ impl Links {
     }
 
     /// Asks the member for its history, and records the result. Returns whether the two are known to be in conflict.
-    pub(crate) async fn compare_with(&self, node: NodeId) -> bool {
+    pub async fn compare_with(&self, node: NodeId) -> bool {
         let answer = self.account_of(node).await;
         let own = self.pins().account();
         let mut known = self.histories().0.lock();
