@@ -4,28 +4,29 @@ use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer::HistoryConflict;
 use quorate_raft::{Conflict, Member};
 
-/// `me` is this member.
+/// `allies` are this member, and those that answer it.
 pub(crate) fn explain(
     conflict: &Conflict,
     members: &[Member],
-    me: NodeId,
-    has_leader: bool,
+    allies: &[NodeId],
 ) -> HistoryConflict {
     let among = |ids: &[NodeId]| Vec::from_iter(members.iter().filter(|it| ids.contains(&it.id)));
-    let (own, theirs) = (among(&[me]), among(&conflict.members));
+    let (own, theirs) = (among(allies), among(&conflict.members));
     let voters = |members: &[&Member]| members.iter().filter(|it| !it.is_learner).count();
-    let is_majority = 2 * voters(&theirs) > voters(&Vec::from_iter(members));
-    // An outvoted member can still have heard from the others' leader.
-    let leads = has_leader && !is_majority;
+    let is_majority = |side: &[&Member]| 2 * voters(side) > voters(&Vec::from_iter(members));
     let fork = &conflict.fork;
     HistoryConflict {
         members: conflict.members.clone(),
         difference: fork.explain(&names(&own), &names(&theirs)),
-        keep_own: format!("To keep {}, {}.", fork.own, keep(&own, leads, &theirs)),
+        keep_own: format!(
+            "To keep {}, {}.",
+            fork.own,
+            keep(&own, is_majority(&own), &theirs)
+        ),
         keep_theirs: format!(
             "To keep {}, {}.",
             fork.theirs,
-            keep(&theirs, is_majority, &own)
+            keep(&theirs, is_majority(&theirs), &own)
         ),
     }
 }

@@ -136,12 +136,15 @@ impl Inspector {
     /// Set if other members have another history than this one.
     pub fn history_conflict(&self) -> Option<HistoryConflict> {
         let (found, replica) = (self.links.conflict()?, &self.replica);
-        let me = replica.identity.member_id;
+        let (me, members) = (replica.identity.member_id, replica.members());
+        let is_ally = |node: &_| {
+            *node == me
+                || (self.links.liveness().is_responding(*node) && !found.members.contains(node))
+        };
         Some(conflict::explain(
             &found,
-            &replica.members(),
-            me,
-            replica.has_leader(),
+            &members,
+            &Vec::from_iter(members.iter().map(|it| it.id).filter(is_ally)),
         ))
     }
 

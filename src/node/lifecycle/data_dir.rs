@@ -165,13 +165,8 @@ impl DataDir {
             opened.disk.sync_dir(data_dir).with_context(open)?;
             sync_parent(opened.disk.as_ref(), data_dir).with_context(open)?;
         }
-        if let Some(other) =
-            other_owners(opened.disk.as_ref(), &opened.member_dir, &opened.identity).first()
-        {
-            let own = HexId(opened.identity.incarnation);
-            return Err(opened.mixed(&format!(
-                "the identity of directory {own}, and the file {other} from another"
-            )));
+        if let Some(found) = mixture(opened.disk.as_ref(), &opened.member_dir, &opened.identity) {
+            return Err(opened.mixed(&found));
         }
         opened.note_owner();
         if let Err(error) = keep_etcd_out(opened.disk.as_ref(), &opened.member_dir) {
@@ -425,6 +420,15 @@ fn other_owners(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> 
     let mut names = disk.list(member_dir).unwrap_or_default();
     names.retain(|name| owner(name).is_some_and(|it| it != identity.incarnation));
     names
+}
+
+/// What shows that another directory was copied over this one, or this one over another.
+pub fn mixture(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> Option<String> {
+    let other = other_owners(disk, member_dir, identity).pop()?;
+    Some(format!(
+        "the identity of directory {}, and the file {other} from another",
+        HexId(identity.incarnation)
+    ))
 }
 
 /// See [`ETCD_GUARD_FILE`].

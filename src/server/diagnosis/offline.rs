@@ -5,7 +5,7 @@ use super::verdict::Finding;
 use anyhow::{Context, bail};
 use quorate_base::env::{Disk, directory};
 use quorate_base::telemetry::time_text;
-use quorate_node::data_dir::{Contents, LOCK, may_be_data, read_identity};
+use quorate_node::data_dir::{Contents, LOCK, may_be_data, mixture, read_identity};
 use quorate_raft::{Survey, check_formats};
 use std::path::Path;
 use std::sync::Arc;
@@ -56,6 +56,11 @@ fn check_files(
     verifies: bool,
 ) -> anyhow::Result<&'static str> {
     let member_dir = data_dir.join("member");
+    if let Ok(Some(identity)) = read_identity(disk.as_ref(), &member_dir)
+        && let Some(found) = mixture(disk.as_ref(), &member_dir, &identity)
+    {
+        bail!("two data directories were mixed: it has {found}");
+    }
     match Contents::of(data_dir, disk.as_ref())? {
         Contents::Member { .. } => {}
         Contents::Etcd => return Ok("The directory holds etcd's data."),

@@ -5,7 +5,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_base::env::{Disk, Env};
 use quorate_base::memory::Budget;
 use quorate_base::types::{NodeId, Revision};
-use quorate_node::data_dir::{LOCK, is_etcds, read_identity, sync_parent};
+use quorate_node::data_dir::{LOCK, is_etcds, mixture, read_identity, sync_parent};
 use quorate_node::surveyed_history;
 use quorate_raft::{Rescued, RestoreAttempt, Survey};
 use quorate_store::backup::etcd::Export;
@@ -34,6 +34,7 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
     );
     let (members, accounts) = survey(data_dirs, disk)?;
     let doubt = check_histories(data_dirs, &accounts)?;
+    let mixed = data_dirs.iter().find_map(|it| mixed(&**disk, it));
     let damage = Vec::from_iter(members.iter().filter_map(|it| it.1.damage()));
     let work = backup.with_file_name(format!(
         "rescue-{:08x}.part",
@@ -53,7 +54,7 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
         export(&rescued, disk, &work, backup).with_context(|| format!("cannot write {shown}"))?;
         Ok((
             rescued.machine.store().revision(),
-            missing(&rescued).or(doubt),
+            mixed.or(missing(&rescued)).or(doubt),
         ))
     };
     let built = build();
@@ -113,6 +114,17 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
     // The first releases recorded a restore only here. A member that has joined a restored cluster has no origin.
     ensure!(origins.len() <= 1, "{DIFFERENT}");
     Ok((members, accounts))
+}
+
+/// Such a directory may be the last copy, so it is still rescued.
+fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
+    let dir = data_dir.join("member");
+    let found = mixture(disk, &dir, &read_identity(disk, &dir).ok()??)?;
+    Some(format!(
+        "two data directories were mixed in {}, which has {found}; the backup can lack writes of either, or combine them at \
+         the wrong revisions",
+        data_dir.display()
+    ))
 }
 
 const DIFFERENT: &str = "these directories belong to different clusters";

@@ -105,7 +105,8 @@ async fn only_copy_of_committed_entries_survives_a_rollback_and_can_be_chosen() 
                 .await
                 .ok()?
                 .json;
-            (report.contains("histories-differ") && report.contains("--force-new-cluster"))
+            let wanted = ["histories-differ", "(on n1 and n2)", "--force-new-cluster"];
+            (wanted.iter().all(|it| report.contains(it)) && !report.contains("broken-link"))
                 .then_some(())
         })
         .await;
@@ -283,6 +284,10 @@ async fn restore_that_is_copied_over_old_data_does_not_start() {
         cluster.start(0);
         let error = cluster.take(0).end().unwrap_err().to_string();
         assert!(error.contains("two data directories were mixed"), "{error}");
+        if !is_released {
+            let doubt = rescued(&cluster, &[0]).unwrap().missing.unwrap();
+            assert!(doubt.contains("were mixed"), "{doubt}");
+        }
     }
 }
 

@@ -51,8 +51,18 @@ fn is_between_histories((from, to): &Link<'_>) -> bool {
     failure(from, to).is_some_and(separates_histories)
 }
 
+/// Such a link has its own finding.
+fn are_in_conflict(one: &MemberState, other: &MemberState) -> bool {
+    [(one, other), (other, one)].iter().any(|(from, to)| {
+        let conflict = condition(from).and_then(|it| it.history_conflict.as_ref());
+        conflict.is_some_and(|it| it.members.contains(&to.id))
+    })
+}
+
 pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
-    let broken = links(cluster, |from, to| cluster.cannot_call(from, to));
+    let broken = links(cluster, |from, to| {
+        cluster.cannot_call(from, to) && !are_in_conflict(from, to)
+    });
     if dropout(cluster).is_some() {
         return None;
     }
