@@ -22,7 +22,7 @@
 //! | the leader's log is purged even if a follower is slow | housekeeping in `node` resets its stream ([`peer::append`]) |
 //! | heartbeats and votes continue while the state machine is slow | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
 //! | a member that comes back with an empty disk can't vote twice | [`peer::identity`]: data directories have identities |
-//! | entries of two histories never mix | [`peer::histories`], [`consensus::history`], [`describe`] |
+//! | entries of two histories never mix | [`peer::histories`], `consensus/history.rs`, [`describe`] |
 //! | a member with damaged files gets copies before it votes again | [`repair`], `peer/append/acknowledged.rs` |
 //! | election timers that stretch with slow disks and links | [`consensus::election`] |
 //! | heartbeats are answered without waiting for the disk | [`peer::append::heartbeat`] |
