@@ -6,7 +6,7 @@ use crate::harness::http::get;
 use crate::harness::{Cluster, copy_dir, eventually};
 use quorate::config::Config;
 use quorate::env::Env;
-use quorate::proto::etcdserverpb::{MemberUpdateRequest, RangeRequest};
+use quorate::proto::etcdserverpb::{MemberAddRequest, MemberUpdateRequest, RangeRequest};
 use quorate::proto::quorate::DiagnoseRequest;
 use quorate_server::start::rescue::{Rescue, rescue};
 use std::fs;
@@ -175,6 +175,43 @@ async fn clone_that_has_served_elsewhere_cannot_replace_its_original() {
     cluster.put(0, "original", "1").await;
     assert_eq!(cluster.get(0, "staging", false).await, None);
     assert_eq!(cluster.get(1, "staging", false).await, None);
+}
+
+#[tokio::test]
+async fn forced_clone_can_grow_while_its_original_runs() {
+    let mut cluster = three().await;
+    let id = cluster.member_id(0).await;
+    // The new member must replay the old addresses for a while.
+    for number in 0..8 {
+        let value = "x".repeat(500_000);
+        cluster.put(0, &format!("large-{number}"), &value).await;
+    }
+    stop_all(&mut cluster);
+    copy_dir(&cluster.data_dir(0), &cluster.data_dir(3));
+    let forced = Config {
+        force_new_cluster: true,
+        ..clone_config(&cluster, 0, Some("staging"))
+    };
+    cluster.start_with(3, forced);
+    cluster.put(3, "staging", "1").await;
+    (0..3).for_each(|it| cluster.start(it));
+    cluster.put(0, "production", "1").await;
+
+    let mut members = cluster.cluster_api(3);
+    let peer_ur_ls = vec![cluster.peer_url(3)];
+    let update = MemberUpdateRequest { id, peer_ur_ls };
+    members.member_update(update).await.unwrap();
+    let add = MemberAddRequest {
+        peer_ur_ls: vec![cluster.peer_url(4)],
+        is_learner: false,
+    };
+    members.member_add(add).await.unwrap();
+    let mut joining = cluster.joining(4, &[3]);
+    joining.initial_cluster[0].0 = "n0".to_owned();
+    cluster.start_with(4, joining);
+    cluster.put(4, "grown", "1").await;
+    assert_eq!(cluster.get(4, "production", false).await, None);
+    assert_eq!(cluster.get(0, "grown", false).await, None);
 }
 
 #[tokio::test]
