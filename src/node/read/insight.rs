@@ -14,6 +14,8 @@ use quorate_store::state_machine::{Caller, verdict};
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// A page of history searches this many revisions however long that takes. Otherwise a busy CPU would leave it empty.
+const REVISIONS_MIN: usize = 100;
 /// A page of history ends after this much time or this many bytes.
 const TIME_MAX: Duration = Duration::from_millis(20);
 const BYTES_MAX: usize = 4 << 20;
@@ -133,6 +135,7 @@ impl Reads {
                 changes: Vec::new(),
                 query: &query,
                 bytes: 0,
+                revisions: 0,
                 until: Instant::now() + TIME_MAX,
             };
             let next = view.changes_before(&query.range, before, &mut found)?;
@@ -301,6 +304,8 @@ struct Found<'q> {
     changes: Vec<(PastChange, u32)>,
     query: &'q ChangesQuery,
     bytes: usize,
+    /// How many have been searched.
+    revisions: usize,
     until: Instant,
 }
 
@@ -339,8 +344,9 @@ impl Visitor for Found<'_> {
         if is_within {
             return self.changes.len() >= CHANGES_MAX || self.bytes >= 4 * BYTES_MAX;
         }
+        self.revisions += 1;
         self.changes.len() >= self.query.limit
             || self.bytes >= BYTES_MAX
-            || Instant::now() >= self.until
+            || (self.revisions > REVISIONS_MIN && Instant::now() >= self.until)
     }
 }
