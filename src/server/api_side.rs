@@ -89,8 +89,8 @@ impl<'a> ApiSide<'a> {
         })
     }
 
-    /// Serves clients until the member is told to stop, or `over` reports that consensus has ended. In the second case the
-    /// ports stay open, and this returns the front that answers probes from then on.
+    /// Serves clients until the member is asked to stop or consensus ends. If consensus ends, the ports stay open, and the
+    /// returned `Front` answers health probes.
     pub(super) async fn serve(
         &self,
         mut front: Front,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 /// How operators and the manual name data that was moved aside on purpose.
 const ASIDE: &[&str] = &["member.", "member-", "member_", "old-", "."];
-/// A data directory has a handful of entries. One with more is somebody's home or `/tmp`.
+/// A directory with more entries than this is probably shared, like `/tmp`, so its subdirectories aren't searched.
 const NAMES_MAX: usize = 100;
 
 /// Call this before a new cluster starts empty in `data_dir`. Blocks.

@@ -139,7 +139,7 @@ impl Side {
 
     fn extent(&self, shared: Option<Revision>) -> String {
         match (shared, self.revision) {
-            (_, 0) => format!("goes on to log entry {}", self.last_entry),
+            (_, 0) => format!("ends at log entry {}", self.last_entry),
             (Some(shared), revision) if revision <= shared => "has no further writes".to_owned(),
             (Some(_), revision) => format!("has its own writes up to revision {revision}"),
             (None, revision) => format!("is at revision {revision}"),

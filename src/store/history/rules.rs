@@ -48,8 +48,8 @@ pub fn conflict<'a>(own: &'a Account, theirs: &'a Account) -> Option<[&'a Histor
     }
 }
 
-/// Whether a cluster that goes on from `own` alone would drop writes that `theirs` has committed. Restoring and forcing
-/// then need an operator's choice.
+/// Whether starting a cluster from `own` would lose writes that `theirs` has committed. If so, the operator must confirm the
+/// restore or forced start.
 pub fn would_drop(own: &History, theirs: &History) -> bool {
     match compare(own, theirs) {
         Comparison::Behind => own.revision == 0 || own.revision != theirs.revision,
