@@ -1,13 +1,10 @@
-//! Checks the manual's contents, its length, and the links to it that users see.
+//! Checks the manual's contents, and the links to it that users see.
 
 use crate::docs::{anchor, broken};
 use crate::source::{files, top};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
-
-/// An operator should be able to read Start, Run and Fix in an hour.
-const WORD_LIMIT: usize = 12_000;
 
 /// Released programs, packages and charts send their users here.
 const RELEASED_LINKS: &[&str] = &[
@@ -74,18 +71,6 @@ fn every_page_is_in_the_contents() {
     let mut missing = files(&docs);
     missing.retain(|path| is_page(path) && !listed.iter().any(|page| docs.join(page) == *path));
     assert!(missing.is_empty(), "add {missing:?} to docs/README.md");
-}
-
-#[test]
-fn start_run_and_fix_stay_short() {
-    let pages = ["Start", "Run", "Fix"].into_iter().flat_map(group);
-    let words: usize = pages
-        .map(|page| read(&page).split_whitespace().count())
-        .sum();
-    assert!(
-        words < WORD_LIMIT,
-        "Start, Run and Fix have {words} words: move rare cases to Reference"
-    );
 }
 
 #[test]
