@@ -1,4 +1,4 @@
-//! The fill levels of the request queues, which `docs/limits.md` lists.
+//! The fill levels of the request queues, which `docs/overload.md` lists.
 
 use super::Node;
 use super::meters::LONG_READS_MAX;
