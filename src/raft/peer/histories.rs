@@ -11,7 +11,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
-use quorate_store::history::{Account, Comparison, Fork, History, compare, rules};
+use quorate_store::history::{Account, Comparison, Fork, compare, rules};
+use quorate_store::mvcc::Lineage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,8 +40,8 @@ struct Known {
     suspects: BTreeSet<NodeId>,
     /// With each member's process. A member stays here while it is silent.
     forks: BTreeMap<NodeId, (u64, Fork)>,
-    /// The last leader that was asked for its full history, by its brief one.
-    asked_leader: Option<(NodeId, History)>,
+    /// The last leader that was asked for its full history, and the runs that it had then.
+    asked_leader: Option<(NodeId, Arc<Lineage>)>,
 }
 
 impl Links {
@@ -66,10 +67,17 @@ impl Links {
         ))
     }
 
+    /// Whether this process of a member is known to have another history.
+    pub(super) fn has_forked(&self, node: NodeId, process: u64) -> bool {
+        let known = self.histories().0.lock();
+        known.forks.get(&node).is_some_and(|it| it.0 == process)
+    }
+
     pub(super) fn check_history(&self, node: NodeId, caller: &Source) -> Result<(), Status> {
-        let forked = self.histories().0.lock().forks.get(&node).map(|it| it.0);
         let is_foreign = |theirs| !rules::admits(&self.pins().history(), theirs);
-        match forked == Some(caller.process) || caller.history.as_ref().is_some_and(is_foreign) {
+        match self.has_forked(node, caller.process)
+            || caller.history.as_ref().is_some_and(is_foreign)
+        {
             true => Err(self.reject_history(node)),
             false => Ok(()),
         }
@@ -86,7 +94,7 @@ impl Links {
         }
         let is_open = own.committed.lineage.root.is_some()
             && compare(&own.committed, &brief) == Comparison::Unknown;
-        let asked = Some((node, brief));
+        let asked = Some((node, brief.lineage));
         if !is_open || self.histories().0.lock().asked_leader == asked {
             return Ok(());
         }

@@ -366,7 +366,11 @@ impl Locator {
         if incumbent.is_none() {
             self.check_inbound(node, source.process).await?;
         }
-        match self.find(node, [announced.clone()], limit).await {
+        let (urls, mut forked) = ([announced.clone()], Vec::new());
+        let found = self.find_noting(node, urls, limit, &mut forked).await;
+        match found {
+            // A brief description misses a fork that is several elections old.
+            _ if forked.contains(&source.process) => return Err(self.links.reject_history(node)),
             Some(found) if found.process != source.process => return Err(reject(node, &found)),
             Some(found) => self.adopt_location(node, found),
             None => {}
@@ -380,6 +384,7 @@ impl Locator {
     /// Fails if another process than `caller` is connected to us as this member, and still responds.
     async fn check_inbound(&self, node: NodeId, caller: u64) -> Result<(), Status> {
         if let Some(process) = self.reversal().offered_by(node).filter(|it| *it != caller)
+            && !self.links.has_forked(node, process)
             && let Some(mut client) = self.links.reversed_client(node)
             && let call = client.inspect(peer::InspectRequest::default())
             && let Ok(Ok(response)) = timeout(self.move_timeout(), call).await
@@ -528,6 +533,17 @@ impl Locator {
         places: impl IntoIterator<Item = Urls>,
         limit: Duration,
     ) -> Option<Responder> {
+        self.find_noting(node, places, limit, &mut Vec::new()).await
+    }
+
+    /// Like [`Self::find`], and adds the processes to `forked` that it has skipped because of their history.
+    async fn find_noting(
+        &self,
+        node: NodeId,
+        places: impl IntoIterator<Item = Urls>,
+        limit: Duration,
+        forked: &mut Vec<u64>,
+    ) -> Option<Responder> {
         let (me, links) = (self.links.me(), &self.links);
         let incarnation = match node == me.node {
             true => Some(me.incarnation),
@@ -556,11 +572,12 @@ impl Locator {
             if let Some(seen) = seen.answer()
                 && (seen.cluster_id, seen.member_id) == (me.cluster, node)
                 && incarnation.is_none_or(|known| known == seen.incarnation)
-                && (node == me.node
-                    || rules::admits(&links.pins().history(), &account_in(&seen).committed))
             {
-                let process = seen.process;
-                return Some(Responder { urls, process });
+                let (process, history) = (seen.process, account_in(&seen).committed);
+                if node == me.node || rules::admits(&links.pins().history(), &history) {
+                    return Some(Responder { urls, process });
+                }
+                forked.push(process);
             }
         }
         None

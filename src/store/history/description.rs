@@ -66,11 +66,10 @@ impl History {
         }
     }
 
-    /// The newest runs, up to the first entry of the last one. That is small enough for every call between members, and
-    /// changes only after an election.
+    /// The newest runs and the last entry. That is small enough for every call between members.
     pub fn brief(&self) -> Option<Self> {
         let runs = &self.lineage.runs;
-        let end = runs.last()?.first;
+        let end = self.end.filter(|_| !runs.is_empty())?;
         let lineage = Lineage {
             root: self.lineage.root,
             parent: None,

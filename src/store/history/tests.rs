@@ -84,6 +84,7 @@ fn clones_are_forked_even_at_the_same_term_and_index() {
 fn fork_after_a_rollback_says_what_each_side_has() {
     let (survivor, others) = (written(first(), 60), led(first(), 2, 2, 0));
     assert_eq!(compare(&survivor, &others), Forked);
+    assert_eq!(compare(&others, &survivor.brief().unwrap()), Forked);
     assert!(!rules::are_twins(&survivor, &others));
     let fork = Fork::between(&survivor, &others);
     let expected = format!(
