@@ -2,9 +2,9 @@
 //!
 //! A crash rolls the state back to its last flush, and normally the leader says how much of the log to replay. A sole
 //! surviving member has no leader, so without this file operators would read and back up old data. Raft does not depend
-//! on the file: it is never synced, and it is ignored if it is missing or damaged.
+//! on the file: it is rarely synced, and it is ignored if it is missing or damaged.
 
-use quorate_base::env::disk::read_file;
+use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Disk, Worker};
 use quorate_base::types::Position;
 use quorate_raft::Consensus;
@@ -39,6 +39,11 @@ pub(super) async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBu
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Marks an entry that no leader has committed, and that the next start must apply before it listens to any.
+pub(super) fn set(disk: &dyn Disk, member_dir: &Path, position: Position) -> io::Result<()> {
+    write_file_durably(disk, &member_dir.join(FILE), &encode(position))
 }
 
 fn write(disk: &dyn Disk, path: &Path, position: Position) -> io::Result<()> {

@@ -8,6 +8,7 @@
 //! Pods often can't reach each other for half a minute, until DNS knows their new addresses. So silence isn't enough
 //! for a pod: its [`PodCheck`] must also account for every other pod.
 
+use super::commit_mark;
 use super::data_dir::{DataDir, IdentityFile};
 use super::newer_data::keep_own_setting;
 use super::progress::Progress;
@@ -15,6 +16,7 @@ use super::start_mode::PodCheck;
 use anyhow::Context;
 use futures_util::future::join_all;
 use quorate_base::config::Config;
+use quorate_base::env::Disk;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use quorate_raft::log::SegmentedLog;
@@ -113,6 +115,7 @@ fn wait(config: &Config) -> Duration {
 /// repeats this. That is harmless, because no member can have joined yet.
 pub(super) async fn apply(
     config: &Config,
+    disk: &dyn Disk,
     data_dir: &mut DataDir,
     log: &SegmentedLog,
     machine: &StateMachine,
@@ -123,9 +126,11 @@ pub(super) async fn apply(
         votes: true,
     };
     let node = data_dir.identity.node;
-    make_single_member(log, machine, node, unlisted)
+    let removal = make_single_member(log, machine, node, unlisted)
         .await
         .context("cannot force a new cluster")?;
+    // Until the removal is applied, a former leader that is still running could replace it.
+    commit_mark::set(disk, &data_dir.member_dir, removal).context(CANNOT_RECORD)?;
     tracing::warn!(
         member = %HexId(node),
         "forced a new cluster: this is its only member, and all others are permanently removed"

@@ -318,7 +318,8 @@ impl OpenMember {
         };
         let (must_force, lookout) = checked?;
         if must_force {
-            force_new_cluster::apply(&self.config, data_dir, &self.log, &state.machine).await?;
+            let (disk, machine) = (self.env.disk.as_ref(), &state.machine);
+            force_new_cluster::apply(&self.config, disk, data_dir, &self.log, machine).await?;
         }
 
         self.progress.set_stage("replaying the log");
@@ -327,19 +328,7 @@ impl OpenMember {
         let mark = data_dir.member_dir.join(commit_mark::FILE);
         let committed = commit_mark::read(self.env.disk.as_ref(), &mark);
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
-        let (disk, dir) = (&self.env.disk, data_dir.member_dir.clone());
-        tasks.spawn(commit_mark::keep(
-            consensus.clone(),
-            disk.clone(),
-            mark,
-            self.closer.clone(),
-        ));
-        tasks.spawn(own_history::keep(
-            consensus.clone(),
-            disk.clone(),
-            dir,
-            self.closer.clone(),
-        ));
+        self.keep_notes(&mut tasks, data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
         tasks.spawn(migration::run(
             consensus.clone(),
@@ -390,6 +379,23 @@ impl OpenMember {
         over.send_replace(true);
         self.rescue(watch, data_dir, &end, &closed).await?;
         end.outcome(closed)
+    }
+
+    /// Keeps the files up to date that tell the next start what was committed.
+    fn keep_notes(&self, tasks: &mut JoinSet<()>, data_dir: &DataDir, consensus: &Consensus) {
+        let (disk, dir) = (&self.env.disk, &data_dir.member_dir);
+        tasks.spawn(commit_mark::keep(
+            consensus.clone(),
+            disk.clone(),
+            dir.join(commit_mark::FILE),
+            self.closer.clone(),
+        ));
+        tasks.spawn(own_history::keep(
+            consensus.clone(),
+            disk.clone(),
+            dir.clone(),
+            self.closer.clone(),
+        ));
     }
 
     fn watch_directory(&self, data_dir: &DataDir, consensus: &Consensus) -> Option<DirWatch> {

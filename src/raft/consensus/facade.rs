@@ -326,9 +326,13 @@ impl Consensus {
             return true;
         }
         let mut reached = std::pin::pin!(applied.wait_for(|applied| *applied >= at.index));
+        // With one leader per term, the entry's term is the leader's term.
+        let vote = vote_of(at.term, leader, true);
+        if self.is_rival(&vote) {
+            return reached.await.is_ok();
+        }
         let mut notified = std::pin::pin!(self.inner.raft.append_entries(AppendEntriesRequest {
-            // With one leader per term, the entry's term is the leader's term.
-            vote: vote_of(at.term, leader, true),
+            vote,
             prev_log_id: None,
             entries: Vec::new(),
             leader_commit: Some(log_id_of(at)),

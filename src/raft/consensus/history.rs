@@ -1,9 +1,10 @@
 //! A running member's history (`store/history`): signs its terms, and guards its committed entries.
 
+use super::election::Ballot;
 use super::facade::Consensus;
 use super::leader_watch::LeaderHint;
 use crate::describe::account_with_log;
-use crate::type_config::{TypeConfig, position_of};
+use crate::type_config::{TypeConfig, Vote, position_of};
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use quorate_base::types::Position;
@@ -17,6 +18,8 @@ use tokio::time::sleep;
 
 /// A change of leader wakes the task sooner.
 const IDLE_PAUSE: Duration = Duration::from_secs(5);
+
+type Append = AppendEntriesRequest<TypeConfig>;
 
 impl Consensus {
     /// Up to the last applied entry.
@@ -78,8 +81,48 @@ impl Consensus {
                 && rules::fits(&self.history(), entry)
     }
 
-    /// Whether openraft may see this request. It would panic over one that replaces committed entries.
-    pub(crate) fn may_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+    /// Whether this member has followed another leader in the same term, which takes a vote that was forgotten or copied.
+    /// openraft would panic over the second leader, or take its entries for those of the first.
+    pub(crate) fn is_rival(&self, leader: &Vote) -> bool {
+        self.last_vote().is_some_and(|own| {
+            let (own_id, id) = (own.leader_id, leader.leader_id);
+            own.committed && own_id.term == id.term && own_id.voted_for != id.voted_for
+        })
+    }
+
+    /// Moves on to the next term, unless the rival has another history. Otherwise this member could never follow it.
+    pub(crate) async fn outbid(&self, rival: &Vote) {
+        if !self.links().compare_with(rival.leader_id.voted_for).await
+            && self.is_rival(rival)
+            && let Some(own) = self.last_vote()
+        {
+            // It fails only if consensus has stopped.
+            self.campaign(own, Ballot::Binding).await.ok();
+        }
+    }
+
+    /// Whether a leader has reported commits that this member has not received. It can then win an election only if the
+    /// others have lost those entries, and openraft would take its new entries for the committed ones.
+    pub(super) fn misses_commits(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let reported = metrics.borrow_watched().cluster_committed;
+        let log = self.log().state();
+        let held = log.last.max(log.purged).max(self.committed());
+        reported.as_ref().map(position_of) > held
+    }
+
+    /// Returns what openraft may see of this request, if anything. It would panic over one that replaces committed entries.
+    pub(crate) fn screen(&self, mut request: Append) -> Option<Append> {
+        let term = request.vote.leader_id.term;
+        if self.last_vote().is_some_and(|it| it.leader_id.term > term) {
+            // A deposed leader can have other entries. openraft rejects those, but would believe its commit position.
+            request.leader_commit = None;
+            return Some(request);
+        }
+        (!self.is_rival(&request.vote) && self.keeps_committed(&request)).then_some(request)
+    }
+
+    fn keeps_committed(&self, request: &Append) -> bool {
         let Some(committed) = self.committed() else {
             return true;
         };
@@ -92,11 +135,6 @@ impl Consensus {
             .last()
             .or(first);
         let mut telling = nearest.into_iter().chain(&request.leader_commit);
-        // A deposed leader can have other entries. openraft only tells it the newer term.
-        let is_deposed = || {
-            self.last_vote()
-                .is_some_and(|it| it.leader_id.term > request.vote.leader_id.term)
-        };
-        telling.all(|it| self.fits_after(committed, position_of(it))) || is_deposed()
+        telling.all(|it| self.fits_after(committed, position_of(it)))
     }
 }

@@ -22,12 +22,13 @@ const READ_BYTES: usize = 8 << 20;
 ///
 /// Call this before consensus starts, and only if the other members will never return with their old data: a majority
 /// of them would still form a cluster. `unlisted` describes this member if the stored membership doesn't list it yet.
+/// Returns the position of the entry that removes the others.
 pub async fn make_single_member(
     log: &SegmentedLog,
     machine: &StateMachine,
     me: NodeId,
     unlisted: MemberNode,
-) -> io::Result<()> {
+) -> io::Result<Position> {
     let applied = machine.applied();
     if let Some(applied) = applied {
         log.discard_if_conflicting(applied)?;
@@ -47,11 +48,12 @@ pub async fn make_single_member(
     ];
     let term = terms.into_iter().flatten().max().unwrap_or(0) + 1;
     let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, node)]));
+    let position = Position {
+        term,
+        index: state.last.map_or(0, |last| last.index + 1),
+    };
     let entry = LogEntry {
-        position: Position {
-            term,
-            index: state.last.map_or(0, |last| last.index + 1),
-        },
+        position,
         payload: encode_payload(&EntryPayload::Membership(alone.map_err(io::Error::other)?)),
     };
     let vote = Vote {
@@ -67,7 +69,8 @@ pub async fn make_single_member(
         durable.send(result).ok();
     });
     log.append(vec![entry], done)?;
-    waiting.await.map_err(io::Error::other)?
+    waiting.await.map_err(io::Error::other)??;
+    Ok(position)
 }
 
 fn node_in(membership: &Membership, me: NodeId) -> Option<MemberNode> {

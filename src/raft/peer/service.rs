@@ -258,9 +258,9 @@ impl PeerService {
                 "received entries from a member that is not an elected leader",
             ));
         }
-        if !self.consensus()?.may_append(&request) {
+        let Some(request) = self.consensus()?.screen(request) else {
             return Err(self.shared.locator.links().reject_history(caller.node));
-        }
+        };
         if let Some(acknowledged) = acknowledged
             && let Some(reason) = self
                 .consensus()?
@@ -293,7 +293,7 @@ impl PeerService {
     ) -> Result<(), Status> {
         check_position(last, vote)?;
         let consensus = self.consensus()?;
-        match last.is_none_or(|it| consensus.fits(it)) {
+        match !consensus.is_rival(vote) && last.is_none_or(|it| consensus.fits(it)) {
             true => Ok(()),
             false => Err(self.shared.locator.links().reject_history(caller.node)),
         }
@@ -376,6 +376,11 @@ impl Peer for PeerService {
             _ if request.only_asks => Purpose::Read,
             _ => Purpose::Heartbeat,
         };
+        if let Ok(leader) = self.sender_of(caller, request.vote)
+            && consensus.is_rival(&leader)
+        {
+            consensus.outbid(&leader).await;
+        }
         let request = self.read_append(caller, request)?;
         if let Some(report) = report {
             consensus.election().note_leader_applied(report.applied);

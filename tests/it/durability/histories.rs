@@ -276,6 +276,37 @@ async fn forcing_waits_while_a_running_member_has_more_writes() {
 }
 
 #[tokio::test]
+async fn forced_member_ignores_a_running_leader_of_the_term_that_it_takes() {
+    let mut cluster = Cluster::started(5);
+    cluster.gets_all_features(0).await;
+    cluster.converged().await;
+    // It misses the next election, so forcing gives it the term of that election's winner.
+    let first = cluster.leader().await;
+    let forced = (first + 1) % 5;
+    cluster.stop(forced);
+    cluster.stop(first);
+    let second = cluster.leader().await;
+    for number in cluster.running() {
+        if number != second {
+            cluster.stop(number);
+        }
+    }
+    eventually("no leader", async || {
+        (cluster.inspect(second).await?.leader == 0).then_some(())
+    })
+    .await;
+    cluster.start_with(
+        forced,
+        Config {
+            force_new_cluster: true,
+            ..cluster.config(forced)
+        },
+    );
+    cluster.put(forced, "alone", "1").await;
+    assert_eq!(cluster.inspect(forced).await.unwrap().voters.len(), 1);
+}
+
+#[tokio::test]
 async fn rescue_rejects_a_disk_from_before_a_restore() {
     let (mut cluster, dir) = (three().await, tempfile::tempdir().unwrap());
     let backup = save(&cluster, 0, dir.path()).await;

@@ -44,6 +44,15 @@ const CHECKS: u32 = 6;
 /// An election waits for two disk writes in a row: the candidate's vote, and the voters'.
 const WRITES_PER_ELECTION: u32 = 2;
 
+/// How a campaign begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ballot {
+    /// openraft turns it into an election if a majority agrees.
+    PreVote,
+    /// Raises the term at once.
+    Binding,
+}
+
 impl Consensus {
     /// `--election-timeout`, extended while the round trip to a peer is long. Suitable as the timeout for a call that
     /// doesn't wait for a disk.
@@ -126,8 +135,12 @@ impl Consensus {
         }
     }
 
-    /// Starts a pre-vote round, which openraft turns into an election if a majority agrees.
-    async fn campaign(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
+    /// `vote` is this member's current one.
+    pub(super) async fn campaign(
+        &self,
+        vote: Vote,
+        ballot: Ballot,
+    ) -> Result<(), Fatal<TypeConfig>> {
         let leader = vote.leader_id.voted_for;
         if vote.committed && leader != self.links().me().node {
             // openraft doesn't campaign until the leader's lease has expired. The only way to end the lease early is to
@@ -135,7 +148,7 @@ impl Consensus {
             let handover = TransferLeaderRequest::new(vote, leader, None);
             drop(self.raft().handle_transfer_leader(handover).await?);
         }
-        self.raft().trigger().elect(true).await
+        self.raft().trigger().elect(ballot == Ballot::PreVote).await
     }
 }
 
@@ -216,7 +229,9 @@ impl ElectionTask {
             }
         }
         self.drawn_for = None;
-        consensus.campaign(vote).await.ok()?;
+        if !consensus.misses_commits() {
+            consensus.campaign(vote, Ballot::PreVote).await.ok()?;
+        }
         Some(next)
     }
 
