@@ -21,17 +21,17 @@ const LAYERS: &[(&str, &[&[&str]])] = &[
     ("ctl", &[&["kubernetes"]]),
 ];
 
-/// Names that may only appear in certain directories. `dev` manages members from outside and never runs inside one, so
-/// the simulation doesn't have to replace its I/O.
+/// Names that may only appear in certain directories. `dev` and `init` never run inside a member, so the simulation
+/// doesn't have to replace their I/O.
 const CONFINED: &[(&str, &[&str])] = &[
     ("rocksdb", &["store/storage"]),
     ("rustls::", &["base/tls"]),
     ("tokio::net", &["base/env", "dev"]),
     ("std::net::Tcp", &["base/env"]),
-    ("std::fs", &["base/env", "dev"]),
+    ("std::fs", &["base/env", "dev", "init"]),
     ("std::thread", &["base/env"]),
     ("SystemTime", &["base/env"]),
-    ("rand::", &["base/env", "dev"]),
+    ("rand::", &["base/env", "dev", "init"]),
 ];
 
 #[test]

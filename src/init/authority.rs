@@ -1,0 +1,195 @@
+//! The two CAs, and the certificates that they issue.
+
+use crate::folder::read;
+use crate::member::{Host, Member};
+use anyhow::{Context, Result, anyhow, ensure};
+use chrono::{DateTime, TimeDelta, Utc};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, date_time_ymd,
+};
+use std::net::{Ipv4Addr, Ipv6Addr};
+use std::path::Path;
+use std::time::Duration;
+use x509_cert::Certificate;
+use x509_cert::der::{DecodePem, Encode};
+
+const CA_VALIDITY: TimeDelta = TimeDelta::days(20 * 365);
+/// Certificates start this long ago, so that a machine with a slow clock accepts them.
+const CLOCK_SLACK: TimeDelta = TimeDelta::days(1);
+
+fn random<const N: usize>() -> Result<[u8; N]> {
+    let mut bytes = [0; N];
+    aws_lc_rs::rand::fill(&mut bytes).map_err(|_| anyhow!("cannot get random numbers"))?;
+    Ok(bytes)
+}
+
+/// `N` random bytes, in hex.
+pub(crate) fn random_text<const N: usize>() -> Result<String> {
+    Ok(random::<N>()?.map(|byte| format!("{byte:02x}")).concat())
+}
+
+pub(crate) fn new_key() -> Result<KeyPair> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("cannot generate a key")
+}
+
+pub(crate) fn read_key(path: &Path) -> Result<KeyPair> {
+    KeyPair::from_pem(&read(path)?)
+        .map_err(|_| anyhow!("cannot read {}: no private key in the file", path.display()))
+}
+
+fn subject(attribute: DnType, value: &str) -> CertificateParams {
+    let mut wanted = CertificateParams::default();
+    wanted.distinguished_name = DistinguishedName::new();
+    wanted.distinguished_name.push(attribute, value);
+    wanted
+}
+
+fn with_hosts(
+    mut wanted: CertificateParams,
+    member: &Member,
+    more: &[Host],
+) -> Result<CertificateParams> {
+    for host in [&member.host]
+        .into_iter()
+        .chain(&member.aliases)
+        .chain(more)
+    {
+        let name = match host {
+            Host::Address(address) => SanType::IpAddress(*address),
+            Host::Name(name) => SanType::DnsName(name.as_str().try_into()?),
+        };
+        if !wanted.subject_alt_names.contains(&name) {
+            wanted.subject_alt_names.push(name);
+        }
+    }
+    wanted.extended_key_usages = vec![ServerAuth, ClientAuth];
+    Ok(wanted)
+}
+
+fn loopback() -> [Host; 3] {
+    [
+        Host::Name("localhost".to_owned()),
+        Host::Address(Ipv4Addr::LOCALHOST.into()),
+        Host::Address(Ipv6Addr::LOCALHOST.into()),
+    ]
+}
+
+/// The certificate for the client port. etcd's JSON gateway also presents it as a client, so it needs both usages. It has
+/// no common name, because that would let it act as the user with the member's name. The loopback hosts are for tunnels.
+pub(crate) fn for_server(member: &Member) -> Result<CertificateParams> {
+    let wanted = subject(DnType::OrganizationalUnitName, &member.name);
+    with_hosts(wanted, member, &loopback())
+}
+
+/// A peer must connect from a host in its certificate, and connections to 127.0.0.2 come from 127.0.0.1.
+pub(crate) fn for_peer(member: &Member) -> Result<CertificateParams> {
+    let wanted = subject(DnType::CommonName, &member.name);
+    match member.host.is_loopback() {
+        true => with_hosts(wanted, member, &loopback()),
+        false => with_hosts(wanted, member, &[]),
+    }
+}
+
+pub(crate) fn for_client(user: Option<&str>) -> CertificateParams {
+    let mut wanted = match user {
+        Some(user) => subject(DnType::CommonName, user),
+        None => subject(DnType::OrganizationalUnitName, "password login"),
+    };
+    wanted.extended_key_usages = vec![ClientAuth];
+    wanted
+}
+
+fn set_serial_and_dates(
+    wanted: &mut CertificateParams,
+    now: DateTime<Utc>,
+    end: DateTime<Utc>,
+) -> Result<()> {
+    // rcgen would derive the serial number from the key, which a renewal keeps. Browsers reject a repeated number.
+    wanted.serial_number = Some(random::<16>()?.to_vec().into());
+    let convert = |time: DateTime<Utc>| {
+        let seconds = u64::try_from(time.timestamp()).context("the system clock is not set")?;
+        anyhow::Ok(date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds))
+    };
+    wanted.not_before = convert(now - CLOCK_SLACK)?;
+    wanted.not_after = convert(end)?;
+    Ok(())
+}
+
+pub(crate) struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// In PEM.
+    pub(crate) certificate: String,
+    now: DateTime<Utc>,
+    /// When the certificates that it issues expire.
+    pub(crate) issues_until: DateTime<Utc>,
+}
+
+impl Authority {
+    /// `role` is `peer` or `client`. The certificates that it issues are valid for `days`.
+    pub(crate) fn new(role: &str, now: DateTime<Utc>, days: u16) -> Result<Self> {
+        // The random part tells the CAs of different clusters apart in one trust store.
+        let name = format!("Quorate {role} CA {}", random_text::<6>()?);
+        let mut wanted = subject(DnType::CommonName, &name);
+        wanted.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        set_serial_and_dates(&mut wanted, now, now + CA_VALIDITY)?;
+        let key = new_key()?;
+        Ok(Self {
+            certificate: wanted.self_signed(&key)?.pem(),
+            issuer: Issuer::new(wanted, key),
+            now,
+            issues_until: now + TimeDelta::days(days.into()),
+        })
+    }
+
+    /// Reads a CA that [`Self::new`] created.
+    pub(crate) fn read(folder: &Path, role: &str, now: DateTime<Utc>, days: u16) -> Result<Self> {
+        let path = folder.join(format!("{role}-ca.crt"));
+        let key_path = path.with_extension("key");
+        let (certificate, key) = (read(&path)?, read_key(&key_path)?);
+        let path = path.display();
+        let parsed = Certificate::from_pem(certificate.trim())
+            .map_err(|_| anyhow!("cannot read {path}: expected one certificate in PEM format"))?;
+        let body = parsed.tbs_certificate();
+        let name = body.subject().to_string();
+        let name = name.strip_prefix("CN=").unwrap_or_default();
+        ensure!(
+            name.starts_with(&format!("Quorate {role} CA ")),
+            "{path} is not a {role} CA from `quorate init`. To use another CA, see \"Your own CA\" in docs/init.md"
+        );
+        ensure!(
+            body.subject_public_key_info().to_der()? == key.subject_public_key_info(),
+            "{} is not the key of {path}: restore both from your copy of the folder",
+            key_path.display()
+        );
+        let end = i64::try_from(body.validity().not_after.to_unix_duration().as_secs())?;
+        let end = DateTime::from_timestamp(end, 0).unwrap_or_default();
+        ensure!(
+            now < end,
+            "{path} expired on {}: check this machine's clock, or change the CA as in docs/certificates.md",
+            end.date_naive()
+        );
+        Ok(Self {
+            issuer: Issuer::new(subject(DnType::CommonName, name), key),
+            certificate,
+            now,
+            issues_until: end.min(now + TimeDelta::days(days.into())),
+        })
+    }
+
+    pub(crate) fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Returns the certificate in PEM.
+    pub(crate) fn issue(&self, mut wanted: CertificateParams, key: &KeyPair) -> Result<String> {
+        // Python's strict mode, the default since 3.13, requires both key identifiers.
+        wanted.is_ca = IsCa::ExplicitNoCa;
+        wanted.use_authority_key_identifier_extension = true;
+        wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        set_serial_and_dates(&mut wanted, self.now, self.issues_until)?;
+        Ok(wanted.signed_by(key, &self.issuer)?.pem())
+    }
+}

@@ -1,0 +1,63 @@
+#!/bin/sh
+# Installs this member's certificates and settings for the Debian package, and starts the service. Run it as root.
+# If this member is already installed, it only replaces the certificates.
+set -eu
+CDPATH='' cd -- "$(dirname -- "$0")"
+certificates=/etc/quorate
+settings=/etc/default/quorate
+data=/var/lib/quorate/default
+files='client-ca.crt peer-ca.crt server.key server.crt peer.key peer.crt'
+
+fail() {
+    printf 'install.sh: %s\n' "$*" >&2
+    exit 1
+}
+
+# put FILE TARGET OWNER MODE: replaces the target in one step, because a running member can read it at any time.
+put() {
+    install -o "$3" -m "$4" "$1" "$2.new"
+    mv -f "$2.new" "$2"
+}
+
+[ "$(id -u)" = 0 ] || fail "run this as root"
+id quorate > /dev/null 2>&1 || fail "there is no user named quorate: install the Debian package first, or use serve.sh"
+for file in $files settings address; do
+    [ -s "$file" ] || fail "$PWD/$file is missing or empty: copy the whole folder again"
+done
+name=$(cut -d = -f 1 address)
+
+if grep -qs '^[[:space:]]*[^#[:space:]]' "$settings"; then
+    installed=true
+    # A renewal keeps the key. A replacement has a new one, even if it has the same name.
+    cmp -s peer.key "$certificates/peer.key" \
+        || fail "$settings belongs to another member or cluster. To replace it, stop the service, and move these away:" \
+            "$settings $certificates $data"
+else
+    installed=false
+    [ -z "$(ls -A "$data" 2> /dev/null)" ] \
+        || fail "$data already has data. If you no longer need it, stop the service and move it away"
+    for file in $files; do
+        [ ! -e "$certificates/$file" ] || cmp -s "$file" "$certificates/$file" \
+            || fail "$certificates/$file already exists. If you no longer need it, move it away"
+    done
+fi
+
+[ -d "$certificates" ] || install -d -m 755 "$certificates"
+for file in $files; do
+    case $file in
+        *.key) put "$file" "$certificates/$file" quorate 600 ;;
+        *) put "$file" "$certificates/$file" root 644 ;;
+    esac
+done
+
+if $installed; then
+    echo "Installed the certificates of $name, and kept $settings. A running member loads them without a restart."
+    echo "If it isn't running, start it with: systemctl start quorate"
+    exit
+fi
+# The settings can contain a bucket's credentials.
+put settings "$settings" root 600
+systemctl enable quorate
+# The first start waits for the other members.
+systemctl start --no-block quorate
+echo "Installed $name, which is now starting. To follow its log, run: journalctl -fu quorate"

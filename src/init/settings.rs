@@ -1,0 +1,151 @@
+//! The text of a member's settings and of a client's variables.
+
+use crate::member::Member;
+use crate::quote::{setting, word};
+use anyhow::{Result, ensure};
+
+pub(crate) const INSTALL_SCRIPT: &str = include_str!("install.sh");
+pub(crate) const SERVE_SCRIPT: &str = include_str!("serve.sh");
+
+const HEADING: &str = "# Settings from `quorate init`. For other settings, see docs/flags.md.\n";
+
+const TLS: &str = "
+ETCD_CERT_FILE=/etc/quorate/server.crt
+ETCD_KEY_FILE=/etc/quorate/server.key
+ETCD_TRUSTED_CA_FILE=/etc/quorate/client-ca.crt
+ETCD_CLIENT_CERT_AUTH=true
+ETCD_PEER_CERT_FILE=/etc/quorate/peer.crt
+ETCD_PEER_KEY_FILE=/etc/quorate/peer.key
+ETCD_PEER_TRUSTED_CA_FILE=/etc/quorate/peer-ca.crt
+ETCD_PEER_CLIENT_CERT_AUTH=true
+";
+
+const COMPACTION: &str = "
+# How much history to keep for watches and `quorate revert`.
+ETCD_AUTO_COMPACTION_MODE=periodic
+ETCD_AUTO_COMPACTION_RETENTION=1h
+";
+
+/// Each scheme of an archive, and the usual variables for its credentials.
+const SCHEMES: [(&str, &[&str]); 4] = [
+    (
+        "s3",
+        &["AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+    ),
+    ("gs", &["GOOGLE_APPLICATION_CREDENTIALS"]),
+    (
+        "az",
+        &["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT_KEY"],
+    ),
+    ("file", &[]),
+];
+
+pub(crate) struct Archive {
+    pub(crate) url: String,
+    /// Empty for a directory.
+    pub(crate) credentials: &'static [&'static str],
+}
+
+impl Archive {
+    /// Rejects the URLs that a member would reject (`src/base/config/archive.rs`).
+    pub(crate) fn parse(url: &str) -> Result<Self> {
+        let url = url.trim();
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+        let known = SCHEMES.iter().find(|it| it.0.eq_ignore_ascii_case(scheme));
+        let credentials = known.map(|it| it.1).unwrap_or_default();
+        // The errors don't repeat the URL, because it could contain a password.
+        ensure!(
+            known.is_some()
+                && !rest.is_empty()
+                && bucket.is_empty() == credentials.is_empty()
+                && bucket.chars().all(is_name),
+            "invalid --archive: expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY"
+        );
+        ensure!(
+            !prefix.contains(|it: char| it.is_control() || "?#".contains(it))
+                && !prefix.split('/').any(|part| matches!(part, "." | "..")),
+            "invalid --archive: the path cannot contain '?', '#', '.', '..' or control characters"
+        );
+        Ok(Self {
+            url: url.to_owned(),
+            credentials,
+        })
+    }
+}
+
+/// The settings that are the same on every member.
+pub(crate) fn shared(token: &str, archive: Option<&Archive>) -> String {
+    let mut text = setting("ETCD_INITIAL_CLUSTER_TOKEN", token) + TLS + COMPACTION;
+    if let Some(archive) = archive {
+        text += "\n";
+        text += &setting("QUORATE_ARCHIVE", &archive.url);
+        text.extend(archive.credentials.iter().map(|name| format!("#{name}=\n")));
+    }
+    text
+}
+
+/// The settings that differ between members.
+const OWN: [&str; 7] = [
+    "ETCD_NAME",
+    "ETCD_LISTEN_CLIENT_URLS",
+    "ETCD_ADVERTISE_CLIENT_URLS",
+    "ETCD_LISTEN_PEER_URLS",
+    "ETCD_INITIAL_ADVERTISE_PEER_URLS",
+    "ETCD_INITIAL_CLUSTER",
+    "ETCD_INITIAL_CLUSTER_STATE",
+];
+
+/// The part of a member's settings that a new member inherits, including any lines that the user has added.
+pub(crate) fn inherited(settings: &str) -> String {
+    let is_shared = |line: &&str| {
+        let name = line.split('=').next().unwrap_or_default().trim();
+        // A member that joins must never inherit this one from a recovery.
+        !OWN.contains(&name) && name != "ETCD_FORCE_NEW_CLUSTER" && *line != HEADING.trim_end()
+    };
+    let lines = settings.lines().filter(is_shared);
+    lines.flat_map(|line| [line, "\n"]).collect()
+}
+
+/// `state` is `new` or `existing`.
+pub(crate) fn for_member(member: &Member, all: &[Member], state: &str, shared: &str) -> String {
+    let cluster = Vec::from_iter(
+        all.iter()
+            .map(|it| format!("{}={}", it.name, it.peer_url())),
+    );
+    let values: [String; OWN.len()] = [
+        member.name.clone(),
+        member.listen_url(member.client_port),
+        member.client_url(),
+        member.listen_url(member.peer_port),
+        member.peer_url(),
+        cluster.join(","),
+        state.to_owned(),
+    ];
+    let own = OWN
+        .iter()
+        .zip(values)
+        .map(|(name, value)| setting(name, &value));
+    format!("{HEADING}{}{shared}", own.collect::<String>())
+}
+
+/// `folder` is the absolute path of the client's folder.
+pub(crate) fn for_client(folder: &str, members: &[Member]) -> String {
+    let endpoints = Vec::from_iter(members.iter().map(Member::client_url));
+    let (folder, endpoints) = (word(folder), word(&endpoints.join(",")));
+    format!(
+        r#"# Variables for quorate and etcdctl. Load them with: . path/to/env
+# bash and zsh find the folder by themselves. For other shells, change the next line if you move the folder.
+quorate_folder={folder}
+if [ -n "${{BASH_VERSION-}}${{ZSH_VERSION-}}" ]; then
+    quorate_folder=$(CDPATH='' cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" > /dev/null && pwd)
+fi
+export ETCDCTL_ENDPOINTS={endpoints}
+export ETCDCTL_CACERT="$quorate_folder/client-ca.crt"
+export ETCDCTL_CERT="$quorate_folder/client.crt"
+export ETCDCTL_KEY="$quorate_folder/client.key"
+unset quorate_folder
+"#
+    )
+}
