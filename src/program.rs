@@ -7,6 +7,7 @@ use quorate_base::{canary, commit, telemetry};
 use quorate_bitnami::{self as container, MemberSettings, Script};
 use quorate_ctl as ctl;
 use quorate_dev as dev;
+use quorate_init as init;
 use quorate_node::data_dir::Contents;
 use quorate_server as server;
 use quorate_server::diagnosis::runs::record_failure;
@@ -25,6 +26,7 @@ Examples:
 Usage:
 
   quorate dev [-- COMMAND]             run a local three-member cluster for experiments or tests
+  quorate init NAME=ADDRESS...         write the certificates and settings of a secure cluster
   quorate serve [flags]                start a member (see: quorate serve --help)
   quorate get|put|del|txn|compaction   read and write
   quorate ls [PREFIX]                  list keys, one level at a time
@@ -89,6 +91,7 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         _ if let Some(words) = ctl::with_command_first(&arguments) => start(program, words),
         ("etcdctl", _) => ctl::run(&arguments, &Env::real()),
         (_, Some("serve")) => serve(arguments.split_off(1)),
+        (_, Some("init")) => init::main(&arguments[1..]),
         (_, Some("dev")) => dev::run(arguments.split_off(1), &Env::real()),
         (_, Some(dev::MEMBER)) => {
             match word(1)

@@ -8,7 +8,7 @@ const EXAMPLES: &str = include_str!("examples.txt");
 const EXAMPLES_MAX: usize = 3;
 
 /// The commands that the client's grammar doesn't have, because they have their own.
-pub(crate) const SEPARATE: [&str; 3] = ["archive", "past", "dev"];
+pub(crate) const SEPARATE: [&str; 4] = ["archive", "past", "dev", "init"];
 
 /// Words from other tools, and the commands that they can mean. The first one that exists at that level is suggested.
 const SYNONYMS: [(&str, &[&str]); 17] = [
