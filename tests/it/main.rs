@@ -28,6 +28,7 @@ mod full_disk;
 mod half_broken;
 mod holding;
 mod http;
+mod init;
 mod kubectl_aftermath;
 mod kubectl_habits;
 mod kubectl_past;
