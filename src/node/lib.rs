@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
+//! | [`deployment`] | what differs between pods and members that are run by hand |
 //! | [`fair_queue`] [`pacing`] | equal shares by user, address and connection; slowing a flood down |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
@@ -43,6 +44,7 @@ mod availability;
 mod background;
 mod barrier;
 mod conflict;
+mod deployment;
 mod error;
 mod fair_queue;
 mod handle;
@@ -69,6 +71,7 @@ pub use auth::{Authenticator, Credentials, check_tokens};
 pub use availability::{Availability, AvailabilityWatch};
 pub use background::{BackgroundTasks, wait_for_room};
 pub use conflict::conflict_text;
+pub use deployment::Deployment;
 pub use error::NodeError;
 pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};

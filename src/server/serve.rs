@@ -9,6 +9,7 @@ use crate::start::from_archive::repair;
 use crate::start::{DirectoryId, Start, decide, prepare_to_join, stateful_set};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
+use quorate_node::Deployment;
 use quorate_node::{self as node, ClusterExists, Ended, Running, StartMode, Startup};
 use quorate_store::archive::{Bucket, Keys};
 use std::path::{Path, PathBuf};
@@ -189,10 +190,9 @@ impl Member<'_> {
                 Err(failure) => self.failure = Some(failure),
             }
         }
-        let is_alone = match config.stateful_set {
-            None if config.initial_cluster.len() == 1 => true,
-            _ => consensus.status().voters == [api.member_id()],
-        };
+        let is_alone = (Deployment::of(config).has_fixed_list()
+            && config.initial_cluster.len() == 1)
+            || consensus.status().voters == [api.member_id()];
         drop(consensus);
         // An automatic restore is how such a member gets its data back.
         self.alone = directory.filter(|_| is_alone && !config.archive_auto_restore);

@@ -13,6 +13,7 @@ use super::data_dir::{DataDir, IdentityFile};
 use super::newer_data::keep_own_setting;
 use super::progress::Progress;
 use super::start_mode::PodCheck;
+use crate::Deployment;
 use anyhow::Context;
 use futures_util::future::join_all;
 use quorate_base::config::Config;
@@ -100,7 +101,7 @@ fn reason_on_disk(identity: &IdentityFile, membership: &Membership) -> Option<&'
 /// How long the other members must be silent.
 fn wait(config: &Config) -> Duration {
     let is_in_service = |url: &String| url.contains(".svc.") || url.contains(".svc:");
-    if config.stateful_set.is_some() {
+    if !Deployment::of(config).has_fixed_list() {
         POD_WAIT
     } else if config.initial_cluster.len() > 1
         && config.advertise_peer_urls.iter().any(is_in_service)

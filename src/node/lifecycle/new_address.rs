@@ -6,6 +6,7 @@
 use super::data_dir::DataDir;
 use super::new_cluster::DEFAULT_TOKEN;
 use super::progress::Progress;
+use crate::Deployment;
 use crate::membership::first_eight;
 use quorate_base::config::Config;
 use quorate_base::types::HexId;
@@ -46,8 +47,7 @@ pub(super) async fn locate(
     );
     match located.map_err(|duplicate| anyhow::anyhow!("{}", duplicate.message()))? {
         Location::Registered => {}
-        // A pod registers its URL by itself.
-        Location::Alone { .. } if config.stateful_set.is_some() => {}
+        Location::Alone { .. } if Deployment::of(config).registers_own_url() => {}
         Location::Alone { registered } => tracing::warn!(
             registered = registered.join(","),
             command = format!("quorate member update {member} --peer-urls={advertised}"),

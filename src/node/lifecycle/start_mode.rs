@@ -6,6 +6,7 @@ use super::new_cluster::NewCluster;
 use super::peers::Peers;
 use super::progress::Progress;
 use super::restored::FirstStart;
+use crate::Deployment;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::network::BoxFuture;
@@ -119,7 +120,7 @@ impl StartMode {
                     .await?;
                 }
                 if pins.attempt().is_none() {
-                    let together = config.stateful_set.is_some();
+                    let together = Deployment::of(config).founds_together();
                     ask_initial_members(members, links, pins, time_limit, together, progress)
                         .await?;
                 }

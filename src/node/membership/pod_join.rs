@@ -12,6 +12,7 @@
 use super::member_id::new_member_id;
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::Reconfiguration;
+use crate::Deployment;
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use quorate_base::config::{Config, Secret, StatefulSet, check_peer_urls};
@@ -68,7 +69,7 @@ pub fn has_outdated_urls(set: &StatefulSet, advertised: &[String], registered: &
 impl PodAdmission {
     /// Returns `None` unless the cluster follows a StatefulSet.
     pub(crate) fn of(config: &Config, clock: Arc<dyn Clock>) -> Option<Self> {
-        let set = config.stateful_set.clone()?;
+        let set = Deployment::of(config).stateful_set()?.clone();
         let is_secure = |address: &String| without_security(address).is_some();
         let tls = &config.peer_tls;
         let wants_certificates = config.listen_peer.iter().all(is_secure)

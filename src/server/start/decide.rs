@@ -30,6 +30,7 @@ use anyhow::{Context, bail, ensure};
 use quorate_base::config::{ClusterState, Config};
 use quorate_base::env::Listener;
 use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_node::Deployment;
 use quorate_node::data_dir::{self, Contents};
 use quorate_node::{InitialCluster, NewCluster, StartMode};
 use std::time::Duration;
@@ -104,7 +105,7 @@ fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Resu
     )?;
     Ok(restored.members.len() > 2
         && start.snapshot.is_none()
-        && start.config.stateful_set.is_none()
+        && !Deployment::of(start.config).founds_together()
         && identity.is_some_and(|it| it.etcd_log_end.is_none()))
 }
 
@@ -143,7 +144,7 @@ fn inspect_data_dir(start: &Start<'_>) -> anyhow::Result<Contents> {
     let dir = &config.data_dir;
     from_etcd::finish_take_over(dir, start.env)
         .with_context(|| format!("cannot use data directory {}", dir.display()))?;
-    if config.stateful_set.is_some() {
+    if Deployment::of(config).clears_removed_data() {
         data_dir::put_removed_aside(dir, disk)?;
     }
     Contents::of(dir, disk)
@@ -154,7 +155,7 @@ async fn without_data(
     incarnation: u64,
     peers: &mut [Box<dyn Listener>],
 ) -> anyhow::Result<StartMode> {
-    let is_pod = start.config.stateful_set.is_some() && start.config.discovery.is_none();
+    let is_pod = !Deployment::of(start.config).has_fixed_list() && start.config.discovery.is_none();
     loop {
         let (initial, state) = listed(start, Some(incarnation)).await?;
         let running = match auto_restore::archive(start)? {
@@ -228,7 +229,7 @@ async fn listed(
     joins_as: Option<u64>,
 ) -> anyhow::Result<(InitialCluster, ClusterState)> {
     let config = start.config;
-    let initial = match (&config.discovery, &config.stateful_set) {
+    let initial = match (&config.discovery, Deployment::of(config).stateful_set()) {
         (Some(discovery), _) => discovery::find(start, discovery).await?,
         (None, Some(set)) => return stateful_set::arrive(start, set, joins_as).await,
         (None, None) => InitialCluster::of(config),
@@ -242,7 +243,7 @@ fn warn_of_ignored_flags(config: &Config, cluster: ClusterId, node: NodeId) {
     let flags = InitialCluster::of(config);
     let are_used = config.initial_cluster_state == ClusterState::New
         && config.discovery.is_none()
-        && config.stateful_set.is_none()
+        && Deployment::of(config).has_fixed_list()
         && !flags.is_default();
     let agree =
         NewCluster::of(&flags).is_ok_and(|flags| (flags.cluster, flags.node) == (cluster, node));

@@ -4,6 +4,7 @@ use super::Start;
 use super::shell::shell_word;
 use anyhow::{Context, anyhow, bail};
 use quorate_base::types::HexId;
+use quorate_node::Deployment;
 use quorate_node::{InitialCluster, Joining, Member};
 use quorate_proto::peer;
 use quorate_raft::ask;
@@ -53,11 +54,13 @@ pub(super) async fn find_cluster(
             .filter(|(name, _)| *name != initial.name)
         {
             match confirmed_roster(start, urls, time_limit).await {
-                // In a StatefulSet the list doesn't have to match exactly, because pods can be added or removed in the
-                // meantime.
                 Ok(roster) => {
-                    return find_itself(initial, start.config.stateful_set.is_none(), roster)
-                        .map(Ok);
+                    return find_itself(
+                        initial,
+                        Deployment::of(start.config).has_fixed_list(),
+                        roster,
+                    )
+                    .map(Ok);
                 }
                 Err(why) => errors.insert(format!("{name} at {}", urls.join(",")), why),
             };

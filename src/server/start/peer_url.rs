@@ -6,6 +6,7 @@
 use super::shell::shell_word;
 use quorate_base::config::Config;
 use quorate_base::types::HexId;
+use quorate_node::Deployment;
 use quorate_node::{Node, Reconfiguration, has_outdated_urls};
 use tokio::time::Instant;
 
@@ -27,7 +28,7 @@ pub fn advice(config: &Config, node: &Node) -> Option<String> {
     let registered = outdated(config, node)?;
     let advertised = &config.advertise_peer_urls;
     let is_kept = |old: &String| advertised.iter().any(|new| scheme(new) == scheme(old));
-    let remedy = if config.stateful_set.is_some() {
+    let remedy = if let Deployment::Pod(_) = Deployment::of(config) {
         "undo the change (helm rollback), and follow \"Turn on peer TLS\" in the chart's manual"
     } else if registered.iter().any(is_kept) {
         return None;
@@ -45,7 +46,7 @@ pub fn advice(config: &Config, node: &Node) -> Option<String> {
 /// Registers the new peer URLs of a pod that is its cluster's only member. Otherwise new pods would dial the old ones,
 /// and could never join.
 pub async fn register_if_alone(config: &Config, node: &Node) {
-    let Some(set) = &config.stateful_set else {
+    let Some(set) = Deployment::of(config).stateful_set() else {
         return;
     };
     let Some(registered) = outdated(config, node) else {

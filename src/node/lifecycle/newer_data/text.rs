@@ -1,5 +1,6 @@
 //! What a waiting member says, and the codes for `--keep-own-data`.
 
+use crate::Deployment;
 use crate::lifecycle::progress::Successor;
 use quorate_base::config::Config;
 use quorate_store::archive::revisions::ADVISED_BUMP;
@@ -16,19 +17,15 @@ pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
 pub(in crate::lifecycle) fn keep_own_setting(config: &Config, code: String) -> String {
     let mut codes = config.keep_own_data.clone();
     codes.push(code);
-    match config.stateful_set {
-        Some(_) => format!("QUORATE_KEEP_OWN_DATA={}", codes.join(",")),
-        None => format!("--keep-own-data={}", codes.join(",")),
-    }
+    let setting = Deployment::of(config).advice("--keep-own-data", "QUORATE_KEEP_OWN_DATA");
+    format!("{setting}={}", codes.join(","))
 }
 
 pub(super) fn superseded(config: &Config, successor: &Successor) -> String {
-    let rejoin = match config.stateful_set {
-        Some(_) => "delete this pod and its volume",
-        None => {
-            "move this data directory aside, and put that cluster's directory back or replace this member"
-        }
-    };
+    let rejoin = Deployment::of(config).advice(
+        "move this data directory aside, and put that cluster's directory back or replace this member",
+        "delete this pod and its volume",
+    );
     let how = match successor.heir {
         Heir::Restored(restoration) => restoration.to_string(),
         Heir::Kept(line) => format!("chosen with --keep-own-data (timeline {line})"),

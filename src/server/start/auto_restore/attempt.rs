@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use quorate_base::config::ArchiveSettings;
 use quorate_base::telemetry::time_text;
 use quorate_base::types::{ClusterId, HexId, Revision};
+use quorate_node::Deployment;
 use quorate_node::{InitialCluster, NewCluster};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -137,7 +138,7 @@ impl<'a> Attempt<'a> {
                 Ok(Step::Wait(cause)) => cause,
                 Err(error) => self.note_failure(&error, began.elapsed()),
             };
-            if let Some(set) = &start.config.stateful_set
+            if let Some(set) = Deployment::of(start.config).stateful_set()
                 && listed_at.elapsed() >= REFRESH
             {
                 let (initial, _) = Box::pin(stateful_set::arrive(start, set, None)).await?;

@@ -9,6 +9,7 @@ use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::config::{ClusterState, Config, StatefulSet};
 use quorate_base::types::{ClusterId, HexId};
+use quorate_node::Deployment;
 use quorate_node::{self as node, InitialCluster};
 use quorate_proto::peer;
 use std::error::Error;
@@ -136,7 +137,7 @@ pub(in crate::start) async fn wait_for_same_cluster(
     start: &Start<'_>,
     own: ClusterId,
 ) -> anyhow::Result<()> {
-    let Some(set) = &start.config.stateful_set else {
+    let Some(set) = Deployment::of(start.config).stateful_set() else {
         return Ok(());
     };
     let others = Others::of(start, set)?;
@@ -161,7 +162,7 @@ pub(in crate::start) async fn wait_for_same_cluster(
 
 /// Waits for a while until another pod is a running member, and returns whether one is.
 pub(in crate::start) async fn wait_for_cluster(start: &Start<'_>) -> anyhow::Result<bool> {
-    let set = start.config.stateful_set.as_ref();
+    let set = Deployment::of(start.config).stateful_set();
     let set = set.context("there is no StatefulSet")?;
     let (others, kubernetes) = (Others::of(start, set)?, Kubernetes::new(set, start.env)?);
     start
