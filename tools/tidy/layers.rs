@@ -11,6 +11,7 @@ const LAYERS: &[(&str, &[&[&str]])] = &[
         &[
             &["storage", "auth", "bbolt"],
             &["mvcc", "lease"],
+            &["history"],
             &["state_machine", "watch", "backup", "archive"],
         ],
     ),

@@ -8,7 +8,7 @@ use quorate_store::archive::requests::Reason;
 use quorate_store::archive::{ArchiveLine, Point, names, succession};
 use quorate_store::mvcc::RestoredFrom;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// How long a majority gets to confirm that this member still leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
@@ -62,6 +62,14 @@ pub(super) async fn record(
         origin.forked = Box::pin(lacks_end_of(archiver, parent)).await;
     }
     origin.restoration = replica.restoration();
+    if is_confirmed {
+        // Until then, the description doesn't tell this leader's term from a clone's.
+        timeout(CONFIRM_TIMEOUT, replica.consensus.sign_term())
+            .await
+            .ok();
+    }
+    let history = replica.consensus.history();
+    origin.history = history.lineage.root.is_some().then_some(history);
     let given_up = succession::to_give_up(
         &archiver.given_up,
         source.parent(),

@@ -210,6 +210,7 @@ pub fn origin(cluster: ClusterId, start: Point, source: Source, existing: &[Time
         restoration: None,
         peers: BTreeSet::new(),
         forked: false,
+        history: None,
         // Retention deletes the parent in time.
         given_up: match (source, parent.and_then(|it| it.origin.as_ref())) {
             (Source::Continued { .. }, Some(parent)) => parent.given_up.clone(),

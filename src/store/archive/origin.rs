@@ -1,6 +1,7 @@
 //! A timeline's origin: where its first state came from, and which timelines existed when it began. Origins order the
 //! timelines without any clock. They hold only names, positions and hashes, so they are never encrypted.
 
+use crate::history::History;
 use crate::mvcc::{ArchiveLine, Point, Restoration, RestoredFrom};
 use quorate_base::types::{ClusterId, Revision};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -31,6 +32,9 @@ pub struct Origin {
     /// The timelines that an operator has given up for this cluster, with `--keep-own-data`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub given_up: BTreeSet<ArchiveLine>,
+    /// The cluster's history when the timeline began. Older releases don't record it.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "encoded")]
+    pub history: Option<History>,
 }
 
 /// It ignores the scheme, because a cluster that adds or drops TLS still takes the same port.
@@ -114,6 +118,31 @@ impl Source {
             Self::Empty | Self::Unknown => None,
             Self::Restored(RestoredFrom { line, .. }) | Self::Continued { line } => Some(line),
         }
+    }
+}
+
+/// A description that is damaged or too new counts as missing, so that the rest of the origin can still be used.
+mod encoded {
+    use super::{Deserialize, Deserializer, History, Serialize, Serializer};
+    use base64::prelude::{BASE64_STANDARD, Engine};
+
+    #[expect(clippy::ref_option, reason = "serde passes the field")]
+    pub(super) fn serialize<S: Serializer>(
+        history: &Option<History>,
+        out: S,
+    ) -> Result<S::Ok, S::Error> {
+        let text = history
+            .as_ref()
+            .map(|it| BASE64_STANDARD.encode(it.encode()));
+        text.serialize(out)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        input: D,
+    ) -> Result<Option<History>, D::Error> {
+        let bytes =
+            Option::<String>::deserialize(input)?.and_then(|it| BASE64_STANDARD.decode(it).ok());
+        Ok(bytes.and_then(|it| History::decode(&it)))
     }
 }
 

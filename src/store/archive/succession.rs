@@ -3,6 +3,7 @@
 use super::bucket::{Bucket, BucketError};
 use super::descent::{self, Timeline};
 use super::origin::{Origin, Source};
+use crate::history::{Fork, History, rules};
 use crate::mvcc::{ArchiveLine, Point, Restoration};
 use quorate_base::types::{ClusterId, Position, Revision};
 use std::collections::BTreeSet;
@@ -19,6 +20,8 @@ pub struct OwnData {
     pub line: Option<ArchiveLine>,
     /// All members' [hashed](super::origin::hash_peer_url) peer URLs.
     pub peers: BTreeSet<u64>,
+    /// Up to the end of its log.
+    pub history: History,
 }
 
 /// How far a member's data reaches, before its log is replayed.
@@ -35,7 +38,7 @@ pub struct Reach {
 pub struct Shortfall {
     pub line: ArchiveLine,
     pub archived: Point,
-    /// The member's revision. It can be too low by one upload's writes.
+    /// The last revision that the member shares with the archive. It can be too low by one upload's writes.
     pub own: Revision,
 }
 
@@ -148,6 +151,23 @@ impl OwnData {
         })
     }
 
+    /// The writes that this cluster archived last, if they belong to another history. After a rollback, they can have the
+    /// same positions and revisions as this member's own.
+    fn fork_in(&self, all: &[Timeline], reach: Reach) -> Option<Shortfall> {
+        let newest = self
+            .timelines(all)
+            .into_iter()
+            .rfind(|it| !it.is_false_start(all))?;
+        let theirs = newest.origin.as_ref()?.history.as_ref()?;
+        let shared = Fork::between(&self.history, theirs).shared;
+        let own = shared.unwrap_or(reach.revision.min(theirs.revision));
+        (!rules::admits(&self.history, theirs) && newest.end.revision > own).then_some(Shortfall {
+            line: newest.line,
+            archived: newest.end,
+            own,
+        })
+    }
+
     /// This cluster's timeline with the most writes.
     fn furthest<'t>(&self, all: &'t [Timeline]) -> Option<&'t Timeline> {
         if self.line.is_some() {
@@ -195,6 +215,9 @@ impl Bucket {
         reach: Reach,
     ) -> Result<Option<Shortfall>, BucketError> {
         let all = Box::pin(self.timelines()).await?;
+        if let Some(shortfall) = own.fork_in(&all, reach) {
+            return Ok(Some(shortfall));
+        }
         let Some(timeline) = own.furthest(&all) else {
             return Ok(None);
         };

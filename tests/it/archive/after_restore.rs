@@ -223,6 +223,40 @@ async fn survivor_behind_the_archive_names_both_revisions_and_so_does_the_proof(
 }
 
 #[tokio::test]
+async fn forcing_waits_if_the_archive_has_a_shorter_history_of_its_own() {
+    let mut site = Site::new(1, 1);
+    site.start(&[0]);
+    site.cluster.gets_all_features(0).await;
+    site.put_and_archive("shared").await;
+    site.cluster.stop(0);
+    let dir = site.cluster.data_dir(0);
+    let (old, longer) = (dir.with_extension("old"), dir.with_extension("longer"));
+    crate::harness::copy_dir(&dir, &old);
+    site.start(&[0]);
+    for number in 0..30 {
+        site.cluster.put(0, &format!("k{number}"), "v").await;
+    }
+    site.put_and_archive("last").await;
+    site.cluster.stop(0);
+    fs::rename(&dir, &longer).unwrap();
+    fs::rename(&old, &dir).unwrap();
+    site.start(&[0]);
+    site.put_and_archive("after the rollback").await;
+    site.lose(&[0]);
+    fs::rename(&longer, &dir).unwrap();
+    let forced = Config {
+        force_new_cluster: true,
+        ..site.cluster.config(0)
+    };
+    site.start_with(0, forced);
+    let (page, _) = held_back(&site, 0, "would lose writes").await;
+    assert!(
+        page.contains("revision 2,") && page.contains("(revision 3)"),
+        "{page}"
+    );
+}
+
+#[tokio::test]
 async fn proof_names_a_fork_whose_revisions_were_reused_before_the_first_upload() {
     let mut site = Site::new(1, 1);
     site.start(&[0]);

@@ -35,6 +35,7 @@ impl Files<'_> {
             restoration: Restoration::of(&self.machine.store()).ok().flatten(),
             line: if has_archive { self.line()? } else { None },
             peers: urls.map(|url| hash_peer_url(url)).collect(),
+            history: self.pins.account().logged,
         })
     }
 
