@@ -1,8 +1,13 @@
 //! Compares the members' hashes. If they differ, the majority of voters is taken to be correct.
 
-use quorate_base::types::NodeId;
+use futures_util::future::join_all;
+use quorate_base::types::{NodeId, Position};
+use quorate_raft::{Links, Marks, MemberNode};
+use quorate_store::mvcc::Store;
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// How long a member gets to hash all its data.
 pub(super) const HASH_TIMEOUT: Duration = Duration::from_secs(600);
@@ -17,17 +22,97 @@ pub(super) enum Agreement {
     Split,
 }
 
-/// Compares the hashes that members reported. A learner can be found to differ, but doesn't count towards a majority.
-pub(super) fn agreement(reported: &BTreeMap<NodeId, u64>, voters: &BTreeSet<NodeId>) -> Agreement {
-    let mut supporters: BTreeMap<u64, usize> = BTreeMap::new();
+pub(super) type Hashes = BTreeMap<NodeId, u64>;
+
+/// For each member whose state is an unconfirmed copy, the member that it came from.
+pub(super) type Sources = BTreeMap<NodeId, NodeId>;
+
+/// What the members say about their states.
+#[derive(Default)]
+pub(super) struct Opinions {
+    /// The hashes that they have recorded at each log position.
+    pub(super) places: BTreeMap<Position, Hashes>,
+    pub(super) sources: Sources,
+}
+
+impl Opinions {
+    /// Leaves out the members that don't answer in time.
+    pub(super) async fn gather(
+        store: &Store,
+        links: &Links,
+        members: &[(NodeId, MemberNode)],
+        time_limit: Duration,
+    ) -> Self {
+        let me = links.me().node;
+        let others = members.iter().filter(|it| it.0 != me);
+        let asked = others.map(async |(id, member)| {
+            let marks = timeout(time_limit, links.marks_of(*id, member)).await;
+            Some((*id, marks.ok()?.ok()?))
+        });
+        let answers = join_all(asked).await.into_iter().flatten();
+        let own = Marks {
+            marks: store.marks(),
+            copy_of: links.pins().copy_of(),
+        };
+        Self::of(answers.chain([(me, own)]))
+    }
+
+    pub(super) fn of(reported: impl Iterator<Item = (NodeId, Marks)>) -> Self {
+        let mut opinions = Self::default();
+        for (id, Marks { marks, copy_of }) in reported {
+            opinions.sources.extend(copy_of.map(|source| (id, source)));
+            for mark in marks {
+                opinions
+                    .places
+                    .entry(mark.at)
+                    .or_default()
+                    .insert(id, mark.hash);
+            }
+        }
+        opinions
+    }
+
+    /// Whether the copy that `me` has is known to be right: a member with another origin agrees with it, or all voters do.
+    pub(super) fn confirm(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
+        let origin = |node: NodeId| origin(node, &self.sources);
+        self.places.values().any(|hashes| {
+            let agrees =
+                |node: &NodeId| hashes.contains_key(&me) && hashes.get(node) == hashes.get(&me);
+            voters.iter().all(agrees)
+                || hashes
+                    .keys()
+                    .any(|it| agrees(it) && origin(*it) != origin(me))
+        })
+    }
+}
+
+/// The member that stands for all copies of one state. Members can have copied from each other in a circle.
+fn origin(node: NodeId, sources: &Sources) -> NodeId {
+    let chain =
+        |from| successors(Some(from), |it| sources.get(it).copied()).take(sources.len() + 1);
+    let last = chain(node).last().unwrap_or(node);
+    chain(last).min().unwrap_or(last)
+}
+
+/// Compares the hashes that members reported. A learner can be found to differ, but doesn't count towards a majority. A copy
+/// is no second opinion on its source, so the two count once.
+pub(super) fn agreement(
+    reported: &Hashes,
+    voters: &BTreeSet<NodeId>,
+    sources: &Sources,
+) -> Agreement {
+    let mut supporters: BTreeMap<u64, BTreeSet<NodeId>> = BTreeMap::new();
     for (node, hash) in reported {
-        *supporters.entry(*hash).or_default() += usize::from(voters.contains(node));
+        let counted = voters.contains(node).then(|| origin(*node, sources));
+        supporters.entry(*hash).or_default().extend(counted);
     }
     if supporters.len() <= 1 {
         return Agreement::Unanimous;
     }
-    let is_majority = |count: usize| count > voters.len() / 2;
-    let Some((right, _)) = supporters.iter().find(|(_, count)| is_majority(**count)) else {
+    let Some((right, _)) = supporters
+        .iter()
+        .find(|(_, it)| it.len() > voters.len() / 2)
+    else {
         return Agreement::Split;
     };
     let outliers = reported.iter().filter(|(_, hash)| *hash != right);
@@ -39,10 +124,44 @@ mod tests {
     use super::*;
 
     #[test]
+    fn copy_is_no_second_opinion_on_its_source() {
+        let judge = |sources: &[(NodeId, NodeId)]| {
+            let reported = [(1, 8), (2, 7), (3, 7)].into();
+            agreement(
+                &reported,
+                &(1..=3).collect(),
+                &sources.iter().copied().collect(),
+            )
+        };
+        for copied in [&[(3, 2)][..], &[(3, 2), (2, 3)], &[(2, 9), (3, 9)]] {
+            assert_eq!(judge(copied), Agreement::Split, "{copied:?}");
+        }
+        // The source itself has changed since.
+        assert_eq!(judge(&[(3, 1)]), Agreement::Outliers(vec![1]));
+    }
+
+    #[test]
+    fn copy_is_confirmed_by_another_origin_or_by_all_voters() {
+        let confirms = |hashes: &[(NodeId, u64)], sources: &[(NodeId, NodeId)]| {
+            let at = Position { term: 1, index: 64 };
+            let opinions = Opinions {
+                places: [(at, hashes.iter().copied().collect())].into(),
+                sources: sources.iter().copied().collect(),
+            };
+            opinions.confirm(3, &(1..=3).collect())
+        };
+        assert!(confirms(&[(1, 7), (3, 7)], &[(3, 2)]));
+        assert!(!confirms(&[(1, 8), (2, 7), (3, 7)], &[(3, 2)]));
+        assert!(!confirms(&[(1, 7), (2, 7)], &[(3, 2)]));
+        assert!(!confirms(&[(1, 7), (3, 7)], &[(1, 2), (3, 2)]));
+        assert!(confirms(&[(1, 7), (2, 7), (3, 7)], &[(1, 2), (3, 2)]));
+    }
+
+    #[test]
     fn majority_of_all_voters_decides_which_hash_is_correct() {
         let judge = |hashes: &[u64], voters| {
             let reported = (1..).zip(hashes.iter().copied()).collect();
-            agreement(&reported, &(1..=voters).collect())
+            agreement(&reported, &(1..=voters).collect(), &Sources::new())
         };
         assert_eq!(judge(&[], 3), Agreement::Unanimous);
         assert_eq!(judge(&[7], 3), Agreement::Unanimous);

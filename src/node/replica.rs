@@ -97,6 +97,16 @@ impl Replica {
         self.consensus.status().leader == Some(self.identity.member_id)
     }
 
+    /// How much of a long entry has been worked through. It is 0 between entries.
+    pub fn applying_bytes(&self) -> u64 {
+        self.store().in_hand()
+    }
+
+    /// Whether damage keeps this member from applying its next entry.
+    pub fn is_stuck(&self) -> bool {
+        self.consensus.is_stuck()
+    }
+
     pub fn is_learner(&self) -> bool {
         self.consensus.is_learner()
     }

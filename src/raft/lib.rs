@@ -10,7 +10,7 @@
 //! Read [`consensus`] first: the crates above use its facade. Then follow an entry: [`log`] writes it to disk, [`peer`]
 //! sends it to the other members, and [`apply`] applies it. A member that is too far behind gets a [`snapshot`]. Three
 //! modules are used everywhere: [`type_config`] defines openraft's types, [`wire`] encodes them, and [`fatal`] lists
-//! the reasons for a member to stop itself.
+//! the reasons for a member to stop itself. [`failure`] finds out how its storage has failed.
 //!
 //! What Quorate adds around openraft:
 //!
@@ -35,6 +35,7 @@
 mod apply;
 mod consensus;
 mod describe;
+mod failure;
 mod fatal;
 mod formats;
 pub mod log;
@@ -60,12 +61,13 @@ pub use consensus::read_index::ReadFailure;
 pub use consensus::single_member::{last_membership, make_single_member};
 pub use consensus::status::{Role, Status};
 pub use describe::account_with_log;
+pub use failure::{Stopped, failure_behind};
 pub use fatal::FatalError;
 pub use formats::check_formats;
 pub use peer::address_book::AddressBook;
 pub use peer::dialler::GREETING_TIMEOUT;
 pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
-pub use peer::hashes::HashUnknown;
+pub use peer::hashes::{HashUnknown, Marks};
 pub use peer::histories::Conflict;
 pub use peer::identity::attempt::RestoreAttempt;
 pub use peer::identity::{MemberRegistry, Pins, REMOVED, SelfIdentity};
@@ -86,9 +88,10 @@ pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};
 pub use repair::donor::{Donor, RepairStatus};
 pub use repair::fetch::{others_have_quorum, state_donors};
+pub use repair::fetched::discard_fetched;
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};
 pub use repair::offline::{Rescued, rescue};
-pub use repair::survey::{Survey, state_damage};
+pub use repair::survey::{Survey, has_served, state_damage};
 pub use snapshot::channel::PeerConnection;
 pub use snapshot::rate_limit::RateLimit;
 pub use snapshot::snapshots::Snapshots;

@@ -29,7 +29,7 @@ const MEMBERSHIP_FORMAT_VERSION: u8 = 1;
 
 const BLANK: u8 = 0xf0;
 pub(crate) const MEMBERSHIP: u8 = 0xf1;
-const COMMANDS_MAX: u8 = 0x7f;
+pub(crate) const COMMANDS_MAX: u8 = 0x7f;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {

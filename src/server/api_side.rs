@@ -14,7 +14,7 @@ use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_base::types::{HexId, NodeId};
 use quorate_node::{
-    ArchiveTask, Availability, BackgroundTasks, Node, NodeError, Running, conflict_text,
+    ArchiveTask, Availability, BackgroundTasks, Deployment, Node, NodeError, Running, conflict_text,
 };
 use quorate_store::state_machine::command::{Caller, Command, MemberAttributes};
 use std::future::pending;
@@ -103,7 +103,8 @@ impl<'a> ApiSide<'a> {
         let background = BackgroundTasks::new(node.clone(), config, env)
             .context("cannot start the background tasks")?;
         tasks.spawn(background.run());
-        if config.stateful_set.is_some() {
+        let set = Deployment::of(config).stateful_set();
+        if set.is_some() {
             tasks.spawn(follow_set(config.clone(), node.clone(), env.clone()));
         }
         front
@@ -140,7 +141,7 @@ impl<'a> ApiSide<'a> {
             }
             _ => front.close(node).await,
         }
-        if let Some(set) = config.stateful_set.as_ref().filter(|_| !*over.borrow())
+        if let Some(set) = set.filter(|_| !*over.borrow())
             && stateful_set::leave_if_unwanted(set, node, env).await
         {
             drop(timeout(REMOVAL_TIMEOUT, over.wait_for(|over| *over)).await);
@@ -159,7 +160,7 @@ impl<'a> ApiSide<'a> {
         let (mut before, mut shows_data) = (Availability::Starting, false);
         let (advise, size_advice) = watch::channel(None);
         let mut advisor = JoinSet::new();
-        if self.config.stateful_set.is_some() {
+        if Deployment::of(self.config).stateful_set().is_some() {
             let (config, env) = (self.config.clone(), self.env.clone());
             // If this fails, so does `follow_set`, which logs the reason.
             advisor.spawn(stateful_set::advise_on_size(
@@ -182,7 +183,11 @@ impl<'a> ApiSide<'a> {
             }
             match shows_data {
                 _ if is_protected && node.availability.detour().is_some() => {
-                    front.open_for_detour(&self.service, &self.site);
+                    front.open_to_all(&self.service, &self.site);
+                }
+                // No other member would answer the clients that `show_data` keeps waiting.
+                true if node.replica.is_stuck() && node.replica.members().len() == 1 => {
+                    front.open_to_all(&self.service, &self.site);
                 }
                 true => front.show_data(&self.service, &self.site),
                 false => front.show_progress(&self.site),
@@ -280,6 +285,9 @@ impl<'a> ApiSide<'a> {
 
 /// Describes what a starting member is waiting for after consensus has started.
 fn stage(node: &Node) -> String {
+    if node.replica.is_stuck() {
+        return "its state is damaged, so it cannot apply the next entry".to_owned();
+    }
     let status = node.replica.raft_status();
     if status.leader.is_none() {
         return "waiting for a quorum".to_owned();

@@ -126,8 +126,8 @@ impl Front {
         self.set(service, site, Admission::GoOnly);
     }
 
-    /// Admits all clients before the member has started, because a peer takes their calls.
-    pub(super) fn open_for_detour(&self, service: &EtcdService, site: &Site) {
+    /// Admits all clients before the member has started, because a peer takes their calls, or waiting wouldn't help.
+    pub(super) fn open_to_all(&self, service: &EtcdService, site: &Site) {
         self.set(service, site, Admission::All);
     }
 

@@ -7,6 +7,7 @@ use std::fmt;
 
 /// Every mark in the product, in alphabetical order.
 pub const MARKS: &[&str] = &[
+    "applying-stops-at-damage",
     "archive-base-expired",
     "archive-base-uploaded",
     "archive-needs-base",
@@ -68,6 +69,7 @@ pub const MARKS: &[&str] = &[
     "stalled-leader-hands-over",
     "start-with-compactions-paused",
     "start-without-hard-links",
+    "state-copied-while-voting",
     "undo-retention-enabled",
     "vote-waits-for-longer-log",
     "write-acknowledged-before-apply",

@@ -123,6 +123,10 @@ impl AvailabilityWatch {
     fn refusal(&self, state: Availability) -> NodeError {
         match state {
             Relaying => self.relay_cause(),
+            // No other member can take the call, and waiting won't help.
+            _ if self.replica.consensus.is_stuck() && self.replica.members().len() == 1 => {
+                NodeError::Corrupt
+            }
             Starting | Stranded | Serving | CutOff => NodeError::NoQuorum,
         }
     }

@@ -9,14 +9,13 @@
 //! writes, because any client could have read wrong data from that member. The member replaces its state
 //! (`lifecycle/divergence`), and an operator disarms the alarm.
 
-use crate::majority::{Agreement, HASH_TIMEOUT, agreement};
+use crate::majority::{Agreement, HASH_TIMEOUT, Opinions, agreement};
 use crate::{Node, NodeError};
 use futures_util::future::join_all;
 use quorate_base::mark::reached;
-use quorate_base::types::{HexId, NodeId, Position, Revision};
+use quorate_base::types::{HexId, NodeId, Revision};
 use quorate_raft::{HashUnknown, MemberNode};
 use quorate_store::mvcc::hash::deep_hash::DeepHash;
-use quorate_store::mvcc::hash::digest::Mark;
 use quorate_store::mvcc::{Alarm, AlarmKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -100,26 +99,13 @@ impl Check<'_> {
         voters.map(|member| member.id).collect()
     }
 
+    async fn opinions(&self) -> Opinions {
+        let (replica, links) = (&self.node.replica, &self.node.membership.links);
+        Opinions::gather(&replica.store(), links, &replica.others(), self.time_limit).await
+    }
+
     async fn compare_marks(&self) -> Agreement {
-        let others = self.node.replica.others();
-        let asked = others.iter().map(async |(id, member)| {
-            let asked = self.node.membership.links.marks_of(*id, member);
-            let marks = match timeout(self.time_limit, asked).await {
-                Ok(Ok(marks)) => marks,
-                Ok(Err(error)) => {
-                    tracing::debug!(peer = %HexId(*id), %error, "cannot fetch hashes from member");
-                    Vec::new()
-                }
-                Err(_) => Vec::new(),
-            };
-            (*id, marks)
-        });
-        let mut reported = join_all(asked).await;
-        reported.push((
-            self.node.replica.identity.member_id,
-            self.node.replica.store().marks(),
-        ));
-        judge_marks(&reported, &self.voters())
+        judge_marks(&self.opinions().await, &self.voters())
     }
 
     async fn compare_rows(&self) -> Result<Agreement, NodeError> {
@@ -141,7 +127,8 @@ impl Check<'_> {
                 }
             }
         }
-        Ok(agreement(&reported, &self.voters()))
+        let sources = self.opinions().await.sources;
+        Ok(agreement(&reported, &self.voters(), &sources))
     }
 
     /// Fetches another member's hash at `revision`, retrying until it has applied that far.
@@ -189,18 +176,12 @@ impl Check<'_> {
 }
 
 /// Compares the members' digest samples at each log position that they have in common.
-fn judge_marks(reported: &[(NodeId, Vec<Mark>)], voters: &BTreeSet<NodeId>) -> Agreement {
-    let mut places: BTreeMap<Position, BTreeMap<NodeId, u64>> = BTreeMap::new();
-    for (id, marks) in reported {
-        for mark in marks {
-            places.entry(mark.at).or_default().insert(*id, mark.hash);
-        }
-    }
+fn judge_marks(opinions: &Opinions, voters: &BTreeSet<NodeId>) -> Agreement {
     // Check the newest position first, but continue after a tie. A position that few members have sampled may have no
     // majority, while an older one does.
     let mut judged = Agreement::Unanimous;
-    for hashes in places.values().rev() {
-        match agreement(hashes, voters) {
+    for hashes in opinions.places.values().rev() {
+        match agreement(hashes, voters, &opinions.sources) {
             Agreement::Unanimous => {}
             Agreement::Split => judged = Agreement::Split,
             outliers @ Agreement::Outliers(_) => return outliers,
@@ -212,8 +193,11 @@ fn judge_marks(reported: &[(NodeId, Vec<Mark>)], voters: &BTreeSet<NodeId>) -> A
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_base::types::Position;
+    use quorate_raft::Marks;
+    use quorate_store::mvcc::hash::digest::Mark;
 
-    fn marks(hashes: &[(u64, u64)]) -> Vec<Mark> {
+    fn marks(hashes: &[(u64, u64)]) -> Marks {
         let mark = |(index, hash): &(u64, u64)| Mark {
             at: Position {
                 term: 1,
@@ -221,7 +205,10 @@ mod tests {
             },
             hash: *hash,
         };
-        hashes.iter().map(mark).collect()
+        Marks {
+            marks: hashes.iter().map(mark).collect(),
+            copy_of: None,
+        }
     }
 
     #[test]
@@ -258,7 +245,7 @@ mod tests {
                 (2, marks(&[(64, 5), (128, 6), (140, 9)])),
                 (3, marks(third)),
             ];
-            judge_marks(&reported, &(1..=3).collect())
+            judge_marks(&Opinions::of(reported.into_iter()), &(1..=3).collect())
         };
         assert_eq!(reported(&[]), Agreement::Unanimous);
         assert_eq!(

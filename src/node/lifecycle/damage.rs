@@ -5,8 +5,9 @@ use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Clock, Disk, Env};
 use quorate_base::mark::reached;
 use quorate_proto::peer::RepairReport;
-use quorate_raft::{Pins, RepairStatus, StateDir};
+use quorate_raft::{Pins, RepairStatus, StateDir, failure_behind};
 use quorate_store::state_machine::StateOptions;
+use quorate_store::storage::Failure;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::PathBuf;
@@ -23,16 +24,12 @@ const TEXT_CHARS_MAX: usize = 200;
 #[error("{0}")]
 pub(super) struct Damaged(pub(super) String);
 
-/// Returns what is damaged, if that is why the member has failed.
-pub(super) fn behind(error: &anyhow::Error) -> Option<String> {
-    // openraft and RocksDB keep only the text of a cause.
-    let text = format!("{error:#}");
-    let signs = [
-        "Corruption: ",
-        "is damaged at offset",
-        "state on disk is damaged",
-    ];
-    (error.is::<Damaged>() || signs.iter().any(|it| text.contains(it))).then_some(text)
+/// How the member's storage has failed, if that is the cause of `error`.
+pub(super) fn behind(error: &anyhow::Error) -> Option<Failure> {
+    match error.is::<Damaged>() {
+        true => Some(Failure::Unreadable),
+        false => error.chain().find_map(failure_behind),
+    }
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -176,7 +176,7 @@ impl DataDir {
     }
 
     /// The error for a directory that has files of two.
-    pub(super) fn mixed(&self, found: &str) -> anyhow::Error {
+    fn mixed(&self, found: &str) -> anyhow::Error {
         anyhow::anyhow!(
             "two data directories were mixed: {} has {found}; copying one over another doesn't replace it, so move it aside, \
              and put only one of them in its place",
@@ -424,7 +424,12 @@ fn other_owners(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> 
 
 /// What shows that another directory was copied over this one, or this one over another.
 pub fn mixture(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> Option<String> {
-    let other = other_owners(disk, member_dir, identity).pop()?;
+    let Some(other) = other_owners(disk, member_dir, identity).pop() else {
+        // Released data has no file that names its owner.
+        let is_unstarted = identity.origin != 0 && !identity.bootstrapped;
+        return (is_unstarted && quorate_raft::has_served(disk, member_dir))
+            .then(|| "a restored backup, and the log of a member that has already run".to_owned());
+    };
     Some(format!(
         "the identity of directory {}, and the file {other} from another",
         HexId(identity.incarnation)

@@ -3,14 +3,13 @@
 
 use super::initial_check;
 use super::scrub::Scrubber;
-use crate::majority::{Agreement, agreement};
-use futures_util::future::join_all;
-use quorate_base::types::{NodeId, Position};
+use crate::majority::{Agreement, Hashes, Opinions, Sources, agreement};
+use quorate_base::types::NodeId;
 use quorate_raft::MemberNode;
 use quorate_store::mvcc::AlarmKind;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The data directory in `member` that holds a replaced state until the alarm is disarmed.
 pub(super) const ASIDE: &str = "diverged";
@@ -19,8 +18,7 @@ const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MARKS_TIMEOUT: Duration = Duration::from_secs(3);
 /// A comparison can read all data on every member, so the pauses between them grow to this.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
-
-type Hashes = BTreeMap<NodeId, u64>;
+const CONFIRM_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Scrubber {
     /// Returns once this member's state should be replaced.
@@ -61,47 +59,43 @@ impl Scrubber {
     }
 
     async fn differing_majority(&self) -> Option<BTreeSet<NodeId>> {
-        let (me, membership) = (
-            self.links.me().node,
-            self.consensus.effective_membership().membership,
-        );
-        let members = Vec::from_iter(membership.nodes().map(|(id, it)| (*id, it.clone())));
-        let against =
-            |hashes: &Hashes| majority_against(me, hashes, &membership.voter_ids().collect());
-        if let Some(majority) = self.marks(&members).await.values().rev().find_map(against) {
+        let (me, (members, voters)) = (self.links.me().node, self.members());
+        let store = self.consensus.store().load_full();
+        let opinions = Opinions::gather(&store, &self.links, &members, MARKS_TIMEOUT).await;
+        let against = |hashes: &Hashes| majority_against(me, hashes, &voters, &opinions.sources);
+        if let Some(majority) = opinions.places.values().rev().find_map(against) {
             return Some(majority);
         }
-        let store = self.consensus.store().load_full();
-        against(
-            &initial_check::hashes(store, &members, &self.links, &self.worker)
-                .await
-                .ok()?,
-        )
+        let hashes = initial_check::hashes(store, &members, &self.links, &self.worker);
+        against(&hashes.await.ok()?)
     }
 
-    async fn marks(&self, members: &[(NodeId, MemberNode)]) -> BTreeMap<Position, Hashes> {
-        let mut asked = Vec::new();
-        for (id, member) in members {
-            asked.push(async move {
-                if *id == self.links.me().node {
-                    return Some((*id, self.consensus.store().load().marks()));
-                }
-                Some((
-                    *id,
-                    timeout(MARKS_TIMEOUT, self.links.marks_of(*id, member))
-                        .await
-                        .ok()?
-                        .ok()?,
-                ))
-            });
-        }
-        let mut places = BTreeMap::<_, Hashes>::new();
-        for (id, marks) in join_all(asked).await.into_iter().flatten() {
-            for mark in marks {
-                places.entry(mark.at).or_default().insert(id, mark.hash);
+    /// Lets a copied state count as an opinion of its own, once it is confirmed. Runs until it is dropped.
+    pub(super) async fn confirm_copy(&self) {
+        let (mut pause, mut seen) = (ALARM_CHECK_INTERVAL, None);
+        loop {
+            sleep(pause).await;
+            let copy = || (self.pins.copy_of(), self.consensus.snapshots_installed());
+            // A snapshot's source is recorded just before it is installed, so wait one more turn.
+            if seen.replace(copy()) != Some(copy()) || self.pins.copy_of().is_none() {
+                pause = ALARM_CHECK_INTERVAL;
+                continue;
             }
+            let ((members, voters), store) = (self.members(), self.consensus.store().load_full());
+            let opinions = Opinions::gather(&store, &self.links, &members, MARKS_TIMEOUT).await;
+            if opinions.confirm(self.links.me().node, &voters) && seen == Some(copy()) {
+                // After a failure, the next turn tries again.
+                self.pins.set_copy_of(None).await.ok();
+            }
+            pause = CONFIRM_PAUSE_MAX.min(2 * pause);
         }
-        places
+    }
+
+    /// All members, and the voters.
+    fn members(&self) -> (Vec<(NodeId, MemberNode)>, BTreeSet<NodeId>) {
+        let membership = self.consensus.effective_membership().membership;
+        let members = membership.nodes().map(|(id, it)| (*id, it.clone()));
+        (members.collect(), membership.voter_ids().collect())
     }
 }
 
@@ -110,8 +104,9 @@ fn majority_against(
     me: NodeId,
     hashes: &Hashes,
     voters: &BTreeSet<NodeId>,
+    sources: &Sources,
 ) -> Option<BTreeSet<NodeId>> {
-    match agreement(hashes, voters) {
+    match agreement(hashes, voters, sources) {
         Agreement::Outliers(outliers) if outliers.contains(&me) => Some(
             hashes
                 .keys()
@@ -134,6 +129,7 @@ mod tests {
                 1,
                 &(1..).zip(hashes.iter().copied()).collect(),
                 &(1..=5).collect(),
+                &Sources::new(),
             )
         };
         assert_eq!(against(&[8, 7, 9, 7, 7]), Some([2, 4, 5].into()));

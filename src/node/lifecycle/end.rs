@@ -6,11 +6,13 @@ use super::data_dir::DataDir;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;
 use super::removal::{self, Dismissal};
+use crate::Deployment;
 use crate::membership::hand_over;
 use quorate_base::config::Config;
 use quorate_base::env::LostFile;
 use quorate_base::mark::reached;
-use quorate_raft::{Consensus, FatalError, Links, REMOVED};
+use quorate_raft::{Consensus, FatalError, Links, REMOVED, Stopped};
+use quorate_store::storage::Failure;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
@@ -36,7 +38,7 @@ pub(super) enum End {
     Duplicate(String),
     /// Another member's message or the disk revealed a problem.
     Halted(FatalError),
-    Fatal(String),
+    Fatal(Stopped),
     /// Another program has deleted, replaced or truncated files.
     Lost(Loss),
     /// A restored cluster has replaced this one.
@@ -63,7 +65,7 @@ impl End {
             Some(halt) = halted.recv() => Self::Halted(halt),
             end = outdated => end,
             reason = consensus.stopped() => Self::Fatal(reason),
-            Err(reason) = claim_own_id(consensus, links) => Self::Fatal(reason.to_string()),
+            Err(reason) = claim_own_id(consensus, links) => Self::Fatal(Stopped { reason: reason.to_string(), failure: None }),
             dismissal = removal::wait_for_dismissal(consensus, links) => match dismissal {
                 Dismissal::Removed => Self::Removed,
                 Dismissal::Duplicate(reason) => Self::Duplicate(reason),
@@ -97,12 +99,11 @@ impl End {
             Self::Duplicate(reason) => {
                 anyhow::bail!("this member had to stop: {reason}")
             }
-            // openraft keeps only the text of the cause.
-            Self::Fatal(reason) if reason.contains("No space left on device") => anyhow::bail!(
+            Self::Fatal(reason) if reason.failure == Some(Failure::FullDisk) => anyhow::bail!(
                 "the disk is full; start this member again, then add space, or delete keys and compact \
                  (consensus had to stop: {reason})"
             ),
-            Self::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
+            Self::Fatal(reason) => Err(anyhow::Error::new(reason).context("consensus had to stop")),
             Self::Superseded => Ok(Ended::StartAgain("its data was superseded".to_owned())),
             Self::Asked | Self::Removed => closed.map(|()| Ended::Stopped),
         }
@@ -129,10 +130,9 @@ impl End {
                 }
             }
             Self::Removed => {
-                match config.stateful_set {
-                    // A pod clears its own data directory if it starts again.
-                    Some(_) => tracing::info!("{REMOVED}"),
-                    None => {
+                match Deployment::of(config).clears_removed_data() {
+                    true => tracing::info!("{REMOVED}"),
+                    false => {
                         tracing::error!("{REMOVED}");
                         tracing::error!(
                             data_dir = %config.data_dir.display(),

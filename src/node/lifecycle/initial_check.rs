@@ -3,7 +3,7 @@
 //!
 //! The majority of the compared members is taken to be correct. If there is no majority, the member does not start.
 
-use crate::majority::{Agreement, HASH_TIMEOUT, agreement};
+use crate::majority::{Agreement, HASH_TIMEOUT, Sources, agreement};
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
 use quorate_base::env::Worker;
@@ -26,7 +26,11 @@ pub(super) async fn check(
 ) -> anyhow::Result<()> {
     let me = links.me().node;
     let reported = hashes(store, members, links, hasher).await?;
-    match agreement(&reported, &reported.keys().copied().collect()) {
+    match agreement(
+        &reported,
+        &reported.keys().copied().collect(),
+        &Sources::new(),
+    ) {
         Agreement::Outliers(outliers) if !outliers.contains(&me) => {
             let outliers: Vec<String> = outliers
                 .into_iter()

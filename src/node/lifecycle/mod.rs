@@ -16,7 +16,8 @@
 //! | [`migration`] | raises the directory's format after an upgrade |
 //! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
-//! | [`divergence`] | confirms that this member differs from the majority |
+//! | [`repair_time`] [`recovery`] | when a running member stops for a repair; what follows a failure |
+//! | [`divergence`] | confirms that this member differs from the majority, or that its copied state is right |
 //! | [`state`] | opens the state and its snapshots |
 //! | [`commit_mark`] | how much of the log a member can replay without a leader |
 //! | [`file_system`] | tries the features of the file system |
@@ -52,8 +53,10 @@ mod own_history;
 mod peer_port;
 mod peers;
 mod progress;
+mod recovery;
 mod removal;
 mod repair;
+mod repair_time;
 mod rescue;
 mod restored;
 mod run;

@@ -9,6 +9,7 @@ use crate::upkeep::Ballast;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
 use quorate_base::mark::reached;
+use quorate_store::storage::Failure;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -36,8 +37,8 @@ pub(super) async fn run(
     let saved = loop {
         let (watch, mut data_dir) = (watch.clone(), data_dir.clone());
         match worker.run(move || save(&watch, &mut data_dir)).await? {
-            // People delete files when a disk is full. Exiting would close the only copies. RocksDB reports only a text.
-            Err(error) if format!("{error:#}").contains("No space left on device") => {
+            // People delete files when a disk is full. Exiting would close the only copies.
+            Err(error) if Failure::of_text(&format!("{error:#}")) == Failure::FullDisk => {
                 tracing::error!(
                     "free up disk space so that this member can save its data; stopping it now loses that data"
                 );

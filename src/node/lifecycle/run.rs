@@ -1,7 +1,6 @@
 //! A member's lifecycle on Raft's runtime, in order: open the directory and the state, check that it can vote, start
 //! consensus, run until stopped, and close.
 
-use super::bootstrap::ClusterExists;
 use super::damage::{self, Damaged, Journal};
 use super::data_dir::DataDir;
 use super::dir_watch::DirWatch;
@@ -9,6 +8,7 @@ use super::end::{End, Ended};
 use super::newer_data::{ArchiveCheck, Files, Lookout};
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
+use super::recovery::Recovery;
 use super::repair::Repair;
 use super::scrub::Scrubber;
 use super::start_mode::{StartMode, Startup};
@@ -17,21 +17,22 @@ use super::{
     commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration,
     new_address, own_history, rescue,
 };
+use crate::Deployment;
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
 use crate::upkeep::{Ballast, Compactor, Housekeeping, LogLimits, raise_when_supported};
 use anyhow::Context;
 use quorate_base::config::Config;
-use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::memory::{Budget, Memory};
 use quorate_base::types::Position;
-use quorate_raft::log::{LogError, LogOptions, SegmentedLog};
+use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
     Applier, Consensus, FatalError, Lane, Links, Locator, Parts, PeerService, SelfIdentity,
     Snapshots, Timers, Workers, last_membership, members_of, probe,
 };
-use quorate_store::state_machine::{StateMachine, codec};
+use quorate_store::state_machine::StateMachine;
+use quorate_store::storage::Failure;
 use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,10 +109,16 @@ pub async fn run(
         };
         return Box::pin(repair.run(listeners, stop)).await;
     }
+    let recovery = Recovery {
+        journal,
+        env: env.clone(),
+        progress: progress.clone(),
+        stop: stop.clone(),
+    };
     let member = OpenMember::open(config, env, startup, &mut data_dir, peers, progress, stop);
     let member = match member {
         Ok(member) => member,
-        Err(error) => return recover(error, &mut data_dir, &journal),
+        Err(error) => return recovery.after(error, &mut data_dir).await,
     };
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
@@ -123,7 +130,7 @@ pub async fn run(
     over.send_replace(true);
     if outcome
         .as_ref()
-        .is_err_and(|it| damage::behind(it).is_some())
+        .is_err_and(|it| damage::behind(it).is_some_and(Failure::is_damage))
     {
         // A failing disk often stalls too. Exiting wouldn't end the stall, and nothing may restart this process.
         let log = log.clone();
@@ -134,9 +141,9 @@ pub async fn run(
     let close_log = timeout(CLOSE_TIMEOUT, closer.run(move || log.close()));
     let released = timeout(CLOSE_TIMEOUT, in_use.closed());
     let (closed, released) = tokio::join!(close_log, released);
-    let outcome = match closed {
-        Ok(_) => outcome.or_else(|error| recover(error, &mut data_dir, &journal)),
-        Err(_) => outcome,
+    let outcome = match (outcome, &closed) {
+        (Err(error), Ok(_)) => recovery.after(error, &mut data_dir).await,
+        (outcome, _) => outcome,
     };
     drop(data_dir);
     match outcome? {
@@ -181,32 +188,6 @@ fn open_directory(
         .pins
         .set_may_found(matches!(start_mode, StartMode::RestoredByHand(_)));
     Ok((data_dir, peers))
-}
-
-/// Finds a way to go on after `error`, or returns it. If damage has caused it, this marks the directory for a repair.
-fn recover(
-    error: anyhow::Error,
-    data_dir: &mut DataDir,
-    journal: &Journal,
-) -> anyhow::Result<Ended> {
-    data_dir.refresh();
-    let Some(damage) = damage::behind(&error).filter(|_| data_dir.identity.bootstrapped) else {
-        return error.downcast::<ClusterExists>().map(Ended::ClusterExists);
-    };
-    tracing::error!(damage, "this member's files need a repair");
-    match data_dir.mark_damaged(Some(journal.shorten(&damage))) {
-        Ok(()) => Ok(Ended::StartAgain(damage)),
-        Err(unmarked) => Err(error.context(format!("cannot begin a repair ({unmarked})"))),
-    }
-}
-
-/// Whether the log has more than an interrupted first start can leave, which is a vote and blank entries.
-fn has_served(log: &SegmentedLog) -> bool {
-    let entries = log.read(1, u64::MAX, 1 << 20).unwrap_or_default();
-    log.state().purged.is_some_and(|it| it.index > 0)
-        || entries
-            .into_iter()
-            .any(|it| codec::decode_batch(it.payload).is_ok())
 }
 
 /// Runs `work`. Returns `None` if the member is asked to stop first.
@@ -261,21 +242,8 @@ impl OpenMember {
         }
         let mut log_options = LogOptions::default();
         log_options.cache_bytes = budget.buffer(log_options.cache_bytes);
-        let log = SegmentedLog::open(&log_dir, &env.disk, &env.threads, log_options).map_err(
-            |error| match &error {
-                LogError::Io {
-                    action: "read",
-                    source,
-                    ..
-                } if is_damage(source) => Damaged(format!("{error}: {source}")).into(),
-                _ => anyhow::Error::new(error).context("cannot open the Raft log"),
-            },
-        )?;
-        if data_dir.identity.origin != 0 && !data_dir.identity.bootstrapped && has_served(&log) {
-            return Err(
-                data_dir.mixed("a restored backup, and the log of a member that has already run")
-            );
-        }
+        let log = SegmentedLog::open(&log_dir, &env.disk, &env.threads, log_options)
+            .context("cannot open the Raft log")?;
         data_dir.reassign(me.cluster, me.node, !log.is_pristine())?;
         if log.is_pristine() && data_dir.identity.bootstrapped {
             // Without this mark, the new, empty log would pass for a whole one.
@@ -326,7 +294,9 @@ impl OpenMember {
         let hub = Arc::new(Hub::within(&self.memory));
         let snapshots = state.snapshots.clone();
         let mark = data_dir.member_dir.join(commit_mark::FILE);
-        let committed = commit_mark::read(self.env.disk.as_ref(), &mark);
+        // A member with a damaged state replays once it runs, because it can then stop at an entry that it can't apply.
+        let committed = commit_mark::read(self.env.disk.as_ref(), &mark)
+            .filter(|_| must_force || !self.progress.lacks_copy());
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
         self.keep_notes(&mut tasks, data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
@@ -661,12 +631,11 @@ impl OpenMember {
             snapshot_entries,
             log_limits,
             halt,
-            self.progress
-                .lacks_copy()
-                .then(|| peers.donor().status.clone()),
+            peers.donor().status.clone(),
         );
         tasks.spawn(housekeeping.run());
-        let (links, is_pod) = (self.peers.links.clone(), self.config.stateful_set.is_some());
+        let is_pod = Deployment::of(&self.config).stateful_set().is_some();
+        let links = self.peers.links.clone();
         tasks.spawn(lost_quorum::log_when_lost(consensus.clone(), links, is_pod));
         let lanes = &[Lane::Control, Lane::Entries];
         tasks.spawn(self.peers.links.clone().keep_open(lanes));

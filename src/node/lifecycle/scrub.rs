@@ -3,6 +3,7 @@
 use super::damage::Journal;
 use super::data_dir::DataDir;
 use super::progress::Progress;
+use super::repair_time::{self, Quorum, Remedy};
 use quorate_base::env::disk::free_bytes_min;
 use quorate_base::env::{Disk, Worker};
 use quorate_base::mark::reached;
@@ -29,6 +30,7 @@ const PIECE_BYTES: usize = 128 << 10;
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
+const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Repairs leave the member's report a day after they were made.
@@ -56,12 +58,12 @@ impl Scrubber {
             damage = self.repairable_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
             damage = self.archived_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
             damage = self.divergence() => drop(halt.try_send(FatalError::Damaged(damage))),
-            _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly()) } => {}
+            _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly(), self.confirm_copy()) } => {}
         }
     }
 
-    /// Also covers damage that was found while sending a copy. Stopping for a damaged state helps only if there is a copy,
-    /// but a stop flushes the state, which makes the older part of the log unnecessary.
+    /// Also covers damage that a read, a write or a transfer has met. Stopping for a damaged state helps only if there is a
+    /// copy, but a stop flushes the state, which makes the older part of the log unnecessary.
     async fn repairable_damage(&self) -> String {
         // If a repair has already given up on this damage, the member's own files aren't enough.
         let mut examined = match self.progress.lacks_copy() {
@@ -69,21 +71,69 @@ impl Scrubber {
             false => String::new(),
         };
         loop {
-            sleep(DONOR_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
+            sleep(DAMAGE_CHECK_INTERVAL).await;
             let report = self.status.lock().clone();
             let (log, state) = (report.log_damage, report.state_damage);
-            if state.is_empty() && !log.is_empty() {
-                return log;
-            }
-            if state.is_empty() {
+            if !self.is_met() && self.progress.repair_pause().is_some() {
                 continue;
             }
-            let is_new = std::mem::replace(&mut examined, state.clone()) != state;
-            if !self.donors().await.is_empty()
-                || (is_new && log.is_empty() && self.can_replay().await)
-            {
-                return state;
+            if state.is_empty() {
+                if !log.is_empty() && self.is_due(Remedy::Known) {
+                    return log;
+                }
+                continue;
             }
+            if self.is_due(Remedy::Known) {
+                if !self.donors().await.is_empty() {
+                    self.copy_ahead().await;
+                    // Another member may have failed during the copy.
+                    if self.is_due(Remedy::Known) {
+                        return state;
+                    }
+                } else {
+                    let is_new = std::mem::replace(&mut examined, state.clone()) != state;
+                    let remedy = if is_new && log.is_empty() && self.can_replay().await {
+                        Remedy::Known
+                    } else if self.progress.lacks_copy() {
+                        Remedy::Missing
+                    } else {
+                        Remedy::Untried
+                    };
+                    if self.is_due(remedy) {
+                        return state;
+                    }
+                }
+            }
+            sleep(DONOR_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Whether something other than the scrubber has failed because of damage to the state.
+    fn is_met(&self) -> bool {
+        self.consensus.store().load().damage().is_some()
+            || self.snapshots.transfers().damage().is_some()
+    }
+
+    fn is_due(&self, remedy: Remedy) -> bool {
+        let (me, voters) = (self.links.me().node, self.consensus.status().voters);
+        let liveness = self.consensus.peer_liveness();
+        let others = voters
+            .iter()
+            .filter(|it| **it != me && liveness.has_disk_space(**it));
+        let quorum = Quorum {
+            voters: voters.len(),
+            others: others.count(),
+            is_voter: voters.contains(&me),
+        };
+        repair_time::is_due(remedy, self.is_met(), quorum)
+    }
+
+    /// After a failure the repair tries again, with more patience.
+    async fn copy_ahead(&self) {
+        let dir = &self.data_dir.member_dir;
+        let copied = Box::pin(self.consensus.copy_state_ahead(&self.snapshots, dir));
+        if let Err(error) = copied.await {
+            tracing::warn!(%error, "cannot copy a state while this member runs");
         }
     }
 
@@ -110,6 +160,7 @@ impl Scrubber {
             sleep(ARCHIVE_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
             let damage = self.status.lock().state_damage.clone();
             if !damage.is_empty()
+                && self.is_due(Remedy::Known)
                 && self.progress.is_archive_worth_a_stop()
                 && archive(self.links.me(), None).await.is_ok()
             {
@@ -181,7 +232,7 @@ impl Scrubber {
             reached("scrub-finds-damaged-state");
             tracing::error!(
                 damage,
-                "the state is damaged, and will be repaired once there is a copy, and room for it"
+                "the state is damaged, and will be repaired once there is a copy, room for it, and a quorum without this member"
             );
         }
         self.with_journal(move |journal| journal.set_unrepaired(&text))

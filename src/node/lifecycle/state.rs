@@ -8,7 +8,7 @@ use quorate_base::env::{Env, process};
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_raft::log::SegmentedLog;
-use quorate_raft::{Snapshots, StateDir, state_damage};
+use quorate_raft::{Snapshots, StateDir, discard_fetched, state_damage};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use quorate_store::storage::{BackgroundWork, COMPACTION_BYTES_MAX, StateFile};
 use std::io::ErrorKind;
@@ -51,6 +51,8 @@ impl State {
                 current.display()
             )));
         }
+        discard_fetched(env.disk.as_ref(), member_dir)
+            .context("cannot remove an unused copy of the state")?;
         let snapshots = open_snapshots(env, member_dir)?;
         if !snapshots.is_label_true() {
             snapshots

@@ -3,6 +3,7 @@
 
 use super::log_purge::{LogLimits, LogPurge};
 use super::stalled_leader::StalledLeader;
+use crate::membership::hand_over;
 use quorate_raft::{Consensus, FatalError, RepairStatus, Snapshots, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -28,8 +29,8 @@ pub(crate) struct Housekeeping {
     stalled_leader: StalledLeader,
     catch_up: CatchUp,
     halt: mpsc::Sender<FatalError>,
-    /// Set if a repair has just found no copy. Bad checksums are then only reported here, and the scrubber waits for one.
-    unrepaired: Option<RepairStatus>,
+    /// Unreadable rows are reported here, and the scrubber decides when to repair them.
+    repairs: RepairStatus,
 }
 
 /// The log's position when the last snapshot was requested.
@@ -46,7 +47,7 @@ impl Housekeeping {
         snapshot_entries: u64,
         log_limits: LogLimits,
         halt: mpsc::Sender<FatalError>,
-        unrepaired: Option<RepairStatus>,
+        repairs: RepairStatus,
     ) -> Self {
         let status = consensus.status();
         let index = status.snapshot.map_or(0, |at| at.index);
@@ -65,7 +66,7 @@ impl Housekeeping {
             stalled_leader: StalledLeader::new(TICK),
             catch_up: CatchUp::default(),
             halt,
-            unrepaired,
+            repairs,
         }
     }
 
@@ -91,6 +92,9 @@ impl Housekeeping {
             .purge(&self.consensus, self.snapshots.transfers(), &status)
             .await?;
         self.watch_store();
+        if self.consensus.is_stuck() {
+            hand_over(&self.consensus).await;
+        }
         self.count_keys_when_caught_up(&status);
         Ok(())
     }
@@ -112,23 +116,17 @@ impl Housekeeping {
     /// RocksDB blocks writers when four memtables are waiting to be flushed, so applying moves off Raft's thread well
     /// before that.
     ///
-    /// Unreadable rows stop the member for a repair, because it could give wrong responses without them.
+    /// Rows that contradict each other stop the member at once, because any of its responses could be wrong.
     fn watch_store(&self) {
         let store = self.consensus.store().load();
         let damage = store.damage().map(str::to_owned);
-        // A bad checksum only fails the reads that meet it, unlike rows that contradict each other.
-        let is_contained = damage.as_ref().is_none_or(|it| it.contains("Corruption: "));
         if let Some(damage) = damage.or_else(|| self.snapshots.transfers().damage()) {
-            match self
-                .unrepaired
-                .as_ref()
-                .filter(|_| is_contained)
-                .map(RepairStatus::lock)
-            {
-                Some(mut report) if report.state_damage.is_empty() => report.state_damage = damage,
-                Some(_) => {}
+            let mut report = self.repairs.lock();
+            if store.is_inconsistent() {
                 // The channel has one slot. If it is full, the process is already stopping.
-                None => drop(self.halt.try_send(FatalError::Damaged(damage))),
+                self.halt.try_send(FatalError::Damaged(damage)).ok();
+            } else if report.state_damage.is_empty() {
+                report.state_damage = damage;
             }
         }
         let sizes = store.sizes();

@@ -8,9 +8,11 @@
 use super::audience::Audiences;
 use super::backlog::Backlog;
 use super::key_counter::KeyCounter;
+use super::phase::{ApplyPhase, Applying};
 use super::proposals::{Fate, Proposals};
 use super::slow_apply;
 use super::state_dir::StateDir;
+use crate::failure::{FirstFailure, failure_behind};
 use crate::log::{LogEntry, SegmentedLog};
 use crate::snapshot::dir::SnapshotDir;
 use crate::snapshot::snapshots::{Snapshot, Snapshots};
@@ -30,7 +32,8 @@ use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::NodeId;
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::codec::is_puts_only;
-use quorate_store::state_machine::{Awaited, Entry as StateEntry, EntryBody, StateMachine};
+use quorate_store::state_machine::{self, Awaited, Entry as StateEntry, EntryBody, StateMachine};
+use quorate_store::storage::Failure;
 use quorate_store::watch::Hub;
 use std::collections::BTreeSet;
 use std::io;
@@ -78,6 +81,8 @@ pub struct Applier {
     store_is_slow: Arc<AtomicBool>,
     slow_applies: Arc<Counter>,
     slow_apply: Duration,
+    applying: Applying,
+    failure: FirstFailure,
 }
 
 impl Applier {
@@ -107,6 +112,8 @@ impl Applier {
             store_is_slow: Arc::default(),
             slow_applies: Arc::default(),
             slow_apply: SLOW_APPLY,
+            applying: Applying::new(),
+            failure: FirstFailure::default(),
         }
     }
 
@@ -117,6 +124,14 @@ impl Applier {
 
     pub(crate) fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
+    }
+
+    pub(crate) fn phase(&self) -> ApplyPhase {
+        self.applying.phase.clone()
+    }
+
+    pub(crate) fn failure(&self) -> FirstFailure {
+        self.failure.clone()
     }
 
     pub(crate) fn proposals(&self) -> Arc<Proposals> {
@@ -173,7 +188,7 @@ impl Applier {
         let tended = self.machine.clone();
         let maintain = move || {
             let mut machine = tended.lock();
-            machine.maintain().map_err(io::Error::other)
+            machine.maintain().map_err(|error| failed(&machine, error))
         };
         let job = move || -> io::Result<bool> {
             let mut machine = machine.lock();
@@ -188,7 +203,7 @@ impl Applier {
                 None => Awaited::No,
             };
             let replies = machine.apply_for(&step, awaited, |events| hub.publish(events));
-            let replies = replies.map_err(io::Error::other)?;
+            let replies = replies.map_err(|error| failed(&machine, error))?;
             // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
             for (at, (responder, mut replies)) in responders.into_iter().zip(replies).enumerate() {
                 for (stamp, part) in own[at].iter().rev() {
@@ -226,8 +241,24 @@ impl Applier {
             self.slow_applies.increment();
             slow_apply::log_warning(took, self.slow_apply, &entries);
         }
+        if let Err(error) = &done {
+            self.failure.note(error);
+            if failure_behind(error) == Some(Failure::Unreadable) {
+                reached("applying-stops-at-damage");
+                self.applying.stay_stuck().await;
+            }
+        }
         done
     }
+}
+
+/// Also records damage that a write has met, or RocksDB's background work before it.
+fn failed(machine: &StateMachine, error: impl Into<state_machine::Error>) -> io::Error {
+    let error = error.into();
+    if let state_machine::Error::State(error) = &error {
+        machine.store().record_damage(error);
+    }
+    io::Error::other(error)
 }
 
 impl Workers {
@@ -314,7 +345,9 @@ impl RaftStateMachine<TypeConfig> for Applier {
         let first = entries.first().map_or(0, |(entry, _)| entry.log_id.index);
         let mut backlog = Backlog::new(&self.log, first..first + entries.len() as u64);
         for (entry, responder) in entries {
-            let entry = backlog.resolve(entry)?;
+            let entry = backlog
+                .resolve(entry)
+                .inspect_err(|it| self.failure.note(it))?;
             let entry = state_entry(entry, &mut members, || members_in(&self.machine.lock()))?;
             bytes += entry.body.bytes().len();
             step.push(entry);

@@ -4,11 +4,13 @@
 //! which directory holds the current state, [`key_counter`] counts its keys in the background, and
 //! [`slow_apply`] logs slow steps. [`backlog`] reads the entries from the log, and [`proposals`]
 //! reports what became of this member's batches. [`audience`] says whose replies a leader builds.
+//! [`phase`] stops applying at damage, and waits for the last entry when the member closes.
 
 pub(super) mod applier;
 pub(super) mod audience;
 pub(super) mod backlog;
 pub(super) mod key_counter;
+pub(super) mod phase;
 pub(super) mod proposals;
 mod slow_apply;
 pub(super) mod state_dir;

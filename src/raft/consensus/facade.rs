@@ -15,7 +15,9 @@ use super::stop_reason;
 use crate::apply::applier::{Applier, SharedStore};
 use crate::apply::audience::{Audience, Audiences, Awaiting};
 use crate::apply::key_counter::KeyCounter;
+use crate::apply::phase::ApplyPhase;
 use crate::apply::proposals::{Proposals, Receipt};
+use crate::failure::{FirstFailure, Stopped};
 use crate::log::SegmentedLog;
 use crate::peer::identity::Pins;
 use crate::peer::links::Links;
@@ -113,6 +115,8 @@ pub(super) struct Inner {
     key_counter: KeyCounter,
     slow_applies: Arc<Counter>,
     stream_resets: StreamResets,
+    phase: ApplyPhase,
+    failure: FirstFailure,
     pub(super) links: Links,
     pub(super) asking_order: AskingOrder,
     pub(super) disk_space: SharedDiskSpace,
@@ -137,13 +141,12 @@ impl Consensus {
             randomness,
             snapshot_entries,
         } = parts;
-        let config = openraft_config::of(timers)
-            .validate()
-            .map_err(io::Error::other)?;
+        let config = openraft_config::of(timers).validate();
+        let config = config.map_err(io::Error::other)?;
         let (store, applied, installs) = (applier.store(), applier.applied(), applier.installs());
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
         let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
-        let audiences = applier.audiences();
+        let (audiences, phase, failure) = (applier.audiences(), applier.phase(), applier.failure());
         let stream_resets = StreamResets::default();
         let vote = log.state().vote;
         let stored_term = vote.map_or(0, |vote| vote.term);
@@ -158,13 +161,14 @@ impl Consensus {
         let (resets, progress) = (stream_resets.clone(), applied.clone());
         let networks =
             PeerNetworks::new(links.clone(), election.clone(), progress, resets, refresher);
-        let log_store = LogStore::new(log.clone(), committed, election.clone());
+        let log_store = LogStore::new(log.clone(), committed, election.clone(), failure.clone());
         let (me, config) = (pins.me().node, Arc::new(config));
         let raft = Raft::new(me, config, networks, log_store, applier);
         let raft = raft.await.map_err(|error| match error {
-            RaftError::Fatal(fatal) => stop_reason::io_error(&fatal),
+            RaftError::Fatal(fatal) => io::Error::other(stop_reason::of(&fatal, failure.get())),
             RaftError::APIError(error) => io::Error::other(error),
         })?;
+        phase.end_replay();
         let inner = Inner {
             raft,
             log,
@@ -177,6 +181,8 @@ impl Consensus {
             key_counter,
             slow_applies,
             stream_resets,
+            phase,
+            failure,
             links,
             asking_order: AskingOrder::default(),
             disk_space: SharedDiskSpace::default(),
@@ -254,6 +260,11 @@ impl Consensus {
         self.inner.key_counter.start();
     }
 
+    /// Whether damage keeps this member from applying its next entry. It still votes, but proposes nothing.
+    pub fn is_stuck(&self) -> bool {
+        self.inner.phase.is_stuck()
+    }
+
     /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.inner.applied.clone()
@@ -286,7 +297,7 @@ impl Consensus {
     /// Proposes a batch as one log entry. `done` runs on Raft's runtime, so it must do nothing but forward the result.
     /// If consensus stops, `done` is dropped without being called. The replies have no pairs without [`Self::await_replies`].
     pub async fn propose(&self, batch: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
-        if self.leads_alone() {
+        if self.leads_alone() || self.is_stuck() {
             return done(Err(ProposeFailure::NotLeader));
         }
         let responder = OnComplete(Box::new(move |result: ClientWriteResult<TypeConfig>| {
@@ -476,12 +487,15 @@ impl Consensus {
 
     /// Waits until consensus stops and returns the reason. It watches openraft's server metrics because, unlike its
     /// other metrics, they don't change with every entry. All metrics channels close together.
-    pub async fn stopped(&self) -> String {
+    pub async fn stopped(&self) -> Stopped {
         let mut alive = self.inner.raft.server_metrics();
         while alive.changed().await.is_ok() {}
         match &self.inner.raft.metrics().borrow_watched().running_state {
-            Err(fatal) => stop_reason::describe(fatal),
-            Ok(()) => "consensus has exited".to_owned(),
+            Err(fatal) => stop_reason::of(fatal, self.inner.failure.get()),
+            Ok(()) => Stopped {
+                reason: "consensus has exited".to_owned(),
+                failure: None,
+            },
         }
     }
 
@@ -495,5 +509,6 @@ impl Consensus {
         if let Err(error) = self.inner.raft.shutdown().await {
             tracing::warn!(%error, "consensus did not stop cleanly");
         }
+        self.inner.phase.close().await;
     }
 }

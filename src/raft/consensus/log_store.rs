@@ -8,6 +8,7 @@
 use super::election::state::ElectionState;
 use super::facade::Consensus;
 use crate::apply::backlog::{self, Backlog};
+use crate::failure::FirstFailure;
 use crate::log::{LogEntry, SegmentedLog, Vote as LogVote};
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id_of, position_of, vote_of};
 use crate::wire::{encode_payload, entry_from_log};
@@ -34,6 +35,7 @@ pub(super) struct LogStore {
     log: SegmentedLog,
     committed: Option<Position>,
     election: Arc<ElectionState>,
+    failure: FirstFailure,
 }
 
 impl LogStore {
@@ -41,17 +43,20 @@ impl LogStore {
         log: SegmentedLog,
         committed: Option<Position>,
         election: Arc<ElectionState>,
+        failure: FirstFailure,
     ) -> Self {
         Self {
             log,
             committed,
             election,
+            failure,
         }
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         self.log
-            .read(from, to, bytes_max)?
+            .read(from, to, bytes_max)
+            .inspect_err(|it| self.failure.note(it))?
             .into_iter()
             .map(entry_from_log)
             .collect()
@@ -161,7 +166,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let index = committed.index.min(last.index);
         let held = self
             .log
-            .read(index, index + 1, 0)?
+            .read(index, index + 1, 0)
+            .inspect_err(|it| self.failure.note(it))?
             .pop()
             .map(|entry| entry.position);
         Ok(held

@@ -1,10 +1,22 @@
 //! Describes openraft's fatal errors without its types.
 
+use crate::failure::Stopped;
 use crate::type_config::TypeConfig;
 use openraft::errors::Fatal;
+use quorate_store::storage::Failure;
 use std::io;
 
-pub(super) fn describe(fatal: &Fatal<TypeConfig>) -> String {
+/// `noted` is what the log or the state reported, before openraft reduced it to a text.
+pub(super) fn of(fatal: &Fatal<TypeConfig>, noted: Option<Failure>) -> Stopped {
+    let reason = describe(fatal);
+    let is_storage = matches!(fatal, Fatal::StorageError(_));
+    Stopped {
+        failure: is_storage.then(|| noted.unwrap_or_else(|| Failure::of_text(&reason))),
+        reason,
+    }
+}
+
+fn describe(fatal: &Fatal<TypeConfig>) -> String {
     match fatal {
         Fatal::StorageError(error) => storage_failure(&error.to_string()),
         Fatal::Panicked => "consensus panicked".to_owned(),
@@ -13,7 +25,7 @@ pub(super) fn describe(fatal: &Fatal<TypeConfig>) -> String {
 }
 
 pub(super) fn io_error(fatal: &Fatal<TypeConfig>) -> io::Error {
-    io::Error::other(describe(fatal))
+    io::Error::other(of(fatal, None))
 }
 
 /// The fields of a storage error are private, so this parses its text: `when VERB SUBJECT: TYPE: CAUSE`.

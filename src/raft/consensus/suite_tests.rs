@@ -47,7 +47,8 @@ impl StoreBuilder<TypeConfig, LogStore, Applier, TempDir> for Builder {
             Arc::default(),
         );
         let election = Arc::new(ElectionState::new(0, std::time::Duration::ZERO));
-        Ok((dir, LogStore::new(log, None, election), applier))
+        let store = LogStore::new(log, None, election, applier.failure());
+        Ok((dir, store, applier))
     }
 }
 

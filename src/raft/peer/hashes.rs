@@ -13,7 +13,16 @@ use quorate_store::mvcc::{Refusal, RequestError, Store};
 use std::sync::Arc;
 use tonic::{Code, Status};
 
-pub(super) fn marks(store: &Store) -> peer::MarksResponse {
+/// The state hashes that a member has recorded at log positions.
+#[derive(Clone, Debug, Default)]
+pub struct Marks {
+    /// Oldest first.
+    pub marks: Vec<Mark>,
+    /// See [`Pins::copy_of`](crate::Pins::copy_of).
+    pub copy_of: Option<NodeId>,
+}
+
+pub(super) fn marks(store: &Store, copy_of: Option<NodeId>) -> peer::MarksResponse {
     let marks = store.marks().into_iter().map(|mark| peer::Mark {
         at: Some(position_to_proto(mark.at)),
         hash: mark.hash,
@@ -21,6 +30,7 @@ pub(super) fn marks(store: &Store) -> peer::MarksResponse {
     peer::MarksResponse {
         marks: marks.collect(),
         format: MARK_FORMAT,
+        copy_of: copy_of.unwrap_or(0),
     }
 }
 
@@ -76,12 +86,7 @@ fn of_another_format() -> HashUnknown {
 }
 
 impl Links {
-    /// The state hashes that a peer has recorded at log positions, oldest first.
-    pub async fn marks_of(
-        &self,
-        node: NodeId,
-        member: &MemberNode,
-    ) -> Result<Vec<Mark>, HashUnknown> {
+    pub async fn marks_of(&self, node: NodeId, member: &MemberNode) -> Result<Marks, HashUnknown> {
         let mut client = self.control_of(node, member)?;
         let answer = client.marks(peer::MarksRequest {}).await?.into_inner();
         if answer.format != MARK_FORMAT {
@@ -94,7 +99,10 @@ impl Links {
                 hash: mark.hash,
             })
         });
-        Ok(marks.collect())
+        Ok(Marks {
+            marks: marks.collect(),
+            copy_of: Some(answer.copy_of).filter(|it| *it != 0),
+        })
     }
 
     /// A hash of every row of a peer's state at a revision.

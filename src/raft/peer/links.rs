@@ -222,7 +222,7 @@ impl Links {
         }
     }
 
-    pub(crate) fn pins(&self) -> &Pins {
+    pub fn pins(&self) -> &Pins {
         &self.inner.pins
     }
 

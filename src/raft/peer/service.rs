@@ -517,6 +517,9 @@ impl Peer for PeerService {
         let last = snapshot.meta.last_log_id.as_ref().map(position_of);
         self.check_snapshot(caller, last, &vote)?;
         consensus.election().renew(&vote);
+        if let Err(error) = self.shared.pins.set_copy_of(Some(caller.node)).await {
+            tracing::warn!(%error, "cannot record where this member's state comes from");
+        }
         let answer = consensus
             .raft()
             .install_full_snapshot(vote, snapshot)
@@ -618,7 +621,10 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::MarksResponse>, Status> {
         self.caller(&request).await?;
         let store = self.consensus()?.store().load_full();
-        Ok(Response::new(hashes::marks(&store)))
+        Ok(Response::new(hashes::marks(
+            &store,
+            self.shared.pins.copy_of(),
+        )))
     }
 
     async fn deep_hash(

@@ -36,6 +36,7 @@ impl Holdings {
             fragments: fragments.collect(),
             state: self.state.map(position_to_proto),
             marks: Some(peer::MarksResponse {
+                copy_of: 0,
                 marks: marks.collect(),
                 format: MARK_FORMAT,
             }),

@@ -10,11 +10,14 @@
 //! | [`plan`] | the decision, as a pure function of all members' holdings |
 //! | [`survey`] | verifies a member's files |
 //! | [`donor`] [`fetch`] | both ends of the peer calls |
+//! | [`ahead`] [`fetched`] | copies a state before the member stops; keeps that copy |
 //! | [`mender`] | carries out the decision |
 //! | [`offline`] | the same decision for stopped members' directories |
 
+mod ahead;
 pub(crate) mod donor;
 pub(crate) mod fetch;
+pub(crate) mod fetched;
 mod holdings;
 pub(crate) mod mender;
 pub(crate) mod offline;

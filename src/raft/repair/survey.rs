@@ -1,20 +1,21 @@
 //! Verifies the log and the state of a member whose consensus isn't running. Changes nothing.
 
+use super::fetched;
 use super::holdings::Holdings;
 use crate::apply::state_dir::StateDir;
 use crate::describe;
 use crate::log::{Fact, SalvagedLog};
 use crate::snapshot::manifest::snapshots_in;
 use crate::type_config::Membership;
-use crate::wire::{MEMBERSHIP, decode_membership};
+use crate::wire::{COMMANDS_MAX, MEMBERSHIP, decode_membership};
 use bytes::Bytes;
 use quorate_base::env::Disk;
-use quorate_base::types::Position;
+use quorate_base::types::{NodeId, Position};
 use quorate_store::history::{Account, History};
 use quorate_store::mvcc::hash::digest::Mark;
 use quorate_store::mvcc::{CheckpointInfo, Store};
 use quorate_store::state_machine::StateOptions;
-use quorate_store::storage::StateFile;
+use quorate_store::storage::{Failure, StateFile};
 use std::error::Error;
 use std::io::{self, ErrorKind::InvalidData};
 use std::path::{Path, PathBuf};
@@ -23,8 +24,10 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Survey {
     pub(super) log: Arc<SalvagedLog>,
-    /// The newest intact state: the current one, or else a snapshot.
+    /// The newest intact state: the current one, or else a snapshot or a copy.
     pub(super) state: Option<IntactState>,
+    /// The donor of `state`, if it was copied ahead and isn't installed yet.
+    pub(super) fetched_from: Option<NodeId>,
     /// What is wrong with the current state.
     pub(super) state_damage: Option<String>,
     /// The history of the newest state whose small rows can be read, even if others can't.
@@ -66,6 +69,15 @@ impl Survey {
                 state = Some(snapshot);
             }
         }
+        let mut fetched_from = None;
+        for (donor, dir) in fetched::list(&**disk, member_dir)? {
+            if state_damage.is_some()
+                && let Ok(copy) = IntactState::verify(&dir)?
+                && copy.info.applied > applied(&state)
+            {
+                (state, fetched_from) = (Some(copy), Some(donor));
+            }
+        }
         let decoded = memberships
             .into_iter()
             .flatten()
@@ -75,6 +87,7 @@ impl Survey {
             history: described.into_iter().chain(intact).max_by_key(|it| it.end),
             log: Arc::new(log),
             state,
+            fetched_from,
             state_damage,
             membership: decoded.max_by_key(|it| it.0),
         })
@@ -153,8 +166,9 @@ impl IntactState {
             })),
             Err(error) => {
                 let cause = error.source().unwrap_or(&error).to_string();
-                // RocksDB reports only a text.
-                match error.is_newer_format() || cause.starts_with("IO error") {
+                let is_damage = error.failure().is_some_and(Failure::is_damage);
+                // Every file was just read, so only RocksDB's text can tell a lack of resources from a file that it rejects.
+                match error.is_newer_format() || (!is_damage && cause.starts_with("IO error")) {
                     true => Err(io::Error::other(error)),
                     false => Ok(Err(format!("{} is damaged: {cause}", dir.display()))),
                 }
@@ -166,6 +180,14 @@ impl IntactState {
 /// What is wrong with the state in `dir`, if anything. Reads every byte. Blocks.
 pub fn state_damage(dir: &Path) -> io::Result<Option<String>> {
     Ok(IntactState::verify(dir)?.err())
+}
+
+/// Whether the log has more than an interrupted first start can leave, which is a vote and entries without commands. Blocks.
+pub fn has_served(disk: &dyn Disk, member_dir: &Path) -> bool {
+    SalvagedLog::read(disk, &member_dir.join("log"), false).is_ok_and(|log| {
+        matches!(log.purged, Fact::Known(Some(purged)) if purged.index > 0)
+            || (0..=COMMANDS_MAX).any(|kind| log.last_of_kind(kind).is_some())
+    })
 }
 
 fn logged_membership(log: &SalvagedLog) -> Option<(Position, Bytes)> {

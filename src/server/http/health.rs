@@ -8,10 +8,12 @@ use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{KeyRange, RangeQuery};
-use quorate_node::{Node, NodeError, ReadLimits};
+use quorate_node::{Availability, Node, NodeError, ReadLimits};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Checks a member's health.
 pub(super) struct Health {
@@ -85,14 +87,32 @@ impl Health {
             .node
             .reads
             .range(&me, query, serializable, ReadLimits::until(deadline));
-        match read.await {
+        let read = tokio::select! {
+            biased;
+            read = read => read.map(drop),
+            () = self.works_on_long_entry(), if !serializable => Ok(()),
+        };
+        match read {
             // A rejection from the store also shows that it is readable.
-            Ok(_) | Err(NodeError::Refused(_)) => Ok(()),
-            // The member has been relaying calls and hasn't caught up yet. A restart would not help.
-            Err(NodeError::DiskFull | NodeError::Behind | NodeError::NoQuorum) if serializable => {
-                Ok(())
-            }
+            Ok(()) | Err(NodeError::Refused(_)) => Ok(()),
+            // The member hasn't caught up yet, or is waiting for a repair. A restart would not help.
+            Err(
+                NodeError::DiskFull | NodeError::Behind | NodeError::NoQuorum | NodeError::Corrupt,
+            ) if serializable => Ok(()),
             Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Returns once a huge delete is seen to advance. All members apply it together, so they must not become unready.
+    async fn works_on_long_entry(&self) {
+        let in_hand = || self.node.replica.applying_bytes();
+        loop {
+            let before = in_hand();
+            sleep(PROGRESS_INTERVAL).await;
+            let is_serving = self.node.availability.now() == Availability::Serving;
+            if is_serving && (1..in_hand()).contains(&before) {
+                return;
+            }
         }
     }
 }

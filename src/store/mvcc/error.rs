@@ -108,6 +108,15 @@ pub enum Error {
 }
 
 impl Error {
+    /// `None` if nothing is wrong with the disk or the files.
+    pub fn failure(&self) -> Option<storage::Failure> {
+        match self {
+            Self::Storage(error) => error.failure(),
+            Self::Corrupt { .. } => Some(storage::Failure::Inconsistent),
+            Self::NewerFormat { .. } | Self::NewerLevel { .. } | Self::OutOfOrder { .. } => None,
+        }
+    }
+
     /// Whether a view exceeded its limit on skipped tombstones.
     pub fn is_tombstone_limit(&self) -> bool {
         matches!(self, Self::Storage(storage::Error::TooManyTombstones))

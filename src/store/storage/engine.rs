@@ -1,5 +1,6 @@
 //! Opens, writes, flushes, compacts and checkpoints one RocksDB directory.
 
+use super::Failure;
 use super::background::BackgroundWork;
 use super::filters::{Filters, Sieve};
 use super::keys::Family;
@@ -9,9 +10,10 @@ use super::view::{Frozen, View};
 use super::{Batch, Error, format};
 use parking_lot::Mutex;
 use rocksdb::{Cache, ColumnFamily, CompactOptions, DB, ErrorKind, properties};
+use std::fmt::Display;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// An open RocksDB database.
@@ -24,6 +26,7 @@ pub struct Engine {
     filters: Arc<Filters>,
     pub(super) background: BackgroundWork,
     damage: OnceLock<String>,
+    is_inconsistent: AtomicBool,
     pub(super) is_paused: Mutex<bool>,
     pub(super) manifest: Mutex<SeenManifest>,
     pub(super) cache: Cache,
@@ -64,6 +67,7 @@ impl Engine {
             filters,
             background: options.background,
             damage: OnceLock::new(),
+            is_inconsistent: AtomicBool::new(false),
             is_paused: options.starts_paused.into(),
             manifest: Mutex::default(),
             cache,
@@ -96,6 +100,7 @@ impl Engine {
             filters,
             background: BackgroundWork::Concurrent,
             damage: OnceLock::new(),
+            is_inconsistent: AtomicBool::new(false),
             is_paused: options.starts_paused.into(),
             manifest: Mutex::default(),
             cache,
@@ -122,10 +127,19 @@ impl Engine {
         self.damage.get().map(String::as_str)
     }
 
-    /// Records corruption, including any that was detected outside RocksDB.
-    pub fn record_damage(&self, damage: String) {
-        // Keep the first report.
-        self.damage.set(damage).ok();
+    /// Whether that or later damage is [`Failure::Inconsistent`].
+    pub fn is_inconsistent(&self) -> bool {
+        self.is_inconsistent.load(Ordering::Acquire)
+    }
+
+    /// Records a failure if it is damage, also one that was detected outside RocksDB.
+    pub fn record(&self, failure: Failure, error: &dyn Display) {
+        if failure.is_damage() {
+            // Keep the first report.
+            self.damage.get_or_init(|| error.to_string());
+        }
+        self.is_inconsistent
+            .fetch_or(failure == Failure::Inconsistent, Ordering::Release);
     }
 
     /// Converts the error from a failed read, and records any corruption.
@@ -133,9 +147,7 @@ impl Engine {
         if source.kind() == ErrorKind::Incomplete {
             return Error::TooManyTombstones;
         }
-        if source.kind() == ErrorKind::Corruption {
-            self.record_damage(source.to_string());
-        }
+        self.record(Failure::of_engine(&source), &source);
         Error::Engine { action, source }
     }
 

@@ -10,6 +10,7 @@
 //!
 //! * [`options`]: RocksDB's options, with the reasons for them.
 //! * [`engine`]: opening, writing, flushing, sizes, and dropping old files.
+//! * `failure`: the kinds of failure.
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `filters`: the rows that compactions leave out.
 //! * `headroom`: the disk space that they need.
@@ -30,6 +31,7 @@ mod background;
 pub mod batch;
 mod checkpoint;
 pub mod engine;
+mod failure;
 mod filters;
 pub mod format;
 mod headroom;
@@ -47,6 +49,7 @@ pub mod view;
 pub use background::BackgroundWork;
 pub use batch::Batch;
 pub use engine::Engine;
+pub use failure::Failure;
 pub use filters::Sieve;
 pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;

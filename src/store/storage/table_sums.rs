@@ -57,6 +57,11 @@ pub(super) fn tables(manifest: &[u8]) -> Result<Tables, Malformed> {
             let [a, b, c, d, low, high, kind] = *input.take(HEADER_BYTES)? else {
                 return Err(Malformed);
             };
+            // Some file systems leave zeros after a power cut. RocksDB skips them too.
+            let at = block_end - input.rest().len() - HEADER_BYTES;
+            if kind == 0 && manifest[at..].iter().all(|it| *it == 0) {
+                return Ok(tables);
+            }
             let Ok(part) = input.take(u16::from_le_bytes([low, high]).into()) else {
                 tables.is_torn = true;
                 return (block_end == manifest.len())
@@ -192,6 +197,27 @@ mod tests {
             for (name, sum) in found {
                 assert_eq!(told.get(&name), Some(&sum), "{name}");
             }
+        }
+    }
+
+    #[test]
+    fn zeros_after_a_manifest_are_no_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineOptions::small()).unwrap();
+        let mut batch = engine.batch();
+        batch.put(Family::Current, b"key", b"value");
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        let path = crate::storage::StateFile::manifest(dir.path()).unwrap();
+        let manifest = read_file(&RealDisk, &path).unwrap().unwrap();
+        let sums = table_sums(&manifest).unwrap();
+        assert!(!sums.is_empty());
+        for zeros in [1, 7, 4096, 2 * BLOCK_BYTES] {
+            let mut longer = [manifest.clone(), vec![0; zeros]].concat();
+            assert_eq!(table_sums(&longer).unwrap(), sums);
+            // Zeros before a record mean that other records were lost.
+            longer.extend(&manifest);
+            assert!(table_sums(&longer).is_err());
         }
     }
 

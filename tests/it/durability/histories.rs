@@ -352,10 +352,8 @@ async fn restore_that_is_copied_over_old_data_does_not_start() {
         cluster.start(0);
         let error = cluster.take(0).end().unwrap_err().to_string();
         assert!(error.contains("two data directories were mixed"), "{error}");
-        if !is_released {
-            let doubt = rescued(&cluster, &[0]).unwrap().missing.unwrap();
-            assert!(doubt.contains("were mixed"), "{doubt}");
-        }
+        let doubt = rescued(&cluster, &[0]).unwrap().missing.unwrap();
+        assert!(doubt.contains("were mixed"), "{doubt}");
     }
 }
 

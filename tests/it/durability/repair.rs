@@ -388,3 +388,74 @@ fn member_without_a_copy_stops_for_a_damaged_block_only_once() {
     let stops = log.iter().filter(|it| it.contains("files need a repair"));
     assert_eq!(stops.count(), 0, "{log:#?}");
 }
+
+#[tokio::test]
+async fn scrubber_leaves_a_member_in_the_quorum_until_the_others_can_spare_it() {
+    let (mut members, flags) = filled_cluster().await;
+    stop(&mut members[0]);
+    flip(&members[0], Part::Log, "key-03");
+    let mut scrubbing = serve();
+    scrubbing.arg("--scrub-interval=200ms");
+    members[0].spawn_again(scrubbing, &flags[0].each_ref().map(String::as_str));
+    members[0].wait_for_log(REPAIRED);
+    members[0].becomes_ready();
+    stop(&mut members[2]);
+    members[0].wait_for_log("member is not responding");
+    // No read meets a table's properties.
+    flip(&members[0], Part::State, "rocksdb.block.based");
+    // The diagnosis reports only what has lasted for a few seconds.
+    members[0].wait_for_log(r#""kind":"state-damaged""#);
+    members[1].text(&["put", "key-last", "value"]);
+    let metrics = members[0].page("/metrics");
+    assert!(
+        metrics.contains("\nquorate_repairs_total 1\n"),
+        "it has stopped"
+    );
+
+    start(&mut members[2], &flags[2]);
+    let line = members[0].wait_for_log(REPAIRED);
+    assert!(line.contains(r#""source":"n"#), "{line}");
+    members[0].becomes_ready();
+    assert_eq!(keys(&members[0]), KEYS + 1);
+}
+
+#[tokio::test]
+async fn only_member_stays_up_after_a_write_that_it_cannot_apply() {
+    let mut member = Server::started(&[]);
+    fill(&member);
+    empty_log(&mut member, &[]);
+    // This key gets a table of its own, and the second repair takes it out of the log.
+    member.text(&["put", "zone", "unusual"]);
+    stop(&mut member);
+    flip(&member, Part::Log, "unusual");
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
+    stop(&mut member);
+    flip(&member, Part::State, "unusual");
+    member.spawn_again(serve(), &[]);
+    member.wait_for_log("serves what it can still read");
+    member.becomes_ready();
+    member.fails(&["put", "zone", "other"]);
+    assert_serves_only_old_keys(&mut member).await;
+    member.spawn_again(serve(), &[]);
+    // A new process tries one repair.
+    member.wait_for_log("serves what it can still read");
+    assert_serves_only_old_keys(&mut member).await;
+}
+
+/// Also stops the member.
+async fn assert_serves_only_old_keys(member: &mut Server) {
+    eventually("the refusal", async || {
+        let put = ["put", "later", "", "--command-timeout=1s"];
+        let output = member.client().args(put).output().unwrap();
+        assert!(!output.status.success(), "a write was skipped");
+        let error = String::from_utf8(output.stderr).unwrap();
+        error.contains("corrupt cluster").then_some(())
+    })
+    .await;
+    let value = member.text(&["get", "key-01", "--consistency=s"]);
+    assert_eq!(value, "key-01\nvalue\n");
+    assert!(member.page("/livez").contains("ok"));
+    stop(member);
+    assert!(member.child.wait().unwrap().success());
+}

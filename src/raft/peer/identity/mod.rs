@@ -235,6 +235,8 @@ struct PinsFile {
     attempt: Option<RestoreAttempt>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     supported: Option<RestoreAttempt>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copy_of: Option<NodeId>,
 }
 
 const PINS_FORMAT_VERSION: u32 = 1;
@@ -246,6 +248,7 @@ impl Default for PinsFile {
             incarnations: BTreeMap::new(),
             attempt: None,
             supported: None,
+            copy_of: None,
         }
     }
 }
@@ -419,6 +422,15 @@ impl Pins {
             known
         })
         .await
+    }
+
+    /// The member that this one's state was copied from, until another member has agreed with it.
+    pub fn copy_of(&self) -> Option<NodeId> {
+        self.inner.file.lock().copy_of
+    }
+
+    pub async fn set_copy_of(&self, source: Option<NodeId>) -> io::Result<()> {
+        self.change(move |file| file.copy_of = source).await
     }
 
     /// A change takes effect only once it is durable.

@@ -255,6 +255,11 @@ impl Mender {
         .await;
         let state = self.note_transfer(node, "the state", fetched)?;
         reached("repair-fetched-state");
+        self.install_copy(node, state).await
+    }
+
+    async fn install_copy(&mut self, donor: NodeId, state: IntactState) -> io::Result<()> {
+        self.links.pins().set_copy_of(Some(donor)).await?;
         self.install_state(state.dir.clone(), Some(state)).await
     }
 
@@ -268,7 +273,7 @@ impl Mender {
         let dir = self.on_disk(install).await?;
         reached("repair-installed-state");
         self.survey.state = state.map(|it| IntactState { dir, ..it });
-        self.survey.state_damage = None;
+        (self.survey.state_damage, self.survey.fetched_from) = (None, None);
         *self.donor.survey.lock() = Some(self.survey.clone());
         Ok(())
     }
@@ -283,7 +288,10 @@ impl Mender {
         } else {
             Some(self.write_log(route).await?)
         };
-        if !self.has_intact_state() {
+        if let Some((donor, state)) = self.survey.fetched_from.zip(self.survey.state.clone()) {
+            self.sources.insert(self.name(donor));
+            self.install_copy(donor, state).await?;
+        } else if !self.has_intact_state() {
             // The snapshot may be the last copy, so it stays until the end.
             reached("repair-from-own-snapshot");
             let (state, snapshots) = (self.survey.state.clone(), self.donor.snapshots.clone());

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use quorate_base::env::LostFile;
 use quorate_base::memory::Budget;
 use quorate_base::types::{Position, Revision};
+use std::error::Error as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -252,11 +253,15 @@ impl Store {
         self.engine.damage()
     }
 
-    /// Records `error` as damage if it means that rows are inconsistent. A failed read doesn't count, because it
-    /// may succeed after a restart.
-    pub(in crate::mvcc) fn record_damage(&self, error: &Error) {
-        if let Error::Corrupt { .. } = error {
-            self.engine.record_damage(error.to_string());
+    /// Whether rows contradict each other. Other damage only fails the reads that meet it.
+    pub fn is_inconsistent(&self) -> bool {
+        self.engine.is_inconsistent()
+    }
+
+    /// Records `error` if it shows damage.
+    pub fn record_damage(&self, error: &Error) {
+        if let Some(failure) = error.failure() {
+            self.engine.record(failure, error.source().unwrap_or(error));
         }
     }
 

@@ -1,0 +1,78 @@
+//! Whether entries are being applied.
+//!
+//! An entry that needs an unreadable part of the state can't be applied, and must never be skipped. But the member's log and
+//! vote are intact. So it stops applying, and goes on voting and acknowledging entries until it can be repaired.
+
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+/// A longer step is a huge delete, which the next start applies again.
+const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(4);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// openraft doesn't start before these entries are applied, so the applier can't wait.
+    Replaying,
+    Running,
+    Stuck,
+    Closing,
+}
+
+/// The side that consensus holds. Clones share the phase.
+#[derive(Clone)]
+pub(crate) struct ApplyPhase(watch::Sender<Phase>);
+
+/// The applier's side. Dropping it shows that the applier has ended.
+pub(super) struct Applying {
+    pub(super) phase: ApplyPhase,
+    changes: watch::Receiver<Phase>,
+}
+
+impl Applying {
+    pub(super) fn new() -> Self {
+        let (phase, changes) = watch::channel(Phase::Replaying);
+        Self {
+            phase: ApplyPhase(phase),
+            changes,
+        }
+    }
+
+    /// Waits until consensus has stopped, unless it isn't running.
+    pub(super) async fn stay_stuck(&self) {
+        let stick = |phase: &mut Phase| {
+            let was_running = *phase == Phase::Running;
+            if was_running {
+                *phase = Phase::Stuck;
+            }
+            was_running
+        };
+        if self.phase.0.send_if_modified(stick) {
+            tracing::error!(
+                "cannot apply the next entry, because the state is damaged; this member rejects writes until it is repaired"
+            );
+            let mut changes = self.changes.clone();
+            changes.wait_for(|it| *it == Phase::Closing).await.ok();
+        }
+    }
+}
+
+impl ApplyPhase {
+    pub(crate) fn end_replay(&self) {
+        self.0.send_replace(Phase::Running);
+    }
+
+    pub(crate) fn is_stuck(&self) -> bool {
+        *self.0.borrow() == Phase::Stuck
+    }
+
+    /// Waits for the entries that openraft has handed over. Its own shutdown doesn't.
+    pub(crate) async fn close(&self) {
+        self.0.send_replace(Phase::Closing);
+        if timeout(LAST_STEP_TIMEOUT, self.0.closed()).await.is_err() {
+            tracing::warn!(
+                "stopping while an entry is being applied; the next start applies it again"
+            );
+        }
+    }
+}

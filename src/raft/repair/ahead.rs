@@ -1,0 +1,47 @@
+//! Copies a state while the damaged member still votes, so that it has to stop only for the swap.
+//!
+//! The survey treats the copy like a snapshot, so it is verified again before it is used.
+
+use super::holdings::Holdings;
+use super::plan::{self, Copies, Step};
+use super::{fetch, fetched};
+use crate::consensus::facade::Consensus;
+use crate::snapshot::snapshots::Snapshots;
+use quorate_base::mark::reached;
+use std::io;
+use std::path::Path;
+
+impl Consensus {
+    /// Does nothing if the repair will need no other member's state, or none is on offer.
+    pub async fn copy_state_ahead(
+        &self,
+        snapshots: &Snapshots,
+        member_dir: &Path,
+    ) -> io::Result<()> {
+        let (links, me) = (self.links(), self.links().me().node);
+        // The entries after the copy must stay in the log.
+        let _retained = snapshots.transfers().begin(*self.applied().borrow());
+        let own = Holdings {
+            fragments: vec![self.log().spans()],
+            state: None,
+            marks: Vec::new(),
+            is_current_leader: false,
+        };
+        let end = own.ends().max().or(self.log().state().purged);
+        let answers = fetch::holdings(links, 0).await.into_iter();
+        let offers =
+            answers.filter_map(|(node, it)| Some((node, Holdings::from_proto(&it.answer()?))));
+        let copies = Copies::from_iter(offers.chain([(me, own)]));
+        let Step::TakeState(donor) = plan::decide(me, end, &copies, links.member_ids().len())
+        else {
+            return Ok(());
+        };
+        let client = links.to_all().remove(&donor);
+        let client = client.ok_or(io::ErrorKind::NotConnected)?.entries;
+        let state = fetch::state(client, snapshots).await?;
+        reached("state-copied-while-voting");
+        let (disk, member_dir) = (snapshots.disk().clone(), member_dir.to_owned());
+        let keep = move || fetched::keep(&*disk, &member_dir, donor, &state.dir);
+        snapshots.worker().run(keep).await?
+    }
+}
