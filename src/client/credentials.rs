@@ -5,22 +5,30 @@ use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
 /// The metadata key for the token.
 const TOKEN: &str = "token";
+/// How long a client waits for another one's login. That one's endpoint may be down.
+const OTHER_LOGIN_WAIT: Duration = Duration::from_millis(300);
 
 /// A user's password or token. Clones share the token that a member issued, so several clients of one user need only
 /// one password check.
 #[derive(Clone)]
-pub struct Credentials(Arc<Shared>);
+pub struct Credentials {
+    shared: Arc<Shared>,
+    /// Held during a login of one client, so that its concurrent calls wait for that token.
+    own_turn: Arc<tokio::sync::Mutex<()>>,
+}
 
 struct Shared {
     proof: Proof,
     /// The token that calls carry. `None` until the next login.
     identity: Mutex<Option<Identity>>,
-    /// Held during a login, so that concurrent callers wait for its token.
+    /// Held during a login, so that other clients can wait for its token.
     asking: tokio::sync::Mutex<()>,
 }
 
@@ -56,18 +64,30 @@ impl Credentials {
     /// The user name, or `None` if the credentials are an externally issued token.
     #[doc(hidden)]
     pub fn user_name(&self) -> Option<&str> {
-        match &self.0.proof {
+        match &self.shared.proof {
             Proof::Password { name, .. } => Some(name),
             Proof::Token => None,
         }
     }
 
     fn new(proof: Proof, identity: Option<Identity>) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             proof,
             identity: Mutex::new(identity),
             asking: tokio::sync::Mutex::default(),
-        }))
+        });
+        Self {
+            shared,
+            own_turn: Arc::default(),
+        }
+    }
+
+    /// For a client with its own endpoints. It shares the token, but doesn't depend on the other clients' endpoints.
+    pub(super) fn for_new_client(self) -> Self {
+        Self {
+            own_turn: Arc::default(),
+            ..self
+        }
     }
 
     /// The current token. Without one, a single caller runs `log_in` with the name and password, and the others wait.
@@ -78,29 +98,36 @@ impl Credentials {
     where
         Login: Future<Output = Result<Identity, ClientError>>,
     {
-        let current = || self.0.identity.lock().clone();
+        let current = || self.shared.identity.lock().clone();
         if let Some(identity) = current() {
             return Ok(identity);
         }
-        let _turn = self.0.asking.lock().await;
+        let _own_turn = self.own_turn.lock().await;
         if let Some(identity) = current() {
             return Ok(identity);
         }
-        let Proof::Password { name, password } = &self.0.proof else {
+        let _turn = timeout(OTHER_LOGIN_WAIT, self.shared.asking.lock()).await;
+        if let Some(identity) = current() {
+            return Ok(identity);
+        }
+        let Proof::Password { name, password } = &self.shared.proof else {
             return Ok(Identity::default());
         };
         let (name, password) = (name.clone(), password.clone());
         let identity = log_in(AuthenticateRequest { name, password }).await?;
-        *self.0.identity.lock() = Some(identity.clone());
+        *self.shared.identity.lock() = Some(identity.clone());
         Ok(identity)
     }
 
     /// Discards a rejected token so that the next call logs in again, unless another call has already replaced it.
     /// Returns `false` if there is no password to log in with.
     pub(super) fn replace(&self, refused: &Identity) -> bool {
-        let has_password = matches!(self.0.proof, Proof::Password { .. });
+        let has_password = matches!(self.shared.proof, Proof::Password { .. });
         if has_password {
-            self.0.identity.lock().take_if(|current| current == refused);
+            self.shared
+                .identity
+                .lock()
+                .take_if(|current| current == refused);
         }
         has_password
     }
@@ -109,7 +136,7 @@ impl Credentials {
 /// Shows only the user name, so that secrets stay out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.0.proof {
+        match &self.shared.proof {
             Proof::Password { name, .. } => write!(formatter, "Credentials({name:?})"),
             Proof::Token => formatter.write_str("Credentials(a token)"),
         }
@@ -123,5 +150,28 @@ impl Identity {
             request.metadata_mut().insert(TOKEN, token.clone());
         }
         request
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::pending;
+
+    #[tokio::test(start_paused = true)]
+    async fn login_at_a_dead_endpoint_holds_up_only_its_own_client() {
+        let stuck = Credentials::password("root", "secret").unwrap();
+        let other = stuck.clone().for_new_client();
+        let token = || Identity(Some(MetadataValue::from_static("token")));
+        let logged_in = async {
+            let sibling = stuck.identity(async |_| Ok(token()));
+            assert!(timeout(OTHER_LOGIN_WAIT * 9, sibling).await.is_err());
+            timeout(OTHER_LOGIN_WAIT * 2, other.identity(async |_| Ok(token()))).await
+        };
+        tokio::select! {
+            biased;
+            _ = stuck.identity(|_| pending()) => unreachable!(),
+            identity = logged_in => assert!(identity.unwrap().unwrap() == token()),
+        }
     }
 }

@@ -27,7 +27,7 @@ impl Client {
     /// Makes every call as this user.
     #[must_use]
     pub fn with_credentials(mut self, credentials: Credentials) -> Self {
-        self.credentials = Some(credentials);
+        self.credentials = Some(credentials.for_new_client());
         self
     }
 
