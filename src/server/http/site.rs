@@ -203,6 +203,12 @@ impl Inner {
         let list = [("/livez", &self.livez), ("/readyz", &self.readyz)]
             .into_iter()
             .find_map(|(name, checks)| Some((checks, path.strip_prefix(name)?)));
+        if path.starts_with("/v2/") {
+            return response::error(
+                StatusCode::NOT_FOUND,
+                "404 page not found\nThis server has only etcd's v3 API. Set the client to use that.",
+            );
+        }
         if list.is_none() && path != "/health" {
             return response::not_found();
         }
