@@ -1,12 +1,13 @@
 //! `get`, `put`, `del`, `compaction`: from options to requests.
 
 use super::options::{Compaction, Del, Get, Put};
-use super::outcome::{Done, Failure, complain};
+use super::outcome::{Done, Failure, complain, write_out};
 use super::print::{Answer, Format};
+use super::session::password::read_word;
 use super::session::{Session, input};
 use super::{go, terminal};
 use bytes::Bytes;
-use quorate_client::{ClientError, prefix_end};
+use quorate_client::{Client, ClientError, prefix_end};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -75,9 +76,49 @@ fn is_rejection(error: &ClientError) -> bool {
 }
 
 pub(super) async fn del(session: &Session, options: &Del) -> Result<Done, Failure> {
-    let request = delete_request(options)?;
-    let response = session.client().await?.delete_range(request).await?;
-    session.print(&Answer::Delete(response))
+    let (request, client) = (delete_request(options)?, session.client().await?);
+    if options.arguments.len() == 2 && !options.range {
+        explain_range(client, &request).await?;
+    }
+    session.print(&Answer::Delete(client.delete_range(request).await?))
+}
+
+/// In other stores, `del a b` deletes two keys.
+async fn explain_range(client: &Client, request: &DeleteRangeRequest) -> Result<(), Failure> {
+    let (key, end) = (
+        terminal::word(&request.key),
+        terminal::word(&request.range_end),
+    );
+    let range = format!("the range from {key} up to, but not including, {end}");
+    if !input::is_shell() || !std::io::stdin().is_terminal() {
+        complain(&format!(
+            "Warning: deleting {range}. Add --range to hide this warning."
+        ));
+        return Ok(());
+    }
+    let question = RangeRequest {
+        key: request.key.clone(),
+        range_end: request.range_end.clone(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    // A user may be allowed to delete keys, but not to read them.
+    let count = client.range(question).await.map(|it| it.count);
+    let keys = match count {
+        Ok(0) => return Ok(()),
+        Ok(1) => "1 key".to_owned(),
+        Ok(count) => format!("{count} keys"),
+        Err(_) => "all keys".to_owned(),
+    };
+    // The next line of pasted text is a command, and not the answer.
+    input::discard();
+    write_out(format!("This deletes {keys} in {range}. Continue? [y/N] ").as_bytes())?;
+    match read_word()?.as_str() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Failure::interrupted(
+            "canceled, nothing was deleted (--range skips the question)",
+        )),
+    }
 }
 
 pub(super) async fn compaction(session: &Session, options: &Compaction) -> Result<Done, Failure> {

@@ -87,6 +87,7 @@ pub(super) async fn fetch(
     worker
         .run(move || match written {
             Ok(()) => keep(disk.as_ref(), &part, &path).map_err(|error| {
+                disk.remove_file(&part).unwrap_or_default();
                 let (from, to, why) = (part.display(), path.display(), go::system_error(&error));
                 Failure::interrupted(format!("could not rename {from} to {to} ({why})"))
             }),

@@ -120,9 +120,9 @@ pub(crate) struct Del {
     /// Delete keys that are greater than or equal to the given key using byte compare
     #[arg(long)]
     pub(crate) from_key: bool,
-    /// Delete a range of keys without a warning or a delay, which is also the default
-    #[arg(long = "range")]
-    _range: bool,
+    /// Delete a range of keys without a warning or a question
+    #[arg(long)]
+    pub(crate) range: bool,
     /// Return deleted key-value pairs
     #[arg(long)]
     pub(crate) prev_kv: bool,

@@ -180,7 +180,7 @@ fn some_history(server: &Server) {
         let (key, value) = (format!("k{}", number % 7), number.to_string());
         server.run(&["put", &key, &value]);
     }
-    server.run(&["del", "k1", "k4"]);
+    server.run(&["del", "--range", "k1", "k4"]);
     let lease = server.text(&["lease", "grant", "1000"]);
     let lease = lease.split(' ').nth(1).unwrap();
     server.run(&["put", "leased", "1", "--lease", lease]);
