@@ -7,7 +7,7 @@
 
 use super::error::ConfigError;
 use super::flag_table::{self, FLAGS, Flag};
-use super::given::Given;
+use super::given::{Fallback, Given};
 use super::{paths, unknown_variables};
 
 /// Bitnami's image uses these to create the user `root` at the first start.
@@ -37,6 +37,21 @@ impl Environment {
     pub(super) fn get(&self, variable: &str) -> Option<&str> {
         let found = self.0.iter().find(|(name, _)| name == variable);
         found.map(|(_, value)| value.as_str())
+    }
+
+    /// Removes and returns the `ETCD_` variables that name Quorate's own flags.
+    pub(super) fn take_fallbacks(&mut self) -> Vec<Fallback> {
+        let own = FLAGS.iter().filter(|flag| flag.is_own());
+        let taken = own.filter_map(|flag| {
+            let at = self.0.iter().position(|it| it.0 == flag.etcd_variable())?;
+            let (spelling, value) = self.0.remove(at);
+            Some(Fallback {
+                flag,
+                spelling,
+                value,
+            })
+        });
+        taken.collect()
     }
 
     /// Removes the variables that were probably meant as Quorate's settings, and returns a warning for each.

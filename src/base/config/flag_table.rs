@@ -285,8 +285,13 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
 
 impl Flag {
     pub(super) fn variable(&self) -> String {
-        let derived = || format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"));
-        self.variable.map_or_else(derived, str::to_owned)
+        self.variable
+            .map_or_else(|| self.etcd_variable(), str::to_owned)
+    }
+
+    /// The name that etcd's rule gives. It also works for Quorate's own flags, but their own variables win over it.
+    pub(super) fn etcd_variable(&self) -> String {
+        format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
     /// Whether this flag is specific to Quorate. A configuration file doesn't override such flags or their variables.

@@ -54,6 +54,7 @@ pub fn read_for_member(
         }
     };
     let mut environment = Environment::new(environment)?;
+    let mut fallbacks = environment.take_fallbacks();
     let mistyped = environment.take_mistyped();
     let file = given
         .get("config-file")
@@ -61,9 +62,13 @@ pub fn read_for_member(
     if let Some(file) = file.map(str::to_owned).filter(|file| !file.is_empty()) {
         let variables = environment.keep_own();
         given = given.keep_own(&file, variables);
-        settings_file::add_to(&mut given, &file)?;
+        // As in etcd, the file wins over `ETCD_` variables.
+        fallbacks.splice(..0, settings_file::add_to(&mut given, &file)?);
     }
     environment.add_to(&mut given)?;
+    for fallback in fallbacks {
+        given.fall_back(fallback)?;
+    }
     given.notes.extend(mistyped);
     let config = checked::config(&mut given, has_member)?;
     Ok(CommandLine {
@@ -160,7 +165,8 @@ fn help_text() -> String {
         "Example:\n\n  quorate serve --name n1 --data-dir /var/lib/quorate\n\n\
          Usage:\n\n  quorate serve [flags]\n    Start a member. When invoked as `etcd`, `serve` \
          is optional.\n\n  quorate serve --version\n    Show the version.\n\nAny flag --a-b can \
-         also be set with the environment variable ETCD_A_B.\n\nFlags:\n\n",
+         also be set with the environment variable ETCD_A_B.\nQuorate's own flags also have \
+         the variable QUORATE_A_B, which wins over it.\n\nFlags:\n\n",
     );
     let shown = FLAGS.iter().filter(|flag| !flag.help.is_empty());
     for flag in shown {

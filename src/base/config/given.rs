@@ -29,7 +29,27 @@ struct Value {
     by_older_name: bool,
 }
 
+/// A value for one of Quorate's own flags, in a place where etcd's settings go.
+pub(super) struct Fallback {
+    pub(super) flag: &'static Flag,
+    pub(super) spelling: String,
+    pub(super) value: String,
+}
+
 impl Given {
+    /// Records the value, unless the setting has been given in another way.
+    pub(super) fn fall_back(&mut self, to: Fallback) -> Result<(), ConfigError> {
+        if !self.names(to.flag) {
+            return self.set(to.flag, &to.spelling, to.value);
+        }
+        let winner = self.spelling(to.flag.name);
+        self.note(format!(
+            "ignoring {}, because {winner} is set too",
+            to.spelling
+        ));
+        Ok(())
+    }
+
     /// Records a value. `spelling` is the flag or variable as the user wrote it. A flag's newest name wins over an
     /// older one, and otherwise the last value wins.
     pub(super) fn set(

@@ -13,6 +13,7 @@ These are the flags of `quorate serve`. For other commands, run `quorate help CO
 * Set either a flag or its variable. Setting both is an error, and an empty variable counts as unset.
 * A switch takes a value only after `=`, as in `--strict-reconfig-check=false`.
 * With `--config-file`, etcd's flags and variables are ignored. Quorate's own still apply.
+* Quorate's own flags also work as fields of that file, and as `ETCD_` variables. The flag or its `QUORATE_` variable wins, with a warning.
 * A member doesn't start with an unknown flag.
 ";
 

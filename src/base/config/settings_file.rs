@@ -14,7 +14,7 @@
 
 use super::error::ConfigError;
 use super::flag_table::{self, Flag, Form};
-use super::given::Given;
+use super::given::{Fallback, Given};
 use super::go_number::{parse_integer, parse_yaml_integer};
 use crate::env::settings_file;
 use serde::de::{
@@ -69,15 +69,20 @@ const SECTIONS: &[(&str, &str)] = &[
 /// `discovery-fallback` to a value that the flag would reject.
 const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
 
-/// Adds the file's settings.
-pub(super) fn add_to(given: &mut Given, file: &str) -> Result<(), ConfigError> {
+/// Adds the file's settings for etcd's flags, and returns those for Quorate's own.
+pub(super) fn add_to(given: &mut Given, file: &str) -> Result<Vec<Fallback>, ConfigError> {
     let Fields { fields, warnings } = read_file(file)?;
     for warning in warnings {
         given.note(format!("{file}: {warning}"));
     }
-    let mut unknown = Vec::new();
+    let (mut own, mut unknown) = (Vec::new(), Vec::new());
     for (path, field) in fields {
         match field {
+            Field::Known(flag, value) if flag.is_own() => own.push(Fallback {
+                flag,
+                spelling: format!("{path} in {file}"),
+                value,
+            }),
             Field::Known(flag, value) => given.set(flag, &format!("{path} in {file}"), value)?,
             Field::Unknown => unknown.push(path),
         }
@@ -85,14 +90,14 @@ pub(super) fn add_to(given: &mut Given, file: &str) -> Result<(), ConfigError> {
     if !unknown.is_empty() {
         given.note(format!("unknown fields in {file}: {}", unknown.join(", ")));
     }
-    Ok(())
+    Ok(own)
 }
 
 /// The environment variables that are equivalent to the file, for callers that merge a file with variables.
 pub fn variables_of_file(file: &str) -> Result<Vec<(String, String)>, ConfigError> {
     let Fields { fields, .. } = read_file(file)?;
     let fields = fields.into_iter().map(|(path, field)| match field {
-        Field::Known(flag, value) => (flag.variable(), value),
+        Field::Known(flag, value) => (flag.etcd_variable(), value),
         // An unknown field maps to an unknown variable, so that it is reported as unrecognized.
         Field::Unknown => (format!("ETCD_{}", path.to_uppercase()), "set".to_owned()),
     });
@@ -265,13 +270,13 @@ fn is_section(path: &str) -> bool {
 
 /// The variable that is equivalent to a field. `path` includes the section: `client-transport-security.cert-file`.
 pub fn variable_of_field(path: &str) -> Option<String> {
-    flag_of(path).map(Flag::variable)
+    flag_of(path).map(Flag::etcd_variable)
 }
 
 fn flag_of(path: &str) -> Option<&'static Flag> {
     let in_section = SECTIONS.iter().find(|(field, _)| *field == path);
     let name = in_section.map_or(path, |(_, flag)| flag);
-    let flag = flag_table::find(name).filter(|flag| !flag.is_own() && flag.form != Form::Anything);
+    let flag = flag_table::find(name).filter(|flag| flag.form != Form::Anything);
     flag.filter(|_| !NO_FIELDS.contains(&path))
 }
 

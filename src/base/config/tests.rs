@@ -1004,6 +1004,31 @@ fn outdated_bootstrap_settings_fail_a_first_start_but_not_a_restart() {
 }
 
 #[test]
+fn own_setting_works_where_etcds_go_unless_its_own_spelling_is_used_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("etcd.yaml");
+    std::fs::write(&path, "archive: file:///from-file\nui: off\n").unwrap();
+    let file = format!("--config-file={}", path.display());
+    let (etcds, own) = (
+        ("ETCD_ARCHIVE", "file:///from-etcds"),
+        ("QUORATE_ARCHIVE", "file:///from-own"),
+    );
+    let flag = "--archive=file:///from-flag";
+    for (flags, variables, winner, ignored) in [
+        (&[][..], &[etcds][..], "from-etcds", 0),
+        (&[&*file], &[], "from-file", 0),
+        (&[&*file], &[etcds], "from-file", 1),
+        (&[&*file], &[etcds, own], "from-own", 2),
+        (&[flag], &[etcds], "from-flag", 1),
+    ] {
+        let read = read_with(flags, variables).unwrap();
+        assert!(format!("{:?}", read.start).contains(winner), "{winner}");
+        let warnings = read.warnings.iter().filter(|it| it.contains("is set too"));
+        assert_eq!(warnings.count(), ignored, "{:?}", read.warnings);
+    }
+}
+
+#[test]
 fn warning_for_a_mistyped_variable_suggests_the_closest_setting() {
     let warnings = |name, value| {
         let plain = read_with(&[], &[(name, value)]).unwrap().warnings;
@@ -1018,7 +1043,7 @@ fn warning_for_a_mistyped_variable_suggests_the_closest_setting() {
             "; did you mean QUORATE_ARCHIVE_KEEP?",
         ),
         ("quorate_archive", "; did you mean QUORATE_ARCHIVE?"),
-        ("ETCD_ARCHIVE", "; did you mean QUORATE_ARCHIVE?"),
+        ("etcd_archive", "; did you mean QUORATE_ARCHIVE?"),
         ("QUORATE_DATA_DIR", "; did you mean ETCD_DATA_DIR?"),
         ("QUORATE_PORT", ""),
     ] {
