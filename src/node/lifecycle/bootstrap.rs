@@ -134,9 +134,17 @@ impl Awaited {
             .values()
             .map(|(place, why)| format!("{place} ({why})"));
         let each: Vec<String> = each.collect();
+        // The library has only a text for a response that isn't HTTP/2 or gRPC.
+        let is_garbled = |why: &str| {
+            why.contains("frame with invalid size") || why.contains("invalid compression flag")
+        };
+        let hint = match awaited.values().any(|it| is_garbled(&it.1)) {
+            true => ". That is no member's response: a proxy between members must pass TCP through",
+            false => "",
+        };
         format!(
             "first start: {answered} of {needed} other initial members have responded; waiting \
-             for {}",
+             for {}{hint}",
             each.join(", ")
         )
     }

@@ -164,8 +164,8 @@ pub(super) fn rejected_certificate(cluster: Cluster<'_>) -> Option<Finding> {
         blamed = cluster.having(|it| links.iter().any(|ends| ends.contains(&it.id)));
     }
     evidence.truncate(4);
-    let next = "Don't restart a member. Check that each peer certificate names its member's address, and that its CA is in \
-                every member's --peer-trusted-ca-file. Members reload these files without a restart.";
+    let next = "Don't restart a member. Check that each peer certificate names its member's address, that it has the \
+                usages serverAuth and clientAuth, and that its CA is in every member's --peer-trusted-ca-file. Members reload these files without a restart.";
     Some(Finding {
         headline: format!(
             "Peer certificates are being rejected, so {} may not rejoin after a restart.",

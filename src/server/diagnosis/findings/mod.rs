@@ -1,5 +1,6 @@
 //! The rules of the diagnosis. Each is a pure function that returns one kind of finding, or a few that exclude each other.
 
+mod advertised;
 mod archive;
 mod cluster;
 mod configuration;
@@ -119,6 +120,11 @@ fn well(cluster: Cluster<'_>) -> Verdict {
         ),
         None => String::new(),
     };
+    let advice = advertised::advice_on_client_urls(cluster.members);
+    let detail = [detail, advice.unwrap_or_default()]
+        .join(" ")
+        .trim()
+        .to_owned();
     let status = if voters.len() > 2 {
         "Healthy"
     } else {

@@ -1,5 +1,6 @@
 //! Findings about the links between members that are running.
 
+use super::advertised;
 use super::cluster::{Cluster, Trouble, condition, failure, link, loses_large_packets, runs};
 use super::members::paused_ms;
 use crate::diagnosis::frame::MemberState;
@@ -95,10 +96,12 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
         evidence: Vec::from_iter(broken.iter().take(4).map(describe)).join(" "),
         next: match broken.iter().any(is_between_histories) {
             true => cluster.advice_on_histories().to_owned(),
-            false => format!(
-                "Check the firewalls, routes and certificates for {}.",
-                cluster.peer_urls(&called)
-            ),
+            false => advertised::advice_on_mixed_schemes(cluster.members).unwrap_or_else(|| {
+                format!(
+                    "Check the firewalls, routes and certificates for {}.",
+                    cluster.peer_urls(&called)
+                )
+            }),
         },
         ..finding
     })
@@ -153,7 +156,7 @@ pub(super) fn no_entries(cluster: Cluster<'_>) -> Option<Finding> {
     Some(Finding {
         headline: format!("{} no entries from the leader.", cluster.subject(&starved, "receives", "receive")),
         evidence: "Heartbeats arrive, but larger messages don't. That is normal during a snapshot transfer.".to_owned(),
-        next: format!("Check that large packets reach {}, by comparing the MTUs along the route.", cluster.names(&starved)),
+        next: format!("Check that large packets reach {}, by comparing the MTUs along the route. A proxy in between must pass TCP through.", cluster.names(&starved)),
         ..cluster.fault(Kind::NoEntries, &starved)
     })
 }
