@@ -434,7 +434,7 @@ peer-dial: x
             "--discovery-user=u",
             "discovery-fallback?",
             "proxy-read-timeout?",
-            "peer-dial?",
+            "--peer-dial=x",
         ];
         assert_eq!(flags(text), expected);
     }

@@ -109,6 +109,11 @@ pub(super) fn is_same_origin<B>(request: &Request<B>) -> bool {
     }
 }
 
+/// Whether a browser sent the request for a page that this member has served.
+pub(super) fn is_own_page<B>(request: &Request<B>) -> bool {
+    request.headers().contains_key(ORIGIN) && is_same_origin(request)
+}
+
 pub(super) fn is_secure<B>(request: &Request<B>) -> bool {
     let client = request.extensions().get::<HttpClient>();
     client.is_some_and(|client| client.is_secure)

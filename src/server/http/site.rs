@@ -181,7 +181,8 @@ impl Inner {
         if let Some(gateway) = &self.gateway
             && path.starts_with("/v3/")
         {
-            return gateway.answer(&path, request).await;
+            let is_own_page = access::is_own_page(&request);
+            return gateway.answer(&path, request, is_own_page).await;
         }
         if path == "/version" {
             return version(request.method());

@@ -1,6 +1,5 @@
 //! Turns an HTTP request into a gRPC call, and the call's result into an HTTP response.
 
-use super::super::access::is_same_origin;
 use super::super::response;
 use super::methods::{Method, Methods};
 use super::objects::Objects;
@@ -12,7 +11,7 @@ use crate::api::{
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use http::header::{CONTENT_LENGTH, HeaderName, ORIGIN};
+use http::header::{CONTENT_LENGTH, HeaderName};
 use http::{Method as Verb, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::{BodyExt, Empty, Full};
@@ -58,6 +57,7 @@ impl Gateway {
         &self,
         path: &str,
         request: Request<RequestBody>,
+        is_own_page: bool,
     ) -> Response<HttpBody> {
         let Some(method) = self.methods.get(path) else {
             return refusal::refuse(&Status::not_found("Not Found"));
@@ -65,7 +65,6 @@ impl Gateway {
         let client = request.extensions().get::<HttpClient>();
         let client = client.cloned().unwrap_or_default();
         // A browser can't leave its certificate out. The page logs in with a password, and never expects the name to count.
-        let is_own_page = request.headers().contains_key(ORIGIN) && is_same_origin(&request);
         if client.common_name.is_some() && !is_own_page && self.service.is_auth_enabled() {
             // The text is etcd's. See `HttpClient::common_name` for why certificates can't authenticate here.
             return response::error(
