@@ -77,7 +77,9 @@ pub async fn serve(
     threads: ServingThreads,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut connections = JoinSet::new();
+    // Connections learn of the stop only once the port is closed. A client that reconnected sooner would be accepted and then
+    // reset, and couldn't tell whether its call had run.
+    let (mut connections, closed) = (JoinSet::new(), watch::Sender::new(false));
     let shared = gate.connections.clone();
     let slots = shared.unwrap_or_else(|| Connections::limited_to(listener.connections_max()));
     loop {
@@ -85,7 +87,7 @@ pub async fn serve(
             accepted = accept(listener.as_mut(), &slots) => match accepted {
                 Ok(stream) => {
                     let slot = slots.add(host(stream.peer()));
-                    let (gate, stop) = (gate.clone(), stop.clone());
+                    let (gate, stop) = (gate.clone(), closed.subscribe());
                     threads.spawn(&mut connections, stream, |stream| async move {
                         tokio::select! {
                             biased;
@@ -104,6 +106,7 @@ pub async fn serve(
         }
     }
     drop(listener);
+    closed.send_replace(true);
     let finished = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(STOP_GRACE, finished).await.is_err() {
         connections.shutdown().await;
