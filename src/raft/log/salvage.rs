@@ -8,7 +8,7 @@ use super::error::LogError;
 use super::index::Place;
 use super::promises::Promises;
 use super::reading::Run;
-use super::record::{Record, SegmentStart};
+use super::record::{HEADER_BYTES, Record, SegmentStart};
 use super::recovery::recover;
 use super::scan::{Found, Scan};
 use super::segment::{
@@ -46,6 +46,8 @@ pub struct SalvagedLog {
     /// Whether a bad last write was dropped, because it can't be told from a torn one.
     pub is_torn: bool,
     fragments: Vec<Vec<Slot>>,
+    /// Where the log ended before a gap that has room for just one record without a payload.
+    before_gap: Option<Position>,
     segments: BTreeMap<Sequence, (PathBuf, Segment)>,
 }
 
@@ -157,7 +159,13 @@ impl SalvagedLog {
                 self.note_damage(path, end);
             }
             if found.offset != end {
+                let before = self.end;
                 self.forget();
+                if let Fact::Known(before) = before
+                    && found.offset == end + HEADER_BYTES as u64
+                {
+                    self.before_gap = before;
+                }
             }
             match scan.start.filter(|_| found.offset == RECORDS_AT) {
                 Some(start) => self.begin_segment(start),
@@ -190,7 +198,13 @@ impl SalvagedLog {
                     position,
                     payload: place.zip(found.first_byte),
                 };
-                match self.fragments.last_mut().filter(|_| self.end != Fact::Lost) {
+                // If that record had cut the log or skipped entries, this one would have another index.
+                let before = self.before_gap.take();
+                let follows = self.end != Fact::Lost
+                    || before.is_some_and(|it| {
+                        it.index + 1 == position.index && it.term <= position.term
+                    });
+                match self.fragments.last_mut().filter(|_| follows) {
                     Some(fragment) => fragment.push(slot),
                     None => self.fragments.push(vec![slot]),
                 }
@@ -198,11 +212,12 @@ impl SalvagedLog {
             }
             Some(Record::Vote(vote)) => self.set_vote(Some(vote)),
             Some(Record::Truncate(keep)) => match (keep, self.purged) {
-                (None, Fact::Lost) => self.end = Fact::Lost,
+                (None, Fact::Lost) => (self.end, self.before_gap) = (Fact::Lost, None),
                 (None, Fact::Known(keep)) | (keep @ Some(_), _) => self.continue_at(keep),
             },
             Some(Record::Purge(upto)) => {
                 self.purged = Fact::Known(Some(upto));
+                self.before_gap.take_if(|it| it.index <= upto.index);
                 if matches!(self.end, Fact::Known(end) if end.is_none_or(|it| it.index <= upto.index))
                 {
                     self.continue_at(Some(upto));
@@ -214,7 +229,7 @@ impl SalvagedLog {
 
     /// Makes the last fragment one that ends at `last`.
     fn continue_at(&mut self, last: Option<Position>) {
-        self.end = Fact::Known(last);
+        (self.end, self.before_gap) = (Fact::Known(last), None);
         if let Some(fragment) = self.fragments.last_mut()
             && let Ok(at) = fragment.binary_search_by_key(&last, |it| Some(it.position))
         {
@@ -233,7 +248,7 @@ impl SalvagedLog {
     }
 
     fn forget(&mut self) {
-        (self.vote, self.end, self.purged) = Default::default();
+        (self.vote, self.end, self.purged, self.before_gap) = Default::default();
     }
 
     fn note_damage(&mut self, path: &Path, offset: u64) {

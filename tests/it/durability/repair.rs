@@ -459,3 +459,67 @@ async fn assert_serves_only_old_keys(member: &mut Server) {
     stop(member);
     assert!(member.child.wait().unwrap().success());
 }
+
+/// Each record of a segment, with its offset (`src/raft/log/record.rs`).
+fn records(segment: &[u8]) -> Vec<(usize, &[u8])> {
+    let (mut found, mut at) = (Vec::new(), 4096);
+    while segment.get(at + 20).is_some_and(|kind| *kind != 0) {
+        let payload = u32::from_le_bytes(segment[at + 12..at + 16].try_into().unwrap());
+        let length = 40 + payload as usize;
+        found.push((at, &segment[at..at + length]));
+        at += length.next_multiple_of(8);
+    }
+    found
+}
+
+#[test]
+fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged() {
+    const ENTRY: u8 = 2;
+    let mut member = Server::started(&[]);
+    member.gets_all_features();
+    member.text(&["put", "key-1", ""]);
+    // This puts votes between the entries of two terms.
+    member.kill();
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
+    member.text(&["put", "key-2", ""]);
+    member.text(&["put", "key-3", ""]);
+    member.kill();
+    let (dirs, out) = (
+        [member.place.data_dir.clone()],
+        tempfile::tempdir().unwrap(),
+    );
+    let (mut puts, mut kinds) = (0, std::collections::BTreeSet::new());
+    let mut segments = Part::Log.files(&dir(&member)).unwrap();
+    segments.sort();
+    for path in segments {
+        let bytes = fs::read(&path).unwrap();
+        for (at, record) in records(&bytes) {
+            kinds.insert(record[20]);
+            // A byte of the header, and the last one of the payload if there is one.
+            for offset in [at + 24, at + record.len() - 1] {
+                Damage::Flip.apply(&path, offset as u64, 1).unwrap();
+                let backup = out.path().join("backup");
+                let env = quorate::env::Env::real();
+                let rescued = quorate_server::start::rescue::rescue(&dirs, &backup, &env);
+                let kept = rescued.as_ref().map_or(0, |it| it.revision - 1);
+                let place = format!("kind {} at {offset}: {kept} puts", record[20]);
+                assert!(
+                    kept >= if record[20] == ENTRY { puts } else { 3 },
+                    "{place}"
+                );
+                assert!(
+                    kept == 3 || rescued.ok().is_none_or(|it| it.missing.is_some()),
+                    "{place}"
+                );
+                fs::remove_file(backup).ok();
+                Damage::Flip.apply(&path, offset as u64, 1).unwrap();
+            }
+            puts += i64::from(record.windows(4).any(|it| it == b"key-"));
+        }
+    }
+    assert!(
+        puts == 3 && kinds.is_superset(&[1, ENTRY, 3].into()),
+        "{puts} {kinds:?}"
+    );
+}
