@@ -21,7 +21,9 @@ pub(crate) mod fetched;
 mod holdings;
 pub(crate) mod mender;
 pub(crate) mod offline;
-mod plan;
+pub(crate) mod plan;
+#[cfg(test)]
+mod plan_model;
 #[cfg(test)]
 mod plan_tests;
 pub(crate) mod survey;

@@ -71,6 +71,12 @@ pub(super) fn bound_lost_end(term: u64, copies: &Copies) -> Option<Position> {
     of_leader.or_else(|| ends(copies).find(|it| it.term > term))
 }
 
+/// Whether a member that has dropped a torn write must refuse a candidate whose log ends at `last`. `floor` is the end of
+/// the longest log of any peer that answers.
+pub(crate) fn is_below_floor(last: Option<Position>, floor: Option<Position>) -> bool {
+    last < floor
+}
+
 /// The route that gets furthest from `state`, for an operator who accepts a loss.
 pub(super) fn furthest(me: NodeId, state: Option<Position>, copies: &Copies) -> Route {
     let routes = ends(copies).map(|target| route(me, state, target, copies));

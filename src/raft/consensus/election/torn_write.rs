@@ -6,6 +6,7 @@
 use crate::consensus::facade::{Consensus, WeakConsensus};
 use crate::peer::links::Links;
 use crate::repair::fetch::newest_holding;
+use crate::repair::plan;
 use crate::wire::position_from_proto;
 use futures_util::future::join_all;
 use quorate_base::mark::reached;
@@ -33,7 +34,7 @@ impl Consensus {
 
     /// Whether a candidate whose log ends at `last` may lack what this member has lost.
     pub(super) fn is_below_floor(&self, last: Option<Position>) -> bool {
-        last < *self.election().log_floor.lock()
+        plan::is_below_floor(last, *self.election().log_floor.lock())
     }
 }
 
