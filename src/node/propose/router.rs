@@ -25,6 +25,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Clients usually give up after five seconds, and need time to try another member.
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
+/// A distant member learns of each leader late. While leadership keeps moving, its batches may never reach one in time.
+const MISSED_LEADERS_MAX: u32 = 3;
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -110,6 +112,7 @@ impl Router {
     /// Tries until a leader may have taken the batch. Answers it, or returns it if only its receipt can tell the outcome.
     async fn deliver(&self, mut batch: Batch) -> Option<(Batch, Receipt)> {
         let mut leaders = self.consensus.leader_watch();
+        let (mut missed, mut missed_term) = (0, None);
         let outcome = loop {
             // Check on every attempt, so that no command is sent after its deadline, however long an election takes.
             // The leader knows only the latest deadline of a forwarded batch.
@@ -118,7 +121,7 @@ impl Router {
             if hint != LeaderHint::Me {
                 batch.fail_other_members(ProposeFailure::NotLeader);
             }
-            if self.is_cut_off() {
+            if self.is_cut_off() || missed >= MISSED_LEADERS_MAX {
                 batch.reject_clients();
             }
             if !batch.is_awaited() {
@@ -130,6 +133,9 @@ impl Router {
                 .flatten();
             let stamp = receipt.as_ref().map(Receipt::stamp);
             let leads = hint == LeaderHint::Me;
+            if matches!(hint, LeaderHint::Other(..)) && missed_term.replace(term) != Some(term) {
+                missed += 1;
+            }
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
                 LeaderHint::Me => self.propose_here(batch.encode(stamp), &mut batch).await,
