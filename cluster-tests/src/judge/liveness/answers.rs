@@ -15,6 +15,8 @@ const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
 /// How long a member can take to notice, in microseconds.
 const NOTICE: u64 = 1_000_000;
+/// A kill by a trap is recorded at the runner's next turn, so a little after the calls that it has ended.
+const RECORDING_DELAY: u64 = 25_000;
 /// Below this feature level, a member can't tell from the log whether a write was applied or lost.
 const STAMPS: u32 = 11;
 
@@ -42,7 +44,9 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
             Life::PowerCut => RETRANSMISSION_MAX,
             _ => NOTICE,
         };
-        it.node == node && (put.invoked.saturating_sub(silent)..=put.completed).contains(&it.at)
+        it.node == node
+            && (put.invoked.saturating_sub(silent)..=put.completed + RECORDING_DELAY)
+                .contains(&it.at)
     }) {
         return None;
     }
