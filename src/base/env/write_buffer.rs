@@ -123,6 +123,18 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
     }
 }
 
+impl<S: AsyncRead + Unpin> WriteBuffer<S> {
+    /// Discards what arrives, until the other end closes. Closing a socket with unread data resets the connection, and the
+    /// other end may then never see the last frames.
+    pub async fn drain(&self) {
+        let mut stream = BufferedStream(Arc::clone(&self.0));
+        self.0.lock().left.0 = usize::MAX;
+        tokio::io::copy(&mut stream, &mut tokio::io::sink())
+            .await
+            .ok();
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for BufferedStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,

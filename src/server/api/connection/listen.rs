@@ -54,6 +54,8 @@ const CANCELLED_MAX: usize = 4096;
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// The pause after a failed accept. The likely cause is a lack of file descriptors, so wait for clients to disconnect.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long a client gets to close its end after a graceful close.
+const LINGER: Duration = Duration::from_millis(200);
 
 /// Timeouts for reading from a client.
 #[derive(Clone, Copy)]
@@ -259,7 +261,10 @@ async fn serve_http2(
         () = entrance.refused.notified(), if held.is_some() => gate.expect_reconnect(host, held.unwrap_or_default()),
     }
     connection.as_mut().graceful_shutdown();
-    poll_fn(|context| buffer.turn(connection.as_mut(), context)).await
+    let ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)).await;
+    // A call that crossed the GOAWAY may still be arriving. Its client must read that frame to know that the call never ran.
+    tokio::time::timeout(LINGER, buffer.drain()).await.ok();
+    ended
 }
 
 fn size_buffers(
