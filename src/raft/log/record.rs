@@ -29,7 +29,7 @@ use std::mem::size_of;
 pub(super) const HEADER_BYTES: usize = 40;
 pub(super) const ALIGNMENT: usize = 8;
 /// Size of a state record's payload.
-const STATE_BYTES: usize = 64;
+pub(super) const STATE_BYTES: usize = 64;
 
 const FLAG_LAST_OF_GROUP: u8 = 1;
 const FLAG_NONE: u8 = 2;
@@ -284,7 +284,7 @@ fn encode_state(start: &SegmentStart) -> [u8; STATE_BYTES] {
     bytes
 }
 
-fn decode_state(bytes: &[u8]) -> Option<SegmentStart> {
+pub(super) fn decode_state(bytes: &[u8]) -> Option<SegmentStart> {
     let bytes: &[u8; STATE_BYTES] = bytes.try_into().ok()?;
     let has = |flag: u8| bytes[0] & flag != 0;
     let position = |at| Position {

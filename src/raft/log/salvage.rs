@@ -8,7 +8,7 @@ use super::error::LogError;
 use super::index::Place;
 use super::promises::Promises;
 use super::reading::Run;
-use super::record::{HEADER_BYTES, Record, SegmentStart};
+use super::record::{HEADER_BYTES, Record, STATE_BYTES, SegmentStart};
 use super::recovery::recover;
 use super::scan::{Found, Scan};
 use super::segment::{
@@ -21,6 +21,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+const STATE_RECORD_BYTES: u64 = (HEADER_BYTES + STATE_BYTES) as u64;
 
 /// A fact that the damage may have destroyed. `Known(None)` means that there never was such a value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +48,7 @@ pub struct SalvagedLog {
     /// Whether a bad last write was dropped, because it can't be told from a torn one.
     pub is_torn: bool,
     fragments: Vec<Vec<Slot>>,
-    /// Where the log ended before a gap that has room for just one record without a payload.
+    /// Where the log ended before a gap that has room for just one record that is no entry.
     before_gap: Option<Position>,
     segments: BTreeMap<Sequence, (PathBuf, Segment)>,
 }
@@ -147,7 +149,11 @@ impl SalvagedLog {
         if !scan.has_header {
             self.note_damage(path, 0);
         }
+        let confirmed = scan
+            .claimed_last
+            .filter(|it| self.end == Fact::Known(Some(*it)));
         self.forget();
+        self.before_gap = confirmed;
         let last_group = scan.records.last().map_or(0, |it| it.header.group);
         let (mut end, mut group) = (RECORDS_AT, 0);
         for found in &scan.records {
@@ -159,13 +165,13 @@ impl SalvagedLog {
                 self.note_damage(path, end);
             }
             if found.offset != end {
-                let before = self.end;
+                let before = match (self.end, found.offset - end) {
+                    (_, STATE_RECORD_BYTES) if end == RECORDS_AT => confirmed,
+                    (Fact::Known(before), gap) if gap == HEADER_BYTES as u64 => before,
+                    _ => None,
+                };
                 self.forget();
-                if let Fact::Known(before) = before
-                    && found.offset == end + HEADER_BYTES as u64
-                {
-                    self.before_gap = before;
-                }
+                self.before_gap = before;
             }
             match scan.start.filter(|_| found.offset == RECORDS_AT) {
                 Some(start) => self.begin_segment(start),

@@ -1,9 +1,12 @@
 //! Finds every record that is left in a segment, whatever lies between them.
 
-use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, SegmentStart, header_at};
+use super::record::{
+    ALIGNMENT, HEADER_BYTES, Header, Record, STATE_BYTES, SegmentStart, decode_state, header_at,
+};
 use super::segment::{ParsedHeader, RECORDS_AT, Segment, SegmentHeader, Sequence};
 use quorate_base::env::DiskFile;
 use quorate_base::env::disk::is_damage;
+use quorate_base::types::Position;
 use std::io;
 use std::sync::Arc;
 
@@ -16,6 +19,8 @@ pub(super) struct Scan {
     pub(super) segment: Segment,
     pub(super) has_header: bool,
     pub(super) start: Option<SegmentStart>,
+    /// Where the first record says that the log ended, even if that record is damaged. It can only confirm a known position.
+    pub(super) claimed_last: Option<Position>,
     /// Every record whose header is intact.
     pub(super) records: Vec<Found>,
 }
@@ -57,6 +62,10 @@ impl Scan {
             },
             has_header: stored.is_some(),
             start,
+            claimed_last: body
+                .get(HEADER_BYTES..HEADER_BYTES + STATE_BYTES)
+                .and_then(decode_state)
+                .and_then(|it| it.last),
             records: records(&bytes, header.seed()),
         }))
     }

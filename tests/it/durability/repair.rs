@@ -496,8 +496,8 @@ fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged(
         let bytes = fs::read(&path).unwrap();
         for (at, record) in records(&bytes) {
             kinds.insert(record[20]);
-            // A byte of the header, and the last one of the payload if there is one.
-            for offset in [at + 24, at + record.len() - 1] {
+            // A byte of the header, and one of the payload if there is one.
+            for offset in [at + 24, at + record.len().min(60) - 1] {
                 Damage::Flip.apply(&path, offset as u64, 1).unwrap();
                 let backup = out.path().join("backup");
                 let env = quorate::env::Env::real();
