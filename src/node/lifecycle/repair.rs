@@ -9,6 +9,7 @@ use super::progress::Progress;
 use super::start_mode::PodCheck;
 use super::state::{open_snapshots, state_dir};
 use super::{divergence, new_address, own_history};
+use crate::conflict;
 use anyhow::{Context, bail};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::Config;
@@ -16,7 +17,9 @@ use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker};
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
-use quorate_raft::{ArchiveSource, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum};
+use quorate_raft::{
+    ArchiveSource, Member, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum,
+};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -127,7 +130,8 @@ impl Repair<'_> {
                 Ok(RepairOutcome::Waiting(reason)) => {
                     accepts_loss = self.is_forced(&mender).await?;
                     if !accepts_loss {
-                        self.show(port, damage, Some(&(reason + &about_archive)));
+                        let obstacle = reason + &about_archive + &self.about_conflict(&mender);
+                        self.show(port, damage, Some(&obstacle));
                         reached("repair-waits");
                         if planted(Canary::RepairNeverResumes) {
                             std::future::pending::<()>().await;
@@ -325,6 +329,27 @@ impl Repair<'_> {
             pods: self.pods,
         };
         force_new_cluster::is_due(self.config, &mut self.data_dir, &others, self.progress).await
+    }
+
+    /// Empty unless a peer has another history.
+    fn about_conflict(&self, mender: &Mender) -> String {
+        let (links, membership) = (&self.peers.links, mender.membership());
+        let Some((found, membership)) = links.conflict().zip(membership) else {
+            return String::new();
+        };
+        let members = Vec::from_iter(membership.nodes().map(|(id, node)| Member {
+            id: *id,
+            name: node.name.clone(),
+            peer_urls: node.peer_urls.clone(),
+            client_urls: Vec::new(),
+            is_learner: !node.votes,
+        }));
+        let told = conflict::explain(&found, &members, &[links.me().node]);
+        let text = format!(
+            "; {}. {} {}",
+            told.difference, told.keep_own, told.keep_theirs
+        );
+        text.trim_end_matches('.').to_owned()
     }
 
     fn show(&self, port: &Listening, damage: &str, obstacle: Option<&str>) {

@@ -129,19 +129,25 @@ async fn only_copy_of_committed_entries_survives_a_rollback_and_can_be_chosen() 
 
 #[tokio::test]
 async fn damaged_member_takes_no_copy_from_another_history() {
-    let mut cluster = after_a_rollback().await;
-    fs::remove_dir_all(cluster.data_dir(0).join("member/log")).unwrap();
-    cluster.start(0);
-    says(&cluster, 0, "(on n0) has its own writes up to revision 3").await;
-    stop_all(&mut cluster);
-    let forced = Config {
-        force_new_cluster: true,
-        ..cluster.config(0)
-    };
-    cluster.start_with(0, forced);
-    cluster.put(0, "chosen", "1").await;
-    assert!(cluster.get(0, "lost", true).await.is_some());
-    assert_eq!(cluster.get(0, "new", true).await, None);
+    // With its seal, it can usually repair itself from its state. Without, it has to wait for a peer.
+    for has_seal in [true, false] {
+        let mut cluster = after_a_rollback().await;
+        fs::remove_dir_all(cluster.data_dir(0).join("member/log")).unwrap();
+        if !has_seal {
+            fs::remove_file(cluster.data_dir(0).join("member/seal")).unwrap();
+        }
+        cluster.start(0);
+        says(&cluster, 0, "(on n0) has its own writes up to revision 3").await;
+        stop_all(&mut cluster);
+        let forced = Config {
+            force_new_cluster: true,
+            ..cluster.config(0)
+        };
+        cluster.start_with(0, forced);
+        cluster.put(0, "chosen", "1").await;
+        assert!(cluster.get(0, "lost", true).await.is_some());
+        assert_eq!(cluster.get(0, "new", true).await, None);
+    }
 }
 
 /// The clone of member `owner` runs on the machine `owner + 3`.
