@@ -31,6 +31,9 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
 const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// A donor can die, and then the quorum needs this member all the more. After this many failures in a row, the repair takes
+/// over, because it has more patience with a slow link.
+const COPY_FAILURES_MAX: u32 = 3;
 const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Repairs leave the member's report a day after they were made.
@@ -70,6 +73,7 @@ impl Scrubber {
             true => self.status.lock().state_damage.clone(),
             false => String::new(),
         };
+        let mut failures = 0;
         loop {
             sleep(DAMAGE_CHECK_INTERVAL).await;
             let report = self.status.lock().clone();
@@ -85,9 +89,13 @@ impl Scrubber {
             }
             if self.is_due(Remedy::Known) {
                 if !self.donors().await.is_empty() {
-                    self.copy_ahead().await;
+                    failures = match self.copy_ahead().await {
+                        true => 0,
+                        false => failures + 1,
+                    };
                     // Another member may have failed during the copy.
-                    if self.is_due(Remedy::Known) {
+                    let goes_on = failures == 0 || failures >= COPY_FAILURES_MAX;
+                    if goes_on && self.is_due(Remedy::Known) {
                         return state;
                     }
                 } else {
@@ -128,13 +136,15 @@ impl Scrubber {
         repair_time::is_due(remedy, self.is_met(), quorum)
     }
 
-    /// After a failure the repair tries again, with more patience.
-    async fn copy_ahead(&self) {
+    /// Returns false if the copy has failed.
+    async fn copy_ahead(&self) -> bool {
         let dir = &self.data_dir.member_dir;
         let copied = Box::pin(self.consensus.copy_state_ahead(&self.snapshots, dir));
-        if let Err(error) = copied.await {
+        let copied = copied.await;
+        if let Err(error) = &copied {
             tracing::warn!(%error, "cannot copy a state while this member runs");
         }
+        copied.is_ok()
     }
 
     /// The members that offer a state, if there is room for it.

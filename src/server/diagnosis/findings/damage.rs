@@ -66,9 +66,9 @@ pub(super) fn unrepaired(cluster: Cluster<'_>) -> Option<Finding> {
         cluster.having(|it| !is_repairing(it) && !it.evidence.repairs.state_damage.is_empty());
     members.first()?;
     Some(Finding {
-        headline: format!("{} a damaged state, and no copy to replace it with.", cluster.subject(&members, "has", "have")),
+        headline: format!("{} a damaged state that is not repaired yet.", cluster.subject(&members, "has", "have")),
         evidence: each(cluster, &members, |it| it.state_damage.clone()),
-        next: "Bring back or upgrade the other members, and make room for a second state. Otherwise try `quorate snapshot rescue`, or restore a backup or the archive.".to_owned(),
+        next: "A member copies a peer's state by itself. Bring back or upgrade the other members, and make room for a second state. Without a peer, try `quorate snapshot save --format etcd` or `quorate snapshot rescue`, or restore a backup or the archive.".to_owned(),
         ..cluster.finding(Kind::StateDamaged, Severity::Degraded, &members)
     })
 }
