@@ -1,4 +1,4 @@
-//! Decides how a member goes on after a failure: it repairs its files, joins another cluster, or exits.
+//! Decides what a member does after a failure: it repairs its files, joins another cluster, or exits.
 
 use super::bootstrap::ClusterExists;
 use super::damage::{self, Journal};
@@ -18,7 +18,7 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Finds a way to go on after `error`, or returns it. If damage has caused it, this marks the directory for a repair.
+    /// Recovers from `error`, or returns it. If damage has caused it, this marks the directory for a repair.
     pub(super) async fn after(
         &self,
         error: anyhow::Error,

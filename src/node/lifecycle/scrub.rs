@@ -94,8 +94,8 @@ impl Scrubber {
                         false => failures + 1,
                     };
                     // Another member may have failed during the copy.
-                    let goes_on = failures == 0 || failures >= COPY_FAILURES_MAX;
-                    if goes_on && self.is_due(Remedy::Known) {
+                    let may_stop = failures == 0 || failures >= COPY_FAILURES_MAX;
+                    if may_stop && self.is_due(Remedy::Known) {
                         return state;
                     }
                 } else {

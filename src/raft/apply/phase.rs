@@ -1,7 +1,7 @@
 //! Whether entries are being applied.
 //!
 //! An entry that needs an unreadable part of the state can't be applied, and must never be skipped. But the member's log and
-//! vote are intact. So it stops applying, and goes on voting and acknowledging entries until it can be repaired.
+//! vote are intact. So it stops applying, but keeps voting and acknowledging entries until it can be repaired.
 
 use std::time::Duration;
 use tokio::sync::watch;
