@@ -143,7 +143,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
 }
 
 /// The place in [`RELEASED_LEVELS`] of the oldest one that a run can use. Only the last has a second copy of the vote, and
-/// without that a member with a damaged log must be replaced.
+/// without that a member with a damaged or rolled-back log must be replaced.
 fn lowest_level(schedule: &Schedule, has_archive: bool) -> usize {
     let damages_log = |it: &Fault| {
         matches!(
@@ -154,7 +154,7 @@ fn lowest_level(schedule: &Schedule, has_archive: bool) -> usize {
             } | Fault::DamageRunning {
                 what: Store::Log,
                 ..
-            }
+            } | Fault::OldDisk
         )
     };
     match schedule.faults().any(damages_log) {
