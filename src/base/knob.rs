@@ -8,6 +8,10 @@ pub enum Knob {
     FeatureLevel,
     /// The size of a segment of the Raft log. A short run never fills one of the usual size.
     SegmentBytes,
+    /// How much a batch holds in memory before it writes a step. A simulation has too few keys for the usual size.
+    StepBytes,
+    /// Unless this is 0, a step is flushed at once, as if it had filled the memtable. Only then can a crash leave it behind.
+    FlushesStep,
 }
 
 #[cfg(not(feature = "canaries"))]

@@ -1,5 +1,6 @@
 //! The values of the product's knobs (`src/base/knob.rs`) for the member whose tick is running.
 
+use super::marks;
 use quorate_base::knob::Knob;
 use std::cell::Cell;
 
@@ -8,6 +9,7 @@ use std::cell::Cell;
 pub(super) struct Knobs {
     pub(super) feature_level: Option<u32>,
     pub(super) segment_bytes: Option<u32>,
+    pub(super) step_bytes: Option<u32>,
 }
 
 thread_local! {
@@ -28,5 +30,8 @@ pub fn setting(knob: Knob) -> Option<u32> {
     match knob {
         Knob::FeatureLevel => CURRENT.get().feature_level,
         Knob::SegmentBytes => CURRENT.get().segment_bytes,
+        Knob::StepBytes => CURRENT.get().step_bytes,
+        // A flush is expensive, so only the steps just before a kill get one.
+        Knob::FlushesStep => marks::has_trap("batch-step-staged").then_some(1),
     }
 }

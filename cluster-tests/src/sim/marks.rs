@@ -65,6 +65,10 @@ pub(super) fn set_traps(traps: &[Trap]) {
     STATE.lock().traps = traps.to_vec();
 }
 
+pub(super) fn has_trap(mark: &str) -> bool {
+    STATE.lock().traps.iter().any(|trap| trap.mark == mark)
+}
+
 /// Runs a member's `tick`. If it springs a trap, the function from `kill` is called at once, and the trap is returned.
 pub(super) fn with_traps<T>(
     kill: impl FnOnce() -> Kill,

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 use quorate::config::Config;
 use quorate::env::network::BoxFuture;
 use quorate::env::threads::Pause;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -29,6 +29,7 @@ const PERIOD_US: u64 = 100_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The free space of a full disk.
 const FULL: Option<u64> = Some(0);
+const TINY_STEP_BYTES: u32 = 1000;
 
 pub(super) struct Member {
     node: usize,
@@ -144,6 +145,9 @@ impl Member {
         let seed = self
             .seed
             .wrapping_add(self.boots.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        // Members must reach the same state whether or not they write a batch in steps.
+        let has_tiny_steps: bool = StdRng::seed_from_u64(seed).random();
+        self.knobs.step_bytes = has_tiny_steps.then_some(TINY_STEP_BYTES);
         let disk = self.disk.clone();
         let pause: Pause = Arc::new(move || disk_delay(disk.clone()));
         let mut env = member(

@@ -476,6 +476,7 @@ impl World {
             feature_level: (self.setup.old_levels.iter())
                 .find_map(|(old, level)| (*old == node).then_some(*level)),
             segment_bytes: self.setup.segment_bytes,
+            step_bytes: None,
         };
         self.members.insert(node, member);
         Ok(())

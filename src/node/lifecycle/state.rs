@@ -5,6 +5,7 @@ use super::data_dir::DataDir;
 use super::{file_system, open_files};
 use anyhow::{Context, bail};
 use quorate_base::env::{Env, process};
+use quorate_base::knob::Knob;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_raft::log::SegmentedLog;
@@ -81,11 +82,9 @@ pub(super) fn state_dir(
     };
     if env.threads.is_inline() {
         options.engine.background = BackgroundWork::Awaited;
-        // A simulation has few keys, so only tiny steps get its batches staged.
-        if options.hash_seed.is_multiple_of(2) {
-            options.step_bytes = 1000;
-        }
     }
+    options.step_bytes =
+        usize::try_from(Knob::StepBytes.or(options.step_bytes as u64)).unwrap_or(usize::MAX);
     // The disk's monitor resumes them once it knows that they fit.
     let free = env.disk.free_bytes(&data_dir.member_dir);
     options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);

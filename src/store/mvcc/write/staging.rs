@@ -17,6 +17,7 @@ use crate::mvcc::read::state_cursor::Source;
 use crate::mvcc::store::large_values::{LargeValue, SMALL_VALUE_BYTES_MAX};
 use crate::mvcc::store::row::{Change, Event, LiveValue, put_current, read_event};
 use crate::storage::{Batch, Bounds, Family, Scan, View, keys};
+use quorate_base::knob::Knob;
 use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 
@@ -29,6 +30,9 @@ impl Writer {
         let mut batch = changes.encode_keys(&self.store.engine, bytes);
         batch.put(Family::Meta, keys::STAGED, &[]);
         self.store.write_unseen(batch)?;
+        if Knob::FlushesStep.or(0_u32) > 0 {
+            self.store.engine.flush()?;
+        }
         reached("batch-step-staged");
         changes.add_spans();
         let overlay = std::mem::take(&mut changes.overlay);
