@@ -46,8 +46,9 @@ mod stopwatch;
 mod type_config;
 mod wire;
 
-pub use apply::applier::{Applier, SharedStore, Workers, state_entries};
+pub use apply::applier::{Applier, state_entries};
 pub use apply::audience::{Audience, Awaiting};
+pub use apply::handles::{SharedStore, Workers};
 pub use apply::proposals::{Fate, Receipt};
 pub use apply::state_dir::StateDir;
 pub use consensus::disk_space::DiskSpace;

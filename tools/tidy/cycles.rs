@@ -8,22 +8,13 @@ use std::path::{Path, PathBuf};
 
 /// Directories that still have a cycle. Never add to this list.
 const WITH_CYCLES: &[&str] = &[
-    "base/env",
-    "base/tls",
     "raft",
-    "raft/apply",
     "raft/consensus",
     "raft/peer",
-    "raft/snapshot",
     "server/api/calls",
-    "server/api/grpc",
-    "server/start/discovery",
     "store/mvcc",
     "store/mvcc/read",
-    "store/mvcc/store",
     "store/mvcc/write",
-    "store/auth",
-    "store/state_machine",
     "store/storage",
     "store/watch",
 ];

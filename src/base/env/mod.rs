@@ -9,6 +9,7 @@
 //! | [`network_dns`] | name lookups, without the C library |
 //! | `race` | tries several addresses or name servers, the next one after a short wait |
 //! | [`network`] [`network_tcp`] `network_unix` | connect and listen; streams are boxed so that TLS or a simulated link fits |
+//! | `connection_limit` `send_file` | how many connections a listener takes; sends a file without copying it |
 //! | [`Traffic`] | bytes sent and received |
 //! | [`write_buffer`] | combines a connection's writes from one poll into one system call |
 //! | [`disk`] [`disk_real`] | the file system operations that the Raft log needs |
@@ -33,6 +34,7 @@ mod aligned_buffer;
 pub mod allocator;
 pub mod cgroup;
 pub mod clock;
+mod connection_limit;
 #[doc(hidden)]
 pub mod directory;
 pub mod disk;
@@ -50,6 +52,7 @@ pub mod network_tcp;
 mod network_unix;
 pub mod process;
 mod race;
+mod send_file;
 pub mod settings_file;
 pub mod supervisor;
 pub mod threads;

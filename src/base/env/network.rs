@@ -1,9 +1,8 @@
 //! The network interface, and the stream type that all connections use.
 
-use super::network_tcp::send_file;
+use super::send_file::send_file;
 use super::{ConnectionTraffic, DiskFile, Worker};
 use bytes::Bytes;
-use std::future::Future;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
@@ -15,12 +14,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+pub use futures_util::future::BoxFuture;
+
 /// The chunk size for sending a file when `sendfile` can't be used.
 const COPIED_BYTES: u64 = 256 << 10;
 /// See [`Stream::limit_unsent_bytes`].
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
-
-pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The prefix of an address that uses TLS. Only wrappers around a [`Network`] understand it, not the code that opens
 /// sockets. It includes the slashes because a host can be named `tls`.

@@ -9,19 +9,15 @@
     reason = "env is the one home of real sockets"
 )]
 
+use super::connection_limit::connections_max;
 use super::network::{BoxFuture, Listener, Network, Stream};
 use super::race::first_success;
-use super::{DiskFile, Worker, network_dns, network_unix, process};
-use rustix::fs::sendfile;
+use super::{network_dns, network_unix};
 use rustix::net::sockopt;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::Interest;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::time::timeout;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Tcp;
@@ -121,28 +117,6 @@ pub(crate) fn resolve_now(address: &str) -> io::Result<Vec<SocketAddr>> {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// The minimum number of file descriptors reserved for the member itself, as in etcd. The storage engine keeps its SST
-/// files open, so the reserve grows to a quarter of the open file limit. A large state can need more, so the reserve is
-/// also at least twice the number of files that are open when the member starts accepting clients.
-const RESERVED_FILES_MIN: u64 = 150;
-
-/// How many connections a listener may have open.
-pub(super) fn connections_max() -> usize {
-    let open = process::open_files().unwrap_or(0);
-    connections_of(process::open_files_max(), open)
-}
-
-fn connections_of(files_max: Option<u64>, open: u64) -> usize {
-    let Some(files) = files_max else {
-        return usize::MAX;
-    };
-    let reserved = RESERVED_FILES_MIN
-        .max(files / 4)
-        .max(open.saturating_mul(2));
-    let left = files.saturating_sub(reserved);
-    usize::try_from(left).unwrap_or(usize::MAX).max(1)
-}
-
 /// The idle time before TCP keepalive probes start, and the interval between them (Go's default).
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 /// How long the kernel waits for a client that neither responds nor reads. Longer than a client is allowed to pause
@@ -156,45 +130,6 @@ fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
     let milliseconds = u32::try_from(DEAD_AFTER.as_millis()).map_err(io::Error::other)?;
     Ok(sockopt::set_tcp_user_timeout(stream, milliseconds)?)
-}
-
-/// Sends part of a file with `sendfile`. Returns the range that it couldn't send, because the file is simulated or its
-/// file system doesn't support the call.
-pub(super) async fn send_file(
-    mut socket: TcpStream,
-    file: &Arc<dyn DiskFile>,
-    mut range: Range<u64>,
-    (worker, stall_timeout): (&Worker, Duration),
-) -> io::Result<(TcpStream, Range<u64>)> {
-    while !range.is_empty() && file.descriptor().is_some() {
-        timeout(stall_timeout, socket.writable()).await??;
-        let (file, part) = (file.clone(), range.clone());
-        // Use the worker because the disk can hang. The socket never blocks.
-        let job = move || {
-            let sent = socket.try_io(Interest::WRITABLE, || send_some(&socket, &*file, part));
-            (socket, sent)
-        };
-        let sent;
-        (socket, sent) = worker.run(job).await?;
-        match sent {
-            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(sent) => range.start += sent as u64,
-            Err(error) => match error.kind() {
-                io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => {}
-                io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported => break,
-                _ => return Err(error),
-            },
-        }
-    }
-    Ok((socket, range))
-}
-
-/// Sends as much as fits in the socket's buffer.
-fn send_some(socket: &TcpStream, file: &dyn DiskFile, part: Range<u64>) -> io::Result<usize> {
-    let file = file.descriptor().ok_or(io::ErrorKind::Unsupported)?;
-    let (mut from, bytes) = (part.start, part.end - part.start);
-    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
-    Ok(sendfile(socket, file, Some(&mut from), bytes)?)
 }
 
 struct Accept {
@@ -229,16 +164,10 @@ mod tests {
     use crate::env::Disk;
     use crate::env::disk_real::RealDisk;
     use crate::env::threads::{RealThreads, Threads};
+    use std::ops::Range;
+    use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-    #[test]
-    fn connection_limit_reserves_file_descriptors_for_the_member() {
-        assert_eq!(connections_of(None, 5000), usize::MAX);
-        assert_eq!(connections_of(Some(100), 40), 1);
-        assert_eq!(connections_of(Some(256), 40), 106);
-        assert_eq!(connections_of(Some(1024), 40), 768);
-        assert_eq!(connections_of(Some(1024), 400), 224, "a large state");
-    }
+    use tokio::time::timeout;
 
     /// Sends a file to a client that reads either all of it or nothing.
     async fn sent(bytes: &[u8], range: Range<u64>, reads: bool) -> io::Result<Vec<u8>> {

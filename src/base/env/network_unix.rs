@@ -4,8 +4,8 @@
     reason = "env is the one home of real sockets and files"
 )]
 
+use super::connection_limit::connections_max;
 use super::network::{BoxFuture, Listener, Stream};
-use super::network_tcp::connections_max;
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;

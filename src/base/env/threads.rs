@@ -3,7 +3,7 @@
 //! duration there ([`Threads::later`], [`Worker::paused`]).
 #![allow(clippy::disallowed_methods, reason = "env is the one home of threads")]
 
-use super::network::BoxFuture;
+use futures_util::future::BoxFuture;
 use rustix::process::setpriority_process;
 use std::io;
 use std::panic::resume_unwind;

@@ -1,11 +1,8 @@
 //! Parses the certificate fields that webpki doesn't expose.
 
-use super::files::Files;
-use anyhow::Context;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use x509_cert::certificate::{CertificateInner, Rfc5280, Version};
 use x509_cert::der::asn1::{Any, ObjectIdentifier, UintRef};
 use x509_cert::der::{self, Decode, Encode, Reader, SliceReader, Tag, Tagged};
@@ -134,14 +131,6 @@ impl Certificate {
         !self.has_unknown
             && usages.is_none_or(|usages| usages.contains(&wanted) || usages.contains(&ANY_USAGE))
     }
-}
-
-/// The common name of the first certificate in a file.
-pub fn common_name(path: &Path) -> anyhow::Result<Option<String>> {
-    let chain = Files::open(&[path.to_owned()])?.certificates(path)?;
-    let first = chain.first().map(Certificate::read).transpose().ok();
-    let first = first.with_context(|| format!("invalid certificate in {}", path.display()))?;
-    Ok(first.and_then(|first| first.common_name))
 }
 
 fn address_of(bytes: &[u8]) -> Option<IpAddr> {

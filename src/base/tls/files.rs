@@ -132,3 +132,11 @@ impl Files {
         }
     }
 }
+
+/// The common name of the first certificate in a file.
+pub fn common_name(path: &Path) -> anyhow::Result<Option<String>> {
+    let chain = Files::open(&[path.to_owned()])?.certificates(path)?;
+    let first = chain.first().map(Certificate::read).transpose().ok();
+    let first = first.with_context(|| format!("invalid certificate in {}", path.display()))?;
+    Ok(first.and_then(|first| first.common_name))
+}

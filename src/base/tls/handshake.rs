@@ -4,7 +4,6 @@
 //! only does the I/O, and a worker handles signatures and certificates, one step at a time.
 
 use super::failure;
-use super::server::server_name;
 use crate::env::{Stream, Worker};
 use rustls::Connection;
 use std::io;
@@ -91,4 +90,11 @@ fn advance(mut connection: Connection, mut read: &[u8]) -> io::Result<Step> {
         answer,
         failure,
     })
+}
+
+pub(super) fn server_name(connection: &Connection) -> Option<String> {
+    match connection {
+        Connection::Server(connection) => connection.server_name().map(str::to_owned),
+        Connection::Client(_) => None,
+    }
 }

@@ -32,10 +32,10 @@ mod session;
 mod trust;
 
 pub use automatic::own_certificate;
-pub use certificate::common_name;
 pub use client::{ClientTls, ClientTlsSettings};
 #[doc(hidden)]
 pub use failure::NOT_VALID_YET;
 pub use files::Expiries;
+pub use files::common_name;
 pub use listener::SecureListener;
 pub use server::{Callers, ServerTls};

@@ -3,7 +3,7 @@
 use super::caller_address::AddressCheck;
 use super::certificate::Certificate;
 use super::files::{Expiries, Files};
-use super::handshake::{Refusal, run_handshake};
+use super::handshake::{Refusal, run_handshake, server_name};
 use super::live::Live;
 use super::protocol;
 use super::session::TlsSession;
@@ -168,16 +168,17 @@ impl ServerTls {
         let name = certificate
             .common_name
             .filter(|name| is_user && !name.is_empty());
-        let admission = Admission {
+        let mut admission = Admission {
             port: port.clone(),
             version,
             presented,
             since,
         };
-        Ok(TlsSession::new(connection).of(name, admission))
+        let check_trust = Box::new(move || admission.check_still_trusted());
+        Ok(TlsSession::new(connection).of(name, check_trust))
     }
 
-    /// Checks the certificate files for changes, so that existing connections are reverified. See [`Admission`].
+    /// Checks the certificate files for changes, so that existing connections are reverified. See `Admission`.
     pub(super) fn reload(&self) {
         if let Ok((_, worker)) = self.workers() {
             let port = self.0.port.clone();
@@ -237,7 +238,7 @@ impl ServerTls {
 
 /// The certificate chain with which a connection was accepted. After a CA or revocation list changes, it is verified
 /// again at the connection's next read. Pings trigger that for idle connections.
-pub(super) struct Admission {
+struct Admission {
     port: Arc<Live<Port>>,
     /// The version of the configuration that last verified the chain.
     version: u64,
@@ -248,7 +249,7 @@ pub(super) struct Admission {
 
 impl Admission {
     /// Fails with `PermissionDenied` if the connection's certificate is no longer trusted.
-    pub(super) fn check_still_trusted(&mut self) -> io::Result<()> {
+    fn check_still_trusted(&mut self) -> io::Result<()> {
         let version = self.port.version();
         if version == self.version {
             return Ok(());
@@ -261,13 +262,6 @@ impl Admission {
         }
         self.version = version;
         Ok(())
-    }
-}
-
-pub(super) fn server_name(connection: &Connection) -> Option<String> {
-    match connection {
-        Connection::Server(connection) => connection.server_name().map(str::to_owned),
-        Connection::Client(_) => None,
     }
 }
 

@@ -4,7 +4,6 @@
 //! one call. At most one write is buffered here while the socket is full.
 
 use super::failure;
-use super::server::Admission;
 use crate::env::network::{Session, Wire};
 use rustls::Connection;
 use std::io::{self, BufRead, IoSlice, Write};
@@ -12,6 +11,9 @@ use std::mem::{self, MaybeUninit};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
+
+/// Runs before each read, and fails once the caller's certificate has lost its trust.
+type TrustCheck = Box<dyn FnMut() -> io::Result<()> + Send + Sync>;
 
 /// The read size, which is the size of the largest record.
 const RECEIVED_BYTES: usize = 16 << 10;
@@ -22,7 +24,7 @@ pub(super) struct TlsSession {
     connection: Connection,
     /// Received bytes that will be decrypted once rustls has space for them.
     received: Vec<u8>,
-    admission: Option<Admission>,
+    check_trust: Option<TrustCheck>,
     common_name: Option<Arc<str>>,
     /// Whether `close_notify` has been queued.
     is_closed: bool,
@@ -34,16 +36,16 @@ impl TlsSession {
         Self {
             connection,
             received: Vec::new(),
-            admission: None,
+            check_trust: None,
             common_name: None,
             is_closed: false,
         }
     }
 
     /// Attaches the other end's common name, and the chain with which it was accepted.
-    pub(super) fn of(mut self, common_name: Option<String>, admission: Admission) -> Self {
+    pub(super) fn of(mut self, common_name: Option<String>, check_trust: TrustCheck) -> Self {
         self.common_name = common_name.map(Into::into);
-        self.admission = Some(admission);
+        self.check_trust = Some(check_trust);
         self
     }
 
@@ -138,8 +140,8 @@ impl Session for TlsSession {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(admission) = &mut self.admission {
-            admission.check_still_trusted()?;
+        if let Some(check_trust) = &mut self.check_trust {
+            check_trust()?;
         }
         let before = buffer.remaining();
         loop {

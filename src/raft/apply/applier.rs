@@ -7,6 +7,7 @@
 
 use super::audience::Audiences;
 use super::backlog::Backlog;
+use super::handles::{SharedStore, Workers};
 use super::key_counter::KeyCounter;
 use super::phase::{ApplyPhase, Applying};
 use super::proposals::{Fate, Proposals};
@@ -26,11 +27,9 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::Worker;
 use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::NodeId;
-use quorate_store::mvcc::Store;
 use quorate_store::state_machine::codec::is_puts_only;
 use quorate_store::state_machine::{self, Awaited, Entry as StateEntry, EntryBody, StateMachine};
 use quorate_store::storage::Failure;
@@ -54,17 +53,6 @@ const INLINE_BYTES_MAX: usize = 8 << 10;
 /// Default threshold for a slow step, including its wait for the worker (etcd's
 /// `--warning-apply-duration`).
 const SLOW_APPLY: Duration = Duration::from_millis(100);
-
-/// The store that readers use. Installing a snapshot replaces it atomically.
-pub type SharedStore = Arc<ArcSwap<Store>>;
-
-/// The threads that work on the state.
-#[derive(Clone)]
-pub struct Workers {
-    pub apply: Worker,
-    /// Counts all live keys in the background.
-    pub keys: Worker,
-}
 
 pub struct Applier {
     log: SegmentedLog,
@@ -259,16 +247,6 @@ fn failed(machine: &StateMachine, error: impl Into<state_machine::Error>) -> io:
         machine.store().record_damage(error);
     }
     io::Error::other(error)
-}
-
-impl Workers {
-    #[cfg(test)]
-    pub(crate) fn inline() -> Self {
-        Self {
-            apply: Worker::inline(),
-            keys: Worker::inline(),
-        }
-    }
 }
 
 /// Whether a step is certain to be quick, such as a few small puts. Such a step is applied inline, because handing it

@@ -3,7 +3,7 @@
 //! Counting keeps a CPU and the disk busy for seconds per gigabyte, so housekeeping starts it only
 //! after the member has caught up.
 
-use super::applier::{SharedStore, Workers};
+use super::handles::{SharedStore, Workers};
 use parking_lot::Mutex;
 use quorate_store::mvcc::{KeyCensus, Store};
 use quorate_store::state_machine::StateMachine;

@@ -9,6 +9,7 @@
 pub(super) mod applier;
 pub(super) mod audience;
 pub(super) mod backlog;
+pub(super) mod handles;
 pub(super) mod key_counter;
 pub(super) mod phase;
 pub(super) mod proposals;

@@ -2,8 +2,9 @@
 
 use super::election::state::ElectionState;
 use super::log_store::{LogStore, READ_BYTES_MAX};
-use crate::apply::applier::{Applier, Workers};
+use crate::apply::applier::Applier;
 use crate::apply::backlog::placeholder;
+use crate::apply::handles::Workers;
 use crate::apply::state_dir::StateDir;
 use crate::log::{LogOptions, SegmentedLog};
 use crate::snapshot::snapshots::Snapshots;

@@ -5,7 +5,7 @@
 //! HTTP/2 would cost two more copies on each side, and heartbeats don't have to share a connection with the files. etcd
 //! also sends its snapshots over a separate connection.
 
-use super::dir::SnapshotFile;
+use super::file::SnapshotFile;
 use crate::peer::dialler::Dialler;
 use crate::peer::reversal;
 use quorate_base::env::Stream;

@@ -1,42 +1,21 @@
 //! One snapshot on disk, shared by all its readers. Once it is retired, the last reader removes it.
 
+use super::file::{DATA, SnapshotFile};
 use super::gradual_delete::delete;
+use super::resources::Resources;
 use super::transfers::SnapshotTransfers;
 use crc_fast::{CrcAlgorithm, Digest};
 use quorate_base::env::disk::read_file;
-use quorate_base::env::{Disk, DiskFile, LostFile, Worker};
+use quorate_base::env::{DiskFile, LostFile, Worker};
 use quorate_store::storage::table_sums;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use tokio::runtime::Handle;
 
-/// The directory of the checkpoint, inside the snapshot's directory.
-pub(super) const DATA: &str = "data";
 /// Bytes read at a time when a file is checksummed.
 const READ_BYTES: usize = 1 << 20;
-
-/// One file of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SnapshotFile {
-    pub name: String,
-    pub bytes: u64,
-}
-
-impl SnapshotFile {
-    /// Lists the files of a checkpoint.
-    pub(super) fn list(disk: &dyn Disk, data: &Path) -> io::Result<Vec<Self>> {
-        let mut files = Vec::new();
-        for name in disk.list(data)? {
-            let bytes = disk.open(&data.join(&name))?.len()?;
-            files.push(Self { name, bytes });
-        }
-        Ok(files)
-    }
-}
 
 /// A complete snapshot directory. Dropping the last clone of a retired one removes it.
 #[derive(Clone)]
@@ -69,16 +48,6 @@ impl Drop for Inner {
             }
         });
     }
-}
-
-/// What all snapshots of a member share.
-#[derive(Clone)]
-pub(super) struct Resources {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) worker: Worker,
-    pub(super) transfers: SnapshotTransfers,
-    /// Runs the gradual deletion of large snapshots.
-    pub(super) runtime: Handle,
 }
 
 impl SnapshotDir {

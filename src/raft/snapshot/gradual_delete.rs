@@ -6,7 +6,8 @@
 //! after running transfers have finished. The limit is per directory, so a backlog of several
 //! directories is deleted faster.
 
-use super::dir::{DATA, Resources, SnapshotFile};
+use super::file::{DATA, SnapshotFile};
+use super::resources::Resources;
 use quorate_base::env::Disk;
 use quorate_base::env::disk::free_bytes_min;
 use std::io;

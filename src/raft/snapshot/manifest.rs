@@ -1,7 +1,7 @@
 //! `manifest.json`, which marks a directory as a snapshot. It holds the format version, the label
 //! and the list of files.
 
-use super::dir::{DATA, SnapshotFile};
+use super::file::{DATA, SnapshotFile};
 use super::label::Label;
 use quorate_base::env::Disk;
 use quorate_base::env::disk::{read_unless_damaged, write_file_durably};

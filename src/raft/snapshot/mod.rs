@@ -25,6 +25,7 @@
 
 pub(super) mod channel;
 pub(super) mod dir;
+pub(super) mod file;
 mod gradual_delete;
 mod label;
 pub(super) mod manifest;
@@ -32,6 +33,7 @@ pub(super) mod rate_limit;
 pub(super) mod receive;
 pub(super) mod refresh;
 pub(super) mod rejection;
+mod resources;
 pub(super) mod send;
 pub(super) mod snapshots;
 pub(super) mod state_copy;

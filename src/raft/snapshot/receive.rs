@@ -4,7 +4,8 @@
 //! is received from its first byte is checksummed and synced as it arrives. Other files are read back from disk.
 
 use super::channel::ExpectedConnection;
-use super::dir::{DATA, SnapshotDir, SnapshotFile, checksum};
+use super::dir::{SnapshotDir, checksum};
+use super::file::{DATA, SnapshotFile};
 use super::label::Label;
 use super::manifest::{OLDEST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT_VERSION};
 use super::snapshots::{Snapshot, Snapshots};

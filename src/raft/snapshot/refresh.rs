@@ -6,7 +6,7 @@
 //! interrupted transfer can still reuse complete files of the old one.
 
 use super::snapshots::{Snapshot, Snapshots};
-use crate::apply::applier::SharedStore;
+use crate::apply::handles::SharedStore;
 use crate::log::SegmentedLog;
 use quorate_base::mark::reached;
 use quorate_base::types::Position;

@@ -6,11 +6,13 @@
 //! apply thread. A build of the replaced store can therefore finish after the install, and its
 //! result must not become the current snapshot ([`Kept`]).
 
-use super::dir::{DATA, Resources, SnapshotDir, SnapshotFile};
+use super::dir::SnapshotDir;
+use super::file::{DATA, SnapshotFile};
 use super::label::Label;
 use super::manifest::{Manifest, is_snapshot_dir};
+use super::resources::Resources;
 use super::transfers::SnapshotTransfers;
-use crate::apply::applier::SharedStore;
+use crate::apply::handles::SharedStore;
 use crate::type_config::{LogId, TypeConfig};
 use openraft::alias::SnapshotOf;
 use parking_lot::Mutex;

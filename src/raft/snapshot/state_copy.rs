@@ -2,9 +2,10 @@
 //!
 //! It is named like a snapshot being built, so that the next start removes it after a crash.
 
-use super::dir::{DATA, SnapshotDir, SnapshotFile};
+use super::dir::SnapshotDir;
+use super::file::{DATA, SnapshotFile};
 use super::snapshots::Snapshots;
-use crate::apply::applier::SharedStore;
+use crate::apply::handles::SharedStore;
 use quorate_base::env::{Disk, Worker};
 use quorate_store::mvcc::{Head, Store};
 use std::io;

@@ -1,12 +1,14 @@
 //! Tests of building, receiving and installing snapshots without a cluster, in the orders in which
 //! these can interleave.
 
-use super::dir::{SnapshotFile, checksum};
+use super::dir::checksum;
+use super::file::SnapshotFile;
 use super::label::Label;
 use super::manifest::SNAPSHOT_FORMAT_VERSION;
 use super::receive::{Receiving, Refused, SnapshotReceiver, check_position, prepare, verify};
 use super::snapshots::{Snapshot, Snapshots};
-use crate::apply::applier::{Applier, Workers};
+use crate::apply::applier::Applier;
+use crate::apply::handles::Workers;
 use crate::apply::state_dir::StateDir;
 use crate::log::{LogOptions, SegmentedLog};
 use crate::type_config::{log_id_of, vote_of};

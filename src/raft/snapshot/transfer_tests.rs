@@ -1,7 +1,7 @@
 //! Tests of snapshot transfers over in-memory streams, with bytes modified in transit.
 
 use super::channel::{PeerConnection, Piece, pieces};
-use super::dir::SnapshotFile;
+use super::file::SnapshotFile;
 use super::label::Label;
 use super::receive::{Refused, SnapshotReceiver, prepare};
 use super::send::{offer, send_files};

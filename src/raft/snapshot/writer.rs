@@ -1,7 +1,8 @@
 //! Writes, checksums and syncs the files of an incoming snapshot, bypassing the page cache.
 
 use super::channel::{Piece, pieces};
-use super::dir::{DATA, SnapshotFile, digest};
+use super::dir::digest;
+use super::file::{DATA, SnapshotFile};
 use crc_fast::Digest;
 use futures_util::StreamExt;
 use parking_lot::Mutex;

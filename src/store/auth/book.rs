@@ -1,7 +1,7 @@
 //! The cluster's users and roles, and the permission checks based on them.
 
-use super::grant::{Allowed, RoleKeys, allow};
-use super::{Caller, Grant, Permission, ROOT, Refusal, UserIdentity};
+use super::grant::{Allowed, Role, RoleKeys, allow};
+use super::{Caller, Grant, ROOT, Refusal, UserIdentity};
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use rpds::RedBlackTreeMapSync;
@@ -63,12 +63,6 @@ impl User {
     fn has_root(&self) -> bool {
         self.roles.contains(ROOT)
     }
-}
-
-/// A role's permissions, sorted by start key. Those with the same start key are in the order they were granted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Role {
-    pub permissions: Vec<Permission>,
 }
 
 /// All users and roles. Every change works on a clone, so the maps are persistent: clones share the unchanged entries.
@@ -142,7 +136,10 @@ impl AuthStore {
         }
         Ok(match self.user(&identity.name) {
             Some(user) if user.has_root() => Grant::Everything,
-            Some(user) => Grant::Some(Allowed { auth: self, user }),
+            Some(user) => Grant::Some(Allowed {
+                role_names: &user.roles,
+                keys: &self.keys,
+            }),
             None => Grant::Nothing,
         })
     }

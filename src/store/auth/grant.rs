@@ -1,7 +1,9 @@
 //! Permissions, and the access that they give a caller.
 
-use super::{AuthStore, KeySet, Refusal, Role, User};
+use super::{KeySet, Refusal};
 use quorate_base::types::KeyRange;
+use rpds::RedBlackTreeMapSync;
+use std::collections::BTreeSet;
 
 /// etcd's three kinds of permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +49,12 @@ pub struct Permission {
     pub range: KeyRange,
 }
 
+/// A role's permissions, sorted by start key. Those with the same start key are in the order they were granted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Role {
+    pub permissions: Vec<Permission>,
+}
+
 /// The keys that a role can read and write. All users who have the role share these sets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct RoleKeys {
@@ -70,14 +78,15 @@ impl RoleKeys {
 /// The combined permissions of a user's roles.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowed<'r> {
-    pub(super) auth: &'r AuthStore,
-    pub(super) user: &'r User,
+    pub(super) role_names: &'r BTreeSet<Box<str>>,
+    /// The keys of every role in the cluster.
+    pub(super) keys: &'r RedBlackTreeMapSync<Box<str>, RoleKeys>,
 }
 
 impl<'r> Allowed<'r> {
     fn roles(self) -> impl Iterator<Item = &'r RoleKeys> + Clone {
-        let names = self.user.roles.iter();
-        names.filter_map(move |name| self.auth.keys.get(name))
+        let names = self.role_names.iter();
+        names.filter_map(move |name| self.keys.get(name))
     }
 }
 

@@ -28,10 +28,10 @@ pub mod grant;
 pub mod key_set;
 pub mod refusal;
 
-pub use book::{AuthStore, Password, Role, State, User};
+pub use book::{AuthStore, Password, State, User};
 pub use caller::{Caller, UserIdentity};
 pub use change::{Change, Touched};
-pub use grant::{Access, Grant, Permission};
+pub use grant::{Access, Grant, Permission, Role};
 pub use key_set::KeySet;
 pub use refusal::Refusal;
 

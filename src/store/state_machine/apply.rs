@@ -2,19 +2,18 @@
 
 use super::awaited::{Awaited, ReplyMeter};
 use super::codec::{Wanted, decode_stamped, stamps};
-use super::command::{Command, DeleteRange, FILLED, Fill, Operation, Put};
+use super::command::{Command, DeleteRange, FILLED, Fill, Operation};
 use super::outcome::{Outcome, Refusal, Reply};
 use super::{Error, admission, txn, verdict};
 use crate::auth::AuthStore;
 use crate::mvcc::hash::etcd_record::EtcdRecord;
-use crate::mvcc::read::range::pair_bytes;
 use crate::mvcc::{
     self, Committed, KeyCensus, RequestError, Store, StoreOptions, WriteTxn, Writer,
 };
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::memory::Allowance;
-use quorate_base::types::{KeyValue, NodeId, Position, RangeEnd, Revision};
+use quorate_base::types::{NodeId, Position, RangeEnd, Revision};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -291,7 +290,7 @@ fn carry_out(
     }
     Ok(match command {
         Command::Put(put) => Outcome::Put {
-            prev_kv: put_key(txn, put, reply)?,
+            prev_kv: txn::put_key(txn, put, reply)?,
         },
         Command::DeleteRange(delete) => {
             let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
@@ -366,28 +365,4 @@ fn carry_out(
             Outcome::Claimed
         }
     })
-}
-
-/// Executes a put. A rejected put changes nothing.
-pub(super) fn put_key(
-    txn: &mut WriteTxn<'_>,
-    mut put: Put,
-    reply: Option<&mut Allowance<'_>>,
-) -> Result<Option<KeyValue>, RequestError> {
-    if put.lease != 0 && !put.ignore_lease && txn.lease(put.lease)?.is_none() {
-        return Err(Refusal::LeaseNotFound.into());
-    }
-    if put.ignore_value || put.ignore_lease {
-        let previous = txn.get(&put.key)?.ok_or(Refusal::KeyNotFound)?;
-        if put.ignore_value {
-            txn.count_loaded(&previous.value);
-            put.value = previous.value;
-        }
-        if put.ignore_lease {
-            put.lease = previous.lease;
-        }
-    }
-    let reply = reply.filter(|it| put.prev_kv && !it.has_given_up());
-    let previous = txn.put(put.key, put.value, put.lease, reply.is_some())?;
-    Ok(previous.filter(|pair| reply.is_some_and(|it| it.take(pair_bytes(&pair.key, &pair.value)))))
 }

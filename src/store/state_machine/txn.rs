@@ -8,16 +8,15 @@
 //!
 //! If an operation fails after the dry run has passed, the whole transaction is rolled back and rejected.
 
-use super::apply::put_key;
-use super::command::{Compare, CompareTarget, Operation, Relation, Txn};
+use super::command::{Compare, CompareTarget, Operation, Put, Relation, Txn};
 use super::outcome::{OperationOutcome, OperationResult, Outcome, Refusal, Reply, TxnOutcome};
-use crate::mvcc::read::range::check_revision_in_txn;
+use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes};
 use crate::mvcc::read::state_cursor::{self, Source};
 use crate::mvcc::store::row::Meta;
 use crate::mvcc::{Error, ReadView, RequestError, WriteTxn};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
-use quorate_base::types::{KeyRange, RangeEnd, RangeQuery, RangeResult};
+use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery, RangeResult};
 
 /// The state that compares are evaluated against: a read view or an open write transaction.
 trait Readable {
@@ -275,4 +274,28 @@ fn as_range(operation: &Operation) -> Option<&RangeQuery> {
         Operation::Range(query) => Some(query),
         Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) => None,
     }
+}
+
+/// Executes a put. A rejected put changes nothing.
+pub(super) fn put_key(
+    txn: &mut WriteTxn<'_>,
+    mut put: Put,
+    reply: Option<&mut Allowance<'_>>,
+) -> Result<Option<KeyValue>, RequestError> {
+    if put.lease != 0 && !put.ignore_lease && txn.lease(put.lease)?.is_none() {
+        return Err(Refusal::LeaseNotFound.into());
+    }
+    if put.ignore_value || put.ignore_lease {
+        let previous = txn.get(&put.key)?.ok_or(Refusal::KeyNotFound)?;
+        if put.ignore_value {
+            txn.count_loaded(&previous.value);
+            put.value = previous.value;
+        }
+        if put.ignore_lease {
+            put.lease = previous.lease;
+        }
+    }
+    let reply = reply.filter(|it| put.prev_kv && !it.has_given_up());
+    let previous = txn.put(put.key, put.value, put.lease, reply.is_some())?;
+    Ok(previous.filter(|pair| reply.is_some_and(|it| it.take(pair_bytes(&pair.key, &pair.value)))))
 }

@@ -5,7 +5,8 @@
 //! prefix arrives, before the rest of the message is buffered.
 
 use crate::api::grpc::eviction::{BoxedBody, Evictable};
-use crate::api::grpc::stream::ReplyReceiver;
+use crate::api::grpc::prefix::PREFIX_BYTES;
+use crate::api::grpc::reply_queue::ReplyReceiver;
 use crate::api::grpc::upload::Upload;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
@@ -20,9 +21,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::{Code, Status};
-
-/// The size of a message's prefix: the compression flag and the length.
-pub(in crate::api) const PREFIX_BYTES: usize = 5;
 
 /// The largest metadata of a call, counted as in HTTP/2: names, values, and 32 bytes per entry.
 const METADATA_BYTES_MAX: usize = 1 << 20;

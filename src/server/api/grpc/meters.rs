@@ -2,7 +2,7 @@
 //!
 //! Each call costs a few additions and a scan of a short list, which has the most frequent RPCs first.
 
-use crate::api::grpc::framing::PREFIX_BYTES;
+use crate::api::grpc::prefix::PREFIX_BYTES;
 use quorate_base::telemetry::metrics::{Buckets, Counter, Durations};
 use std::sync::Arc;
 use tokio::time::Instant;

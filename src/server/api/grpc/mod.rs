@@ -6,8 +6,8 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | [`framing`] | unary calls: frames, limits, metadata, trailers |
-//! | [`stream`] | streaming calls |
+//! | [`framing`] [`prefix`] | unary calls: frames, limits, metadata, trailers |
+//! | [`stream`] [`reply_queue`] | streaming calls; their unsent responses |
 //! | [`encoded`] | messages that are passed on without decoding |
 //! | [`upload`] | large requests wait for memory |
 //! | [`eviction`] | slow clients give their memory back |
@@ -19,5 +19,7 @@ pub(super) mod encoded;
 pub(super) mod eviction;
 pub(super) mod framing;
 pub(super) mod meters;
+pub(super) mod prefix;
+mod reply_queue;
 pub(super) mod stream;
 pub(super) mod upload;

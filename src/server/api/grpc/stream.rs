@@ -7,8 +7,10 @@
 //! is aborted at its next await. So a task must release its resources in `Drop`.
 
 use crate::api::grpc::eviction::reserved;
-use crate::api::grpc::framing::{self, GRPC_ENCODING, PREFIX_BYTES};
-use crate::api::grpc::meters::{Frames, InboundMeter, Metered};
+use crate::api::grpc::framing::{self, GRPC_ENCODING};
+use crate::api::grpc::meters::InboundMeter;
+use crate::api::grpc::prefix::PREFIX_BYTES;
+use crate::api::grpc::reply_queue::{QUEUE_BYTES_MAX, ReplyReceiver, permits_for};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::header::{HeaderMap, HeaderValue};
@@ -17,15 +19,11 @@ use prost::Message;
 use quorate_base::memory::Reservation;
 use std::future::Future;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::AbortHandle;
-use tonic::{Code, Status};
+use tonic::Status;
 
-/// Limits for the chunks that wait for one stream's client to read them. A chunk larger than the byte limit is queued
-/// alone.
+/// How many chunks can wait for one stream's client to read them.
 const QUEUE_CHUNKS_MAX: usize = 16;
-const QUEUE_BYTES_MAX: u32 = 1 << 20;
 
 /// The client is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -102,11 +100,6 @@ pub(in crate::api) struct Replies {
     free_bytes: Arc<Semaphore>,
 }
 
-/// The number of permits that a chunk needs.
-fn permits_for(chunk: &Bytes) -> u32 {
-    u32::try_from(chunk.len()).map_or(QUEUE_BYTES_MAX, |bytes| bytes.min(QUEUE_BYTES_MAX))
-}
-
 impl Replies {
     /// Sends one message. Waits while the queue is full.
     pub(in crate::api) async fn send<M: Message>(&self, message: &M) -> Result<(), Gone> {
@@ -156,51 +149,6 @@ impl Replies {
     }
 }
 
-/// The receiving end of a stream's response queue, which feeds the response body.
-pub(in crate::api) struct ReplyReceiver {
-    queue: mpsc::Receiver<Result<Bytes, Status>>,
-    free_bytes: Arc<Semaphore>,
-    task: AbortHandle,
-    /// None once the stream has ended.
-    metered: Option<Metered>,
-    frames: Frames,
-}
-
-impl ReplyReceiver {
-    pub(in crate::api) fn poll_next(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Bytes, Status>>> {
-        let next = self.queue.poll_recv(context);
-        if let Poll::Ready(Some(Ok(bytes))) = &next {
-            self.free_bytes.add_permits(permits_for(bytes) as usize);
-            if let Some(metered) = &self.metered {
-                metered.sent(self.frames.begun_in(bytes), bytes.len());
-            }
-        }
-        next
-    }
-
-    /// Enables metrics for these responses.
-    pub(in crate::api) fn counted(mut self, metered: Metered) -> Self {
-        self.metered = Some(metered);
-        self
-    }
-
-    /// Records the stream's final status in the metrics.
-    pub(in crate::api) fn end(&mut self, code: Code) {
-        if let Some(metered) = self.metered.take() {
-            metered.end(code);
-        }
-    }
-}
-
-impl Drop for ReplyReceiver {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
-}
-
 /// Starts a stream's task. The stream ends with OK if the task succeeds, and with the task's error if it fails.
 pub(in crate::api) fn open<Serving>(serve: impl FnOnce(Replies) -> Serving) -> ReplyReceiver
 where
@@ -218,13 +166,7 @@ where
             queue.send(Err(status)).await.ok();
         }
     });
-    ReplyReceiver {
-        queue: answers,
-        free_bytes,
-        task: task.abort_handle(),
-        metered: None,
-        frames: Frames::default(),
-    }
+    ReplyReceiver::new(answers, free_bytes, task.abort_handle())
 }
 
 #[cfg(test)]
@@ -235,6 +177,7 @@ mod tests {
     use quorate_proto::etcdserverpb::PutRequest;
     use std::convert::Infallible;
     use tokio::sync::oneshot;
+    use tonic::Code;
 
     fn put(key: &str) -> PutRequest {
         PutRequest {

@@ -1,7 +1,7 @@
 //! Encodes watch responses. Each event is encoded once for all watchers, and a list of events that watchers share is
 //! assembled once. Each watcher's own header and ID are prepended.
 
-use crate::api::grpc::framing::PREFIX_BYTES;
+use crate::api::grpc::prefix::PREFIX_BYTES;
 use crate::api::messages::convert;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;

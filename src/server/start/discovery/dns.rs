@@ -9,7 +9,7 @@
 //! description is the first entry of their logs. So members are named after their addresses until they publish their
 //! real names.
 
-use super::InitialCluster;
+use super::members::Members;
 use anyhow::{Context, ensure};
 use quorate_base::config::{Config, DnsDiscovery};
 use quorate_base::env::network_dns::{self, Service};
@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 pub(super) async fn find(
     config: &Config,
     discovery: &DnsDiscovery,
-) -> anyhow::Result<(InitialCluster, String)> {
+) -> anyhow::Result<(Members, String)> {
     let suffix = match discovery.service_name.as_str() {
         "" => String::new(),
         name => format!("-{name}"),

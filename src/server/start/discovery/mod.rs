@@ -4,21 +4,19 @@
 //! cluster. Both produce the list that `--initial-cluster` would have given. A member that restarts skips discovery.
 
 mod dns;
+mod members;
 mod token;
 
 use super::Start;
 use quorate_base::config::Discovery;
-use quorate_node as node;
-
-/// Members and their peer URLs, as `--initial-cluster` lists them.
-type InitialCluster = Vec<(String, Vec<String>)>;
+use quorate_node::InitialCluster;
 
 pub(super) async fn find(
     start: &Start<'_>,
     discovery: &Discovery,
-) -> anyhow::Result<node::InitialCluster> {
+) -> anyhow::Result<InitialCluster> {
     start.progress.set_stage("discovering the other members");
-    let mut found = node::InitialCluster::of(start.config);
+    let mut found = InitialCluster::of(start.config);
     match discovery {
         Discovery::Dns(domain) => {
             (found.members, found.name) = dns::find(start.config, domain).await?;

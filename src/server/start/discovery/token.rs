@@ -8,7 +8,7 @@
 //! /_etcd/registry/TOKEN/members/HEX         infra0=http://10.0.0.1:2380     HEX is a hash of the member's peer URLs
 //! ```
 
-use super::InitialCluster;
+use super::members::Members;
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use quorate_base::config::{Config, TokenDiscovery};
@@ -29,7 +29,7 @@ pub(super) async fn find(
     config: &Config,
     discovery: &TokenDiscovery,
     env: &Env,
-) -> anyhow::Result<InitialCluster> {
+) -> anyhow::Result<Members> {
     let registry = Registry {
         client: client(discovery, env)?,
         root: format!("/_etcd/registry/{}", discovery.token),

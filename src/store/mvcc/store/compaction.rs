@@ -17,48 +17,10 @@
 //!
 //! [`UndoRetention`]: super::head::UndoRetention
 
-use super::reclaim::Deletions;
 use super::{Floor, Store};
 use crate::mvcc::Error;
 use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::storage::Family;
-use quorate_base::types::Revision;
-
-/// How much compacted data has been removed since the store was opened.
-#[derive(Debug)]
-pub struct Cleaned {
-    /// Events below this revision can be removed.
-    pub(super) events: Revision,
-    /// The last history floor passed to the engine. The engine can drop versions that ended at or before it.
-    pub(super) history: Revision,
-    /// The revision up to which obsolete history rows are assumed to have been removed by a rewrite.
-    pub(super) rewritten: Revision,
-    /// Number of event files left after the last merge.
-    joined: u64,
-    pub(super) deletions: Deletions,
-}
-
-impl Cleaned {
-    pub(super) fn floor(&self) -> Floor {
-        Floor {
-            events: self.events,
-            oldest: self.history,
-        }
-    }
-
-    /// The initial state after opening a store. We don't know how many history rows are obsolete, but RocksDB drops
-    /// them gradually once the floor is raised. Assuming that all rows are obsolete would force a full rewrite after
-    /// every restart.
-    pub(super) fn at_open(oldest: Revision) -> Self {
-        Self {
-            events: 0,
-            history: 0,
-            rewritten: oldest.max(0),
-            joined: 0,
-            deletions: Deletions::default(),
-        }
-    }
-}
 
 /// The outcome of a removal step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -183,6 +145,7 @@ mod tests {
     use crate::storage::{BackgroundWork, Bounds, EngineOptions, Scan, keys};
     use bytes::Bytes;
     use quorate_base::types::Position;
+    use quorate_base::types::Revision;
     use std::path::Path;
     use std::sync::Arc;
 

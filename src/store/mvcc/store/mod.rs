@@ -6,12 +6,14 @@
 //! * `quota`: the size that counts toward the quota.
 //! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
 //! * [`compaction`]: removing compacted data from disk.
+//! * `cleaned`: how far that has come.
 //! * `large_values`: the list of the values that only their events hold.
 //! * `event_files`: dropping and rewriting the files of compacted events.
 //! * `reclaim`: rewriting the files that a large deletion or compaction has left mostly dead.
 //! * [`retained`]: how much of the history for undo must go to free some space.
 //! * [`meters`]: the store's metrics.
 
+mod cleaned;
 pub mod compaction;
 mod event_files;
 pub mod head;
@@ -28,5 +30,6 @@ pub mod row;
 )]
 mod store;
 
-pub use store::{CheckpointInfo, Floor, Membership, Published, Sizes, Store, StoreOptions};
+pub use cleaned::Floor;
+pub use store::{CheckpointInfo, Membership, Published, Sizes, Store, StoreOptions};
 pub(in crate::mvcc) use store::{membership_row, read_head, read_membership};

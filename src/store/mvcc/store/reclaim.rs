@@ -3,41 +3,12 @@
 //! RocksDB compacts only as new writes arrive, so a quiet store would keep those files for weeks. A rewrite runs only
 //! if it frees a fair share of what it has to copy, so its cost is proportional to the deleted data.
 
+use super::Store;
+use super::cleaned::DEAD_BYTES_MIN;
 use super::row::read_history;
-use super::{Floor, Store};
 use crate::mvcc::Error;
 use crate::storage::{Bounds, Family, Headroom, Scan};
 use quorate_base::types::{KeyRange, RangeEnd, Revision};
-
-/// Less dead data than this isn't worth a rewrite.
-const DEAD_BYTES_MIN: u64 = 8 << 20;
-
-/// Tracks how much has been deleted since the keys were last rewritten.
-#[derive(Debug, Default)]
-pub(super) struct Deletions {
-    live_bytes_peak: u64,
-    /// The history floor that was last checked. Each compaction gets one check.
-    checked: Revision,
-    /// The last rewrite had to keep the deleted values that were still readable. They are dead from this floor on.
-    repeat_at: Option<Revision>,
-    /// The floor at which the whole history was last dropped.
-    history_dropped: Revision,
-    /// The floor at which no event file was left to rewrite.
-    events_checked: Option<Floor>,
-}
-
-impl Deletions {
-    pub(super) fn observe(&mut self, live_bytes: u64) {
-        self.live_bytes_peak = self.live_bytes_peak.max(live_bytes);
-    }
-
-    /// Uses two estimates, because a restart forgets the peak, and compression hides dead data in the files' size.
-    fn are_large(&self, live_bytes: u64, file_bytes: u64) -> bool {
-        let shrunk = self.live_bytes_peak.saturating_sub(live_bytes);
-        let oversized = file_bytes.saturating_sub(2 * live_bytes);
-        shrunk.max(oversized) >= DEAD_BYTES_MIN.max(live_bytes / 4)
-    }
-}
 
 impl Store {
     pub fn headroom(&self) -> Result<Headroom, Error> {
@@ -156,6 +127,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::store::cleaned::Deletions;
 
     const MIB: u64 = 1 << 20;
 

@@ -1,6 +1,6 @@
 //! The [`Store`]: views, revisions, durability, sizes.
 
-use super::compaction::Cleaned;
+use super::cleaned::{Cleaned, Floor};
 use crate::auth::AuthStore;
 use crate::mvcc::auth::{rows, tokens};
 use crate::mvcc::count::index::CountIndex;
@@ -108,23 +108,6 @@ pub struct Sizes {
     pub stalled: bool,
     /// The number of memtables waiting to be flushed. RocksDB blocks writes when it reaches four.
     pub immutable_memtables: u64,
-}
-
-/// The revisions below which data can be removed. While a view holds a floor, nothing at or above it is removed.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Floor {
-    pub events: Revision,
-    /// See [`Head::oldest`].
-    pub oldest: Revision,
-}
-
-impl Floor {
-    pub(in crate::mvcc) fn of(head: &Head) -> Self {
-        Self {
-            events: head.events_floor,
-            oldest: head.oldest(),
-        }
-    }
 }
 
 /// The state after one batch, as readers see it.

@@ -1,0 +1,76 @@
+//! The queue between a stream's task and its response body.
+
+use crate::api::grpc::meters::{Frames, Metered};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::AbortHandle;
+use tonic::{Code, Status};
+
+/// How much can wait for one stream's client to read it. A larger chunk is queued alone.
+pub(super) const QUEUE_BYTES_MAX: u32 = 1 << 20;
+
+/// The number of permits that a chunk needs.
+pub(super) fn permits_for(chunk: &Bytes) -> u32 {
+    u32::try_from(chunk.len()).map_or(QUEUE_BYTES_MAX, |bytes| bytes.min(QUEUE_BYTES_MAX))
+}
+
+/// The receiving end of a stream's response queue, which feeds the response body.
+pub(in crate::api) struct ReplyReceiver {
+    queue: mpsc::Receiver<Result<Bytes, Status>>,
+    free_bytes: Arc<Semaphore>,
+    task: AbortHandle,
+    /// None once the stream has ended.
+    metered: Option<Metered>,
+    frames: Frames,
+}
+
+impl ReplyReceiver {
+    pub(super) fn new(
+        queue: mpsc::Receiver<Result<Bytes, Status>>,
+        free_bytes: Arc<Semaphore>,
+        task: AbortHandle,
+    ) -> Self {
+        Self {
+            queue,
+            free_bytes,
+            task,
+            metered: None,
+            frames: Frames::default(),
+        }
+    }
+
+    pub(in crate::api) fn poll_next(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, Status>>> {
+        let next = self.queue.poll_recv(context);
+        if let Poll::Ready(Some(Ok(bytes))) = &next {
+            self.free_bytes.add_permits(permits_for(bytes) as usize);
+            if let Some(metered) = &self.metered {
+                metered.sent(self.frames.begun_in(bytes), bytes.len());
+            }
+        }
+        next
+    }
+
+    /// Enables metrics for these responses.
+    pub(in crate::api) fn counted(mut self, metered: Metered) -> Self {
+        self.metered = Some(metered);
+        self
+    }
+
+    /// Records the stream's final status in the metrics.
+    pub(in crate::api) fn end(&mut self, code: Code) {
+        if let Some(metered) = self.metered.take() {
+            metered.end(code);
+        }
+    }
+}
+
+impl Drop for ReplyReceiver {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}

@@ -1,0 +1,4 @@
+//! What a discovery finds.
+
+/// Members and their peer URLs, as `--initial-cluster` lists them.
+pub(super) type Members = Vec<(String, Vec<String>)>;
