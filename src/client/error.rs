@@ -1,5 +1,6 @@
 //! Why a call failed, and whether it is worth trying again.
 
+use super::reason::Reason;
 use tonic::{Code, Status};
 
 /// The metadata key under which a status keeps the endpoint that returned it.
@@ -24,6 +25,15 @@ impl ClientError {
         match self {
             Self::Status(status) => status.metadata().get(ENDPOINT)?.to_str().ok(),
             Self::TimedOut | Self::Canceled(_) => None,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn reason(&self) -> Reason {
+        match self {
+            Self::Status(status) => Reason::parse(status.message()),
+            Self::Canceled(text) => Reason::parse(text),
+            Self::TimedOut => Reason::Other,
         }
     }
 

@@ -4,6 +4,7 @@ use super::calls::lease;
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member};
+use super::reason::Reason;
 use super::retry::{Client, Repeat};
 use super::watch::require_leader;
 use quorate_base::types::LeaseId;
@@ -193,7 +194,7 @@ fn judge<T>(
     ) || (status.code() == Code::Unimplemented && client.endpoint_count() == 1);
     if !is_from_member(&status) {
         connection.forget();
-    } else if !client.has_another(identity, status.message()) && is_refusal {
+    } else if !client.has_another(identity, Reason::parse(status.message())) && is_refusal {
         return Err(connection.refusal(status));
     }
     Ok(None)

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | [`endpoint`] [`connection`] | parsing endpoints; dialing them through the environment's network |
 //! | [`retry`] [`calls`] | the client and its retry rules; the table of unary calls |
-//! | [`error`] | why a call failed |
+//! | [`error`] [`reason`] | why a call failed |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
 //! | [`session`] | locks and elections, built on keys alone so that they work with any etcd |
@@ -23,6 +23,7 @@ mod endpoint;
 mod error;
 mod lease;
 mod login;
+mod reason;
 mod retry;
 mod session;
 mod snapshot;
@@ -39,6 +40,8 @@ pub use error::ClientError;
 pub use lease::KeepAlive;
 pub use quorate_base::types::NOT_SERVING;
 pub use quorate_base::types::prefix_end;
+#[doc(hidden)]
+pub use reason::{BEHIND, Reason};
 pub use retry::Client;
 pub use session::{Place, Session, by_age};
 pub use watch::Watch;

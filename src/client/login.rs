@@ -6,22 +6,13 @@
 
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
+use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX, Repeat};
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
-
-const NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
-const OLD_REVISION: &str = "etcdserver: revision of auth store is old";
-const DENIED: &str = "etcdserver: permission denied";
-/// Errors that a new token can fix.
-const ABOUT_THE_TOKEN: [&str; 3] = [
-    "etcdserver: invalid auth token",
-    OLD_REVISION,
-    "etcdserver: user name is empty",
-];
 
 impl Client {
     /// Makes every call as this user.
@@ -84,21 +75,23 @@ impl Client {
                 )
                 .into()),
             },
-            Err(ClientError::Status(status)) if status.message() == NOT_ENABLED => Ok(anonymous),
+            Err(error) if error.reason() == Reason::AuthNotEnabled => Ok(anonymous),
             Err(error) => Err(error),
         }
     }
 
     /// Whether a rejected call can be retried, because the next attempt will identify the caller differently.
-    pub(super) fn has_another(&self, refused: &Identity, why: &str) -> bool {
+    pub(super) fn has_another(&self, refused: &Identity, why: Reason) -> bool {
         match &self.credentials {
             // Without credentials, the caller is identified by its certificate. This error then only means that the
             // call raced with a change to users or roles, so it can be retried.
-            None => why.ends_with(OLD_REVISION),
+            None => why == Reason::OldAuthRevision,
             // Authentication was off at login, so the client has no token and the member checked its certificate's user
             // instead. Log in again to get a token.
-            Some(_) if refused.0.is_none() && why.ends_with(DENIED) => self.replaces(refused),
-            Some(_) => is_about_token(why) && self.replaces(refused),
+            Some(_) if refused.0.is_none() && why == Reason::PermissionDenied => {
+                self.replaces(refused)
+            }
+            Some(_) => why.is_about_token() && self.replaces(refused),
         }
     }
 
@@ -127,7 +120,7 @@ impl Client {
                 Err(ClientError::Status(status))
                     if is_from_member(&status)
                         && refusals < READ_TRIES_MAX
-                        && self.has_another(&identity, status.message()) =>
+                        && self.has_another(&identity, Reason::parse(status.message())) =>
                 {
                     // Back off, because members apply an auth change at slightly different times.
                     if refusals > 1 {
@@ -139,10 +132,4 @@ impl Client {
         }
         unreachable!("the last refusal is returned")
     }
-}
-
-/// Whether a new token can fix this error. Only the suffix is compared, because a watch's cancel reason has a prefix
-/// before the error text.
-fn is_about_token(why: &str) -> bool {
-    ABOUT_THE_TOKEN.iter().any(|text| why.ends_with(text))
 }

@@ -3,9 +3,10 @@
 use super::connection::Connection;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
+use super::reason::Reason;
 use prost::Message;
 use quorate_base::env::Network;
-use quorate_base::types::{DISK_FULL, HAS_ALTERNATIVES, NOT_SERVING};
+use quorate_base::types::HAS_ALTERNATIVES;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -22,14 +23,6 @@ pub(super) const READ_TRIES_MAX: usize = 100;
 /// A call that members keep rejecting gives up this long before its deadline, so that it reports their error instead of
 /// a timeout.
 const LAST_TRY: Duration = Duration::from_secs(1);
-
-/// etcd errors that concern only one member, and that it returns before executing anything.
-const REFUSED_BY_MEMBER: [&str; 3] = [
-    NO_LEADER,
-    "etcdserver: too many requests",
-    "etcdserver: rpc not supported for learner",
-];
-pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 
 /// Talks to a cluster through any of its members.
 pub struct Client {
@@ -223,8 +216,8 @@ impl Client {
                     if Instant::now() >= deadline {
                         return Err(ClientError::TimedOut);
                     }
-                    let text = status.message();
-                    let is_unserved = text.starts_with(NOT_SERVING) || text == DISK_FULL;
+                    let reason = Reason::parse(status.message());
+                    let is_unserved = reason.is_unserved();
                     // A member that isn't serving rejects calls quickly, so the attempt limit alone would end the call
                     // long before its deadline. Keep retrying until shortly before the deadline instead.
                     let has_tries_left = sent < READ_TRIES_MAX
@@ -232,7 +225,7 @@ impl Client {
                     let is_harmless = is_unserved || repeat == Repeat::WhileUnavailable;
                     let may_repeat =
                         (is_harmless && status.code() == Code::Unavailable && has_tries_left)
-                            || (REFUSED_BY_MEMBER.contains(&text) && sent < self.endpoint_count());
+                            || (reason.is_about_one_member() && sent < self.endpoint_count());
                     if !may_repeat {
                         return Err(connection.refusal(status));
                     }

@@ -2,6 +2,7 @@
 
 use super::calls::maintenance;
 use super::error::{ClientError, is_from_member};
+use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX};
 use quorate_base::types::OWN_FORMAT;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -41,7 +42,8 @@ impl Client {
                 }
                 Err(status) => {
                     refusals += 1;
-                    if refusals == READ_TRIES_MAX || !self.has_another(&identity, status.message())
+                    if refusals == READ_TRIES_MAX
+                        || !self.has_another(&identity, Reason::parse(status.message()))
                     {
                         return Err(connection.refusal(status));
                     }

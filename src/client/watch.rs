@@ -3,7 +3,8 @@
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member, is_passing};
-use super::retry::{Client, NO_LEADER, READ_TRIES_MAX};
+use super::reason::Reason;
+use super::retry::{Client, READ_TRIES_MAX};
 use quorate_base::types::Revision;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -23,8 +24,6 @@ const QUESTIONS_MAX: usize = 16;
 const SAME_OUTAGE: Duration = Duration::from_secs(120);
 /// The watch ID of a response that applies to every watcher on a stream.
 const EVERY_WATCHER: i64 = -1;
-/// Up to 3.5, etcd returns this error both for an expired token and for a missing permission.
-const DENIED: &str = "etcdserver: permission denied";
 
 /// A single watcher. It only connects to members that have a leader, and fails once every endpoint has reported that it
 /// has no leader.
@@ -107,7 +106,8 @@ impl<'c> Watch<'c> {
         match heard {
             Ok(Some(answer)) => {
                 let is_refused = answer.created && answer.canceled;
-                if !is_refused || !self.has_another(&identity, &answer.cancel_reason) {
+                if !is_refused || !self.has_another(&identity, Reason::parse(&answer.cancel_reason))
+                {
                     return Ok(Some(answer));
                 }
             }
@@ -163,20 +163,22 @@ impl<'c> Watch<'c> {
             return Ok(());
         }
         self.client.observe(connection, &status);
-        let has_no_leader = status.code() == Code::Unavailable && status.message() == NO_LEADER;
+        let reason = Reason::parse(status.message());
+        let has_no_leader = status.code() == Code::Unavailable && reason == Reason::NoLeader;
         self.leaderless.retain(|at| at.elapsed() < SAME_OUTAGE);
         self.leaderless.extend(has_no_leader.then(Instant::now));
         let may_pass = is_passing(&status) && self.leaderless.len() < self.client.endpoint_count();
-        match may_pass || self.has_another(identity, status.message()) {
+        match may_pass || self.has_another(identity, reason) {
             true => Ok(()),
             false => Err(connection.refusal(status)),
         }
     }
 
     /// Whether the watch was rejected because of a token that can be replaced.
-    fn has_another(&mut self, refused: &Identity, why: &str) -> bool {
+    fn has_another(&mut self, refused: &Identity, why: Reason) -> bool {
         self.refusals += 1;
-        let is_perhaps_the_token = self.refusals == 1 && why.ends_with(DENIED);
+        // Up to 3.5, etcd returns this error both for an expired token and for a missing permission.
+        let is_perhaps_the_token = self.refusals == 1 && why == Reason::PermissionDenied;
         self.refusals < READ_TRIES_MAX
             && (self.client.has_another(refused, why)
                 || is_perhaps_the_token && self.client.replaces(refused))

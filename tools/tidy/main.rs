@@ -7,6 +7,7 @@
 
 mod cycles;
 mod docs;
+mod error_texts;
 mod layers;
 mod manual;
 mod source;

@@ -2,7 +2,7 @@
 
 use super::member::{Act, Stage, UNAVAILABLE, client, client_with_timeout, member};
 use crate::ClientError;
-use crate::retry::NO_LEADER;
+use crate::reason::NO_LEADER;
 use prost::Message;
 use quorate_base::env::network_memory::MemoryNetwork;
 use quorate_base::types::{DISK_FULL, NOT_SERVING};

@@ -6,7 +6,7 @@ use crate::outcome::Failure;
 use crate::session::retry::{PAUSE, ignore, retry};
 use bytes::Bytes;
 use quorate_base::types::{LeaseId, Revision};
-use quorate_client::{Client, ClientError, Watch};
+use quorate_client::{Client, ClientError, Reason, Watch};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
     WatchCreateRequest,
@@ -126,7 +126,7 @@ async fn first_keys(side: &Side, revision: Revision) -> Result<Vec<KeyValue>, Fa
             let pairs = answer.kvs.into_iter();
             Ok(pairs.map(|pair| KeyValue { lease: 0, ..pair }).collect())
         }
-        Err(error) if error.to_string().contains("has been compacted") => Err(too_old(revision)),
+        Err(error) if error.reason() == Reason::Compacted => Err(too_old(revision)),
         Err(error) => Err(error.into()),
     }
 }
@@ -161,7 +161,7 @@ pub(super) async fn hash(old: &Side, new: &Side, at: Revision) -> Result<u32, Fa
             physical: true,
         };
         let compacted = retry(|| new.scanner.compact(request)).await;
-        ignore(compacted, "has been compacted")?;
+        ignore(compacted, Reason::Compacted)?;
     }
 }
 
@@ -170,10 +170,10 @@ async fn hash_kv(client: &Client, revision: Revision) -> Result<HashKvResponse, 
         match retry(|| client.hash_kv(HashKvRequest { revision })).await {
             Ok(answer) => return Ok(answer),
             // This member has not applied the revision yet.
-            Err(error) if error.to_string().contains("future revision") => {
+            Err(error) if error.reason() == Reason::FutureRevision => {
                 tokio::time::sleep(PAUSE).await;
             }
-            Err(error) if error.to_string().contains("has been compacted") => {
+            Err(error) if error.reason() == Reason::Compacted => {
                 return Err(too_old(revision));
             }
             Err(error) => return Err(error.into()),

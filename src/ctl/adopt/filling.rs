@@ -11,7 +11,7 @@ use super::{follower_lock, users};
 use crate::outcome::{Failure, complain};
 use crate::session::Session;
 use crate::session::retry::{PAUSE, retry};
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::adoption::{FillRequest, Row};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -97,12 +97,12 @@ async fn send(new: &Client, step: FillRequest) -> Result<(), Failure> {
              Save a snapshot of the old cluster (`snapshot save`), restore it on each new member \
              (`etcdutl snapshot restore`), start the new cluster, and run this again",
         ),
-        _ if error.to_string().contains("something else than the beginning") => Failure::error(
+        _ if error.reason() == Reason::OtherHistory => Failure::error(
             "the new cluster holds part of an older snapshot, and the old cluster has compacted \
              since then: stop all new members, remove their data directories, restart them, and \
              run this again",
         ),
-        _ if error.to_string().contains("request is too large") => Failure::error(
+        _ if error.reason() == Reason::RequestTooLarge => Failure::error(
             "a revision in the old cluster exceeds the new cluster's request size limit: restart \
              the new cluster with a higher --max-request-bytes",
         ),

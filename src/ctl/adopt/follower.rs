@@ -18,7 +18,7 @@ use futures_util::FutureExt;
 use futures_util::future::join_all;
 use prost::Message;
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError, Watch};
+use quorate_client::{Client, ClientError, Reason, Watch};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::etcdserverpb::{
@@ -96,7 +96,7 @@ impl<'c> Follower<'c> {
     async fn receive_some(&mut self) -> Result<Vec<Changes>, Failure> {
         let answer = match self.watch.next().await {
             Some(Ok(answer)) => answer,
-            Some(Err(error)) if !error.is_passing() && !error.to_string().contains("no leader") => {
+            Some(Err(error)) if !error.is_passing() && error.reason() != Reason::NoLeader => {
                 return Err(error.into());
             }
             // A watch ends when its member has no leader. Open a new one.
@@ -313,7 +313,7 @@ fn is_applied(
 ) -> Result<bool, Failure> {
     let answer = match answer {
         Ok(answer) => answer,
-        Err(error) if error.to_string().contains("too many operations") => {
+        Err(error) if error.reason() == Reason::TooManyOperations => {
             return Err(Failure::error(format!(
                 "revision {revision} has {changes} changes: start the new cluster with --max-txn-ops {changes}"
             )));

@@ -8,7 +8,7 @@
 use crate::outcome::{Failure, complain};
 use crate::session::retry::{PAUSE, ignore, retry};
 use quorate_base::types::LeaseId;
-use quorate_client::Client;
+use quorate_client::{Client, Reason};
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -22,7 +22,6 @@ const WANTED: LeaseId = 0x5175_6f72_6174_6502;
 /// the lease expires.
 pub(super) const SECONDS: i64 = 10;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
-const NOT_FOUND: &str = "lease not found";
 
 pub(super) fn is_ours(lease: LeaseId) -> bool {
     [HELD, WANTED].contains(&lease)
@@ -60,21 +59,21 @@ async fn grant(new: &Client, id: LeaseId) -> Result<bool, Failure> {
     let request = LeaseGrantRequest { ttl: SECONDS, id };
     match retry(|| new.lease_grant(request)).await {
         Ok(_) => Ok(true),
-        Err(error) if error.to_string().contains("lease already exists") => Ok(false),
+        Err(error) if error.reason() == Reason::LeaseExists => Ok(false),
         Err(error) => Err(error.into()),
     }
 }
 
 async fn revoke(new: &Client, id: LeaseId) -> Result<(), Failure> {
     let revoked = retry(|| new.lease_revoke(LeaseRevokeRequest { id })).await;
-    Ok(ignore(revoked, NOT_FOUND)?)
+    Ok(ignore(revoked, Reason::LeaseNotFound)?)
 }
 
 async fn exists(cluster: &Client, id: LeaseId) -> Result<bool, Failure> {
     let request = LeaseTimeToLiveRequest { id, keys: false };
     match retry(|| cluster.lease_time_to_live(request)).await {
         Ok(answer) => Ok(answer.ttl > 0),
-        Err(error) if error.to_string().contains(NOT_FOUND) => Ok(false),
+        Err(error) if error.reason() == Reason::LeaseNotFound => Ok(false),
         Err(error) => Err(error.into()),
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use quorate_base::types::LeaseId;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     RangeRequest,
@@ -107,7 +107,7 @@ impl<'c> Leases<'c> {
                 Ok(answer) => self.hold(id, answer.ttl),
                 // The lease has expired in the new cluster. If the old cluster still has it, the next change or the
                 // hash comparison detects any keys that the expiry deleted.
-                Err(error) if error.to_string().contains("lease not found") => self.forget(id),
+                Err(error) if error.reason() == Reason::LeaseNotFound => self.forget(id),
                 Err(error) => return Err(error.into()),
             }
         }
@@ -146,7 +146,7 @@ impl<'c> Leases<'c> {
         };
         let new = &self.new.client;
         let granted = retry(|| new.lease_grant(LeaseGrantRequest { ttl, id })).await;
-        ignore(granted, "lease already exists")?;
+        ignore(granted, Reason::LeaseExists)?;
         self.hold(id, ttl);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl<'c> Leases<'c> {
             return Ok(());
         }
         let revoked = retry(|| new.lease_revoke(LeaseRevokeRequest { id })).await;
-        ignore(revoked, "lease not found")?;
+        ignore(revoked, Reason::LeaseNotFound)?;
         self.forget(id);
         Ok(())
     }

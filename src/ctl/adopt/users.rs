@@ -16,7 +16,7 @@ use crate::session::retry::{ignore, retry};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::adoption::{Last, Row};
 use quorate_proto::authpb::{Role, User, UserAddOptions};
 use quorate_proto::etcdserverpb::{
@@ -230,7 +230,7 @@ impl Wanted {
             if !stays(&name) {
                 let request = AuthUserDeleteRequest { name };
                 let deleted = retry(|| new.user_delete(request.clone())).await;
-                ignore(deleted, "not found")?;
+                ignore(deleted, Reason::NameNotFound)?;
             }
         }
         // Update the calling user last, because changing its password invalidates the token that these calls use.
@@ -259,13 +259,13 @@ impl Wanted {
             if !(auth_stays_on && role == ROOT) {
                 let request = AuthRoleDeleteRequest { role };
                 let deleted = retry(|| new.role_delete(request.clone())).await;
-                ignore(deleted, "not found")?;
+                ignore(deleted, Reason::NameNotFound)?;
             }
         }
         for (name, role) in &self.roles {
             let request = AuthRoleAddRequest { name: name.clone() };
             let added = retry(|| new.role_add(request.clone())).await;
-            ignore(added, "already exists")?;
+            ignore(added, Reason::NameExists)?;
             for permission in &role.key_permission {
                 let request = AuthRoleGrantPermissionRequest {
                     name: name.clone(),
@@ -296,7 +296,7 @@ async fn add(new: &Client, name: &str, user: &User, placeholder: &str) -> Result
         ..AuthUserAddRequest::default()
     };
     let added = retry(|| new.user_add(request.clone())).await;
-    Ok(ignore(added, "already exists")?)
+    Ok(ignore(added, Reason::NameExists)?)
 }
 
 async fn revoke_other_roles(new: &Client, name: &str, user: &User) -> Result<(), Failure> {
@@ -310,7 +310,7 @@ async fn revoke_other_roles(new: &Client, name: &str, user: &User) -> Result<(),
                 role,
             };
             let taken = retry(|| new.user_revoke_role(request.clone())).await;
-            ignore(taken, "not granted")?;
+            ignore(taken, Reason::NotGranted)?;
         }
     }
     Ok(())

@@ -13,7 +13,7 @@ use crate::past::{is_unimplemented, watched};
 use crate::session::Session;
 use bytes::Bytes;
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError, prefix_end};
+use quorate_client::{Client, ClientError, Reason, prefix_end};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
@@ -28,7 +28,6 @@ const PAGE_KEYS: u32 = 500;
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The limit on requests in the search for the API server's prefix.
 const SEARCH_REQUESTS_MAX: usize = 200;
-const COMPACTED: &str = "required revision has been compacted";
 
 /// A key and the end of its range.
 type Range = (Bytes, Bytes);
@@ -279,7 +278,7 @@ async fn oldest_in_etcd(client: &Client, probe: RangeRequest) -> Result<Revision
 }
 
 fn is_compacted(error: &ClientError) -> bool {
-    error.to_string().contains(COMPACTED)
+    error.reason() == Reason::Compacted
 }
 
 fn compacted() -> Failure {

@@ -4,13 +4,13 @@ use super::{is_unimplemented, watched};
 use crate::session::retry::retry;
 use bytes::{BufMut, BytesMut};
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quorate::{DiffRequest, Difference, PastRequest};
 use std::cmp::Ordering;
 use std::vec;
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// The number of keys in the first page. Every page is expensive, because the member counts all remaining keys in the
 /// range. So later pages are larger, and are sized to hold about [`PAGE_BYTES`].
@@ -19,8 +19,7 @@ const PAGE_KEYS_MAX: i64 = 20_000;
 const PAGE_BYTES: i64 = 4 << 20;
 
 fn is_compacted(error: &ClientError) -> bool {
-    matches!(error, ClientError::Status(status)
-        if status.code() == Code::OutOfRange && status.message().ends_with("has been compacted"))
+    error.reason() == Reason::Compacted
 }
 
 /// Pages through a range at one revision, in key order.

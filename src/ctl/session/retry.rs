@@ -1,6 +1,6 @@
 //! Retries that let long commands survive a change of leader.
 
-use quorate_client::ClientError;
+use quorate_client::{ClientError, Reason};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -23,11 +23,11 @@ where
     }
 }
 
-/// Treats an error that contains `text` as success. A retry gets such an error if the first attempt succeeded and only
+/// Treats an error with this `reason` as success. A retry gets such an error if the first attempt succeeded and only
 /// its response was lost.
-pub(crate) fn ignore<T>(result: Result<T, ClientError>, text: &str) -> Result<(), ClientError> {
+pub(crate) fn ignore<T>(result: Result<T, ClientError>, reason: Reason) -> Result<(), ClientError> {
     match result {
-        Err(error) if !error.to_string().contains(text) => Err(error),
+        Err(error) if error.reason() != reason => Err(error),
         _ => Ok(()),
     }
 }

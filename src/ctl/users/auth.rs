@@ -4,14 +4,13 @@ use crate::options::AuthCommand;
 use crate::outcome::{Done, Failure};
 use crate::print::Answer;
 use crate::session::Session;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
     AuthUserGrantRoleRequest,
 };
 
 const ROOT: &str = "root";
-const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
 pub(crate) async fn run(session: &Session, command: &AuthCommand) -> Result<Done, Failure> {
     let (name, arguments) = match command {
@@ -46,7 +45,7 @@ async fn enable(client: &Client) -> Result<(), ClientError> {
     loop {
         match client.auth_enable(AuthEnableRequest {}).await {
             Ok(_) => return Ok(()),
-            Err(ClientError::Status(status)) if status.message() == NO_ROOT_ROLE => {}
+            Err(error) if error.reason() == Reason::NoRootRole => {}
             Err(error) => return Err(error),
         }
         let name = ROOT.to_owned();

@@ -7,9 +7,7 @@ use crate::api::{self, HttpBody, HttpFallback};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, StatusCode};
 use quorate_base::env::network::BoxFuture;
-use quorate_client::NOT_SERVING;
 use tokio::sync::watch;
-use tonic::Status;
 
 /// Handles all requests on a port until the member is ready.
 pub struct Starting {
@@ -47,7 +45,7 @@ fn page<B>(request: &Request<B>, stage: &str) -> Response<HttpBody> {
     let content_type = request.headers().get(CONTENT_TYPE);
     let is_call =
         content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    let refused = || Status::unavailable(format!("{NOT_SERVING}: {stage}"));
+    let refused = || api::not_serving(stage);
     if is_call {
         let (head, _) = api::refusal_for(request.headers(), refused()).into_parts();
         return Response::from_parts(head, response::empty().into_body());

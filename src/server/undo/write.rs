@@ -7,7 +7,7 @@ use super::cluster::{Cluster, key_of};
 use super::plan::{Fate, Plan};
 use futures_util::TryStreamExt;
 use quorate_base::types::{LeaseId, Revision};
-use quorate_client::ClientError;
+use quorate_client::{ClientError, Reason};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -84,10 +84,13 @@ impl Plan {
                 }
                 Err(error) => error,
             };
-            let text = error.to_string();
-            let lost_lease = text.contains("lease not found");
-            let limits = ["too many operations", "too large", "larger than"];
-            if !lost_lease && !limits.iter().any(|limit| text.contains(limit)) {
+            let lost_lease = error.reason() == Reason::LeaseNotFound;
+            let limits = [
+                Reason::TooManyOperations,
+                Reason::RequestTooLarge,
+                Reason::TooLarge,
+            ];
+            if !lost_lease && !limits.contains(&error.reason()) {
                 return Err(error);
             }
             match part.as_mut_slice() {

@@ -1,9 +1,8 @@
 //! Holds a call that this member cannot serve, if a rejection would be final for its client.
-//!
-//! Only calls that had no effect are held, so running them again is as safe as a client's retry.
 
 use super::call::Call;
 use super::refusal::FIXED_DELAY;
+use super::route::{Options, Route, route};
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::status::{self, Library};
 use http::HeaderMap;
@@ -55,9 +54,11 @@ impl Call {
     /// Waits until a call that ended with `failure` is worth another attempt. Returns false if it must fail.
     pub(super) async fn hold(&self, failure: &Status, headers: &HeaderMap, since: Instant) -> bool {
         let node = self.node();
-        if !status::is_unserved(failure)
-            || !(gives_up(headers) || is_only_login(self.rpc.path, headers))
-        {
+        let options = Options {
+            gives_up: gives_up(headers) || is_only_login(self.rpc.path, headers),
+            ..Options::default()
+        };
+        if route(status::reason(failure), options) != Route::Hold {
             return false;
         }
         // The next attempt reserves its own.

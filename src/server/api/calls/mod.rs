@@ -9,6 +9,7 @@
 //! | [`rpc`] | a row of the table: who can make a call, and which members answer it |
 //! | [`unary`] | calls with one request and one response |
 //! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
+//! | [`route`] | whether a call that has failed here is relayed, held or refused |
 //! | [`relay`], [`relayed_stream`] | calls that the leader answers, because this member's disk is full |
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
@@ -25,6 +26,7 @@ mod relay;
 mod relayed_stream;
 pub(super) mod request_log;
 pub(super) mod response_memory;
+mod route;
 pub(super) mod rpc;
 mod service;
 mod streamed;

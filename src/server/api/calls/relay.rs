@@ -8,6 +8,7 @@
 //! callers. Even serializable reads and backups come from the leader. For a call that only this member can answer, the
 //! leader confirms the caller first.
 
+use super::route::{Options, Route, route};
 use super::rpc::{Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::encoded::Encoded;
@@ -21,6 +22,7 @@ use hyper::body::Incoming;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_base::types::{NodeId, OWN_FORMAT};
+use quorate_client::Reason;
 use quorate_raft::RelayChannel;
 use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
 use std::error::Error;
@@ -73,20 +75,15 @@ pub(super) fn is_possible(path: &str, headers: &HeaderMap) -> bool {
 }
 
 impl EtcdService {
-    /// Whether a call that this member has rejected should be relayed to the leader. As in etcd, a follower rejects
-    /// `MoveLeader`, unless the client asks for it to be relayed. The web page does so, because it can't reach any other
-    /// member.
+    /// Whether a call that this member has rejected should be relayed to the leader.
     pub(super) fn should_relay(&self, rejected: &Status, path: &str, headers: &HeaderMap) -> bool {
-        match path {
-            "/etcdserverpb.Maintenance/MoveLeader" => {
-                status::is_not_leader(rejected) && headers.contains_key("quorate-relay")
-            }
-            _ => {
-                (status::needs_relay(rejected)
-                    || (status::is_unserved(rejected) && self.has_detour()))
-                    && is_possible(path, headers)
-            }
-        }
+        let options = Options {
+            can_relay: is_possible(path, headers),
+            has_detour: self.has_detour(),
+            asks_for_leader: headers.contains_key("quorate-relay"),
+            ..Options::default()
+        };
+        route(status::reason(rejected), options) == Route::Relay
     }
 
     pub(super) fn has_detour(&self) -> bool {
@@ -176,9 +173,7 @@ impl EtcdService {
     ) -> Result<Encoded, Status> {
         match self.ask_once(path, headers, question).await {
             // A read has no effect, so it can be rejected or held like one that never left.
-            Err(status)
-                if path == RANGE && status.message() == status::connection_lost().message() =>
-            {
+            Err(status) if path == RANGE && status::reason(&status) == Reason::ConnectionLost => {
                 Err(self.not_relayed())
             }
             answer => answer,
@@ -277,6 +272,9 @@ impl EtcdService {
 pub(super) fn for_client(status: &Status) -> Status {
     match status.source() {
         Some(_) => status::connection_lost(),
-        None => Status::new(status.code(), status.message()),
+        None => status::because(
+            Reason::parse(status.message()),
+            Status::new(status.code(), status.message()),
+        ),
     }
 }

@@ -1,6 +1,6 @@
 //! What is known about an RPC before it runs: a row of the table in [`dispatch`](crate::api::dispatch).
 
-use crate::api::messages::status::is_unserved;
+use crate::api::messages::status::{because, is_unserved, reason};
 use bytes::Bytes;
 use quorate_store::auth::{AuthStore, Refusal};
 use quorate_store::state_machine::Caller;
@@ -97,7 +97,7 @@ impl Rule {
     pub(in crate::api) fn convert_error(self, status: Status) -> Status {
         match self {
             Self::PassedOn if is_unserved(&status) => status,
-            Self::PassedOn => Status::unknown(status.message()),
+            Self::PassedOn => because(reason(&status), Status::unknown(status.message())),
             Self::Anybody | Self::ByContent | Self::Named | Self::Root => status,
         }
     }

@@ -1,4 +1,6 @@
 //! The API's errors, with etcd's codes and texts. Clients match on the text before the code.
+//!
+//! The member itself never reads those texts. An error that it acts on carries a [`Reason`], which isn't sent.
 
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, ReplyBody};
@@ -6,9 +8,12 @@ use crate::api::messages::validate::{Invalid, NotStreamed};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response};
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
+use quorate_client::{BEHIND, Reason};
 use quorate_node::{AvailabilityWatch, MoveFailure, NodeError, ReconfigureError, Refused};
 use quorate_store::auth;
 use quorate_store::state_machine::Refusal;
+use std::error::Error as _;
+use std::sync::Arc;
 use tonic::{Code, Status};
 
 const TOO_LARGE: (Code, &str) = (Code::InvalidArgument, "etcdserver: request is too large");
@@ -17,6 +22,17 @@ const KEY_NOT_FOUND: (Code, &str) = (Code::InvalidArgument, "etcdserver: key not
 
 fn status((code, text): (Code, &'static str)) -> Status {
     Status::new(code, text)
+}
+
+pub(in crate::api) fn because(reason: Reason, mut status: Status) -> Status {
+    status.set_source(Arc::new(reason));
+    status
+}
+
+/// The reason that [`because`] has attached.
+pub(in crate::api) fn reason(status: &Status) -> Reason {
+    let attached = status.source().and_then(|it| it.downcast_ref());
+    attached.copied().unwrap_or(Reason::Other)
 }
 
 /// The error for a request that fails validation.
@@ -117,30 +133,26 @@ fn not_allowed(refusal: auth::Refusal) -> Status {
         Why::PermissionDenied => Code::PermissionDenied,
         Why::InvalidAuthToken => Code::Unauthenticated,
     };
-    Status::new(code, format!("etcdserver: {refusal}"))
+    let reason = match refusal {
+        Why::UserEmpty => Reason::NoCredentials,
+        Why::AuthFailed => Reason::WrongPassword,
+        Why::AuthOldRevision => Reason::OldAuthRevision,
+        Why::InvalidAuthToken => Reason::InvalidToken,
+        Why::PermissionDenied => Reason::PermissionDenied,
+        _ => Reason::Other,
+    };
+    because(reason, Status::new(code, format!("etcdserver: {refusal}")))
 }
 
 /// Whether the call was rejected because the caller sent no credentials.
 pub(in crate::api) fn lacks_credentials(status: &Status) -> bool {
-    status.message() == "etcdserver: user name is empty"
+    reason(status) == Reason::NoCredentials
 }
 
 /// Whether the call failed authentication or authorization.
 pub(in crate::api) fn is_auth_failure(status: &Status) -> bool {
-    let by_code = matches!(
-        status.code(),
-        Code::PermissionDenied | Code::Unauthenticated
-    );
-    let texts = [
-        auth::Refusal::AuthFailed,
-        auth::Refusal::AuthOldRevision,
-        auth::Refusal::UserEmpty,
-        // Some calls pass these errors on without their codes.
-        auth::Refusal::InvalidAuthToken,
-        auth::Refusal::PermissionDenied,
-    ];
-    let said = status.message().trim_start_matches("etcdserver: ");
-    by_code || texts.iter().any(|refusal| refusal.to_string() == said)
+    let reason = reason(status);
+    reason.is_about_token() || matches!(reason, Reason::WrongPassword | Reason::PermissionDenied)
 }
 
 /// The error that makes clients reopen a stream with a new token.
@@ -214,21 +226,26 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
 }
 
 pub(in crate::api) fn connection_lost() -> Status {
-    Status::unavailable("etcdserver: request timed out, possibly due to connection lost")
+    let text = "etcdserver: request timed out, possibly due to connection lost";
+    because(Reason::ConnectionLost, Status::unavailable(text))
 }
 
 pub(in crate::api) fn no_quorum() -> Status {
-    Status::unavailable(format!("{NOT_SERVING}: it is waiting for a quorum"))
+    not_serving("it is waiting for a quorum")
+}
+
+pub fn not_serving(why: &str) -> Status {
+    let text = format!("{NOT_SERVING}: {why}");
+    because(Reason::NotServing, Status::unavailable(text))
 }
 
 fn disk_full() -> Status {
-    Status::unavailable(DISK_FULL)
+    because(Reason::Stale, Status::unavailable(DISK_FULL))
 }
 
-const BEHIND: &str = ": it is too far behind the leader";
-
 fn behind() -> Status {
-    Status::unavailable(format!("{NOT_SERVING}{BEHIND}"))
+    let text = format!("{NOT_SERVING}{BEHIND}");
+    because(Reason::Stale, Status::unavailable(text))
 }
 
 /// The error for a call that this member should have relayed, but could not hand to the leader.
@@ -240,15 +257,9 @@ pub(in crate::api) fn not_relayed(availability: &AvailabilityWatch) -> Status {
     }
 }
 
-/// Whether this member has refused a call only because its own state is out of date.
-pub(in crate::api) fn needs_relay(status: &Status) -> bool {
-    let text = status.message();
-    text == DISK_FULL || text.strip_prefix(NOT_SERVING) == Some(BEHIND)
-}
-
 /// Whether the error means that this member could not serve the call, so the call had no effect.
 pub(in crate::api) fn is_unserved(status: &Status) -> bool {
-    status.message() == DISK_FULL || status.message().starts_with(NOT_SERVING)
+    reason(status).is_unserved()
 }
 
 /// Marks the response to a call that this member could not serve.
@@ -301,14 +312,12 @@ pub fn refusal_for(headers: &HeaderMap, status: Status) -> Response<ReplyBody> {
 
 const NOT_LEADER: &str = "etcdserver: not leader";
 
-pub(in crate::api) fn is_not_leader(status: &Status) -> bool {
-    status.message() == NOT_LEADER
-}
-
 /// The error for a failed leadership transfer.
 pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
     status(match failure {
-        MoveFailure::NotLeader => (Code::FailedPrecondition, NOT_LEADER),
+        MoveFailure::NotLeader => {
+            return because(Reason::NotLeader, Status::failed_precondition(NOT_LEADER));
+        }
         MoveFailure::BadTransferee => (
             Code::FailedPrecondition,
             "etcdserver: bad leader transferee",
@@ -598,5 +607,30 @@ mod tests {
             assert_eq!(status.code(), code, "{status:?}");
             assert_eq!(status.message(), format!("etcdserver: {text}"));
         }
+    }
+
+    #[test]
+    fn peer_that_relays_a_call_parses_the_reason_that_was_attached() {
+        let of_auth = auth::Refusal::ALL
+            .map(not_allowed)
+            .into_iter()
+            .filter(is_auth_failure);
+        let moved = not_moved(MoveFailure::NotLeader);
+        let all = Vec::from_iter(of_auth.chain([
+            no_quorum(),
+            behind(),
+            disk_full(),
+            connection_lost(),
+            moved,
+        ]));
+        assert_eq!(all.len(), 10);
+        for status in all {
+            assert_ne!(reason(&status), Reason::Other, "{status:?}");
+            assert_eq!(Reason::parse(status.message()), reason(&status));
+        }
+        assert!(
+            !is_unserved(&Status::unavailable(DISK_FULL)),
+            "a text is no reason"
+        );
     }
 }

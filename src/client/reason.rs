@@ -1,0 +1,143 @@
+//! Why a member rejected a call. etcd's protocol says that only in the error's text, which is parsed here and nowhere else.
+
+use quorate_base::types::{DISK_FULL, NOT_SERVING};
+
+pub(super) const NO_LEADER: &str = "etcdserver: no leader";
+/// Follows [`NOT_SERVING`].
+pub const BEHIND: &str = ": it is too far behind the leader";
+
+/// The reasons on which a decision depends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{self:?}")]
+pub enum Reason {
+    /// The member is starting, or has no quorum.
+    NotServing,
+    /// The member's state is out of date, because it lags or its disk is full.
+    Stale,
+    NoLeader,
+    NotLeader,
+    Learner,
+    TooManyRequests,
+    /// The call may have been executed.
+    ConnectionLost,
+    AuthNotEnabled,
+    WrongPassword,
+    NoCredentials,
+    InvalidToken,
+    OldAuthRevision,
+    PermissionDenied,
+    NoRootRole,
+    /// There is no such user or role.
+    NameNotFound,
+    NameExists,
+    NotGranted,
+    LeaseNotFound,
+    LeaseExists,
+    Compacted,
+    FutureRevision,
+    TooManyOperations,
+    RequestTooLarge,
+    /// Any other limit on a size.
+    TooLarge,
+    /// The cluster can't be filled, because it has other data.
+    OtherHistory,
+    Other,
+}
+
+/// Only the end is compared, because a watch's cancel reason has a prefix.
+const ENDINGS: &[(&str, Reason)] = &[
+    (NO_LEADER, Reason::NoLeader),
+    ("etcdserver: not leader", Reason::NotLeader),
+    ("etcdserver: rpc not supported for learner", Reason::Learner),
+    ("etcdserver: too many requests", Reason::TooManyRequests),
+    ("possibly due to connection lost", Reason::ConnectionLost),
+    (
+        "etcdserver: authentication is not enabled",
+        Reason::AuthNotEnabled,
+    ),
+    ("invalid user ID or password", Reason::WrongPassword),
+    ("etcdserver: user name is empty", Reason::NoCredentials),
+    ("etcdserver: invalid auth token", Reason::InvalidToken),
+    (
+        "etcdserver: revision of auth store is old",
+        Reason::OldAuthRevision,
+    ),
+    ("etcdserver: permission denied", Reason::PermissionDenied),
+    ("root user does not have root role", Reason::NoRootRole),
+    ("name not found", Reason::NameNotFound),
+    ("name already exists", Reason::NameExists),
+];
+
+/// Details can follow these. The first match counts.
+const PHRASES: &[(&str, Reason)] = &[
+    ("not granted", Reason::NotGranted),
+    ("lease not found", Reason::LeaseNotFound),
+    ("lease already exists", Reason::LeaseExists),
+    ("has been compacted", Reason::Compacted),
+    ("future revision", Reason::FutureRevision),
+    ("too many operations", Reason::TooManyOperations),
+    ("request is too large", Reason::RequestTooLarge),
+    ("too large", Reason::TooLarge),
+    ("larger than", Reason::TooLarge),
+    ("something else than the beginning", Reason::OtherHistory),
+];
+
+impl Reason {
+    pub fn parse(text: &str) -> Self {
+        match text.strip_prefix(NOT_SERVING) {
+            Some(BEHIND) => Self::Stale,
+            Some(_) => Self::NotServing,
+            None if text == DISK_FULL => Self::Stale,
+            None => {
+                let ending = ENDINGS.iter().find(|it| text.ends_with(it.0));
+                let found = ending.or_else(|| PHRASES.iter().find(|it| text.contains(it.0)));
+                found.map_or(Self::Other, |it| it.1)
+            }
+        }
+    }
+
+    /// Whether the member could not serve the call, which therefore had no effect.
+    pub fn is_unserved(self) -> bool {
+        matches!(self, Self::NotServing | Self::Stale)
+    }
+
+    /// Whether this is one of etcd's errors that concern only one member, and come before anything is executed.
+    pub(super) fn is_about_one_member(self) -> bool {
+        matches!(self, Self::NoLeader | Self::TooManyRequests | Self::Learner)
+    }
+
+    /// Whether a new token can help.
+    pub fn is_about_token(self) -> bool {
+        matches!(
+            self,
+            Self::InvalidToken | Self::OldAuthRevision | Self::NoCredentials
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefixes_and_details_do_not_change_the_reason() {
+        for (text, reason) in [
+            (
+                "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token",
+                Reason::InvalidToken,
+            ),
+            (
+                "mvcc: required revision has been compacted; the oldest available revision is 7",
+                Reason::Compacted,
+            ),
+            (
+                &format!("{NOT_SERVING}: its backup is too large"),
+                Reason::NotServing,
+            ),
+            ("etcdserver: request is too large", Reason::RequestTooLarge),
+            ("etcdserver: request timed out", Reason::Other),
+        ] {
+            assert_eq!(Reason::parse(text), reason, "{text}");
+        }
+    }
+}

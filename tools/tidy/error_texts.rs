@@ -1,0 +1,55 @@
+//! Decisions read an error's type. Where only a text arrives, one file parses it.
+
+use crate::source::{code, production, root};
+use std::collections::BTreeSet;
+
+/// The files that parse the text of a peer, of etcd or of a library.
+const EDGES: &[&str] = &[
+    "raft/consensus/stop_reason.rs",
+    "raft/repair/survey.rs",
+    "store/storage/checkpoint.rs",
+];
+
+/// The files that read a text only to choose the advice that they print.
+const ADVISERS: &[&str] = &[
+    "ctl/doctor/mod.rs",
+    "ctl/endpoint.rs",
+    "ctl/session/dial_log.rs",
+    "node/lifecycle/bootstrap.rs",
+    "server/diagnosis/findings/configuration.rs",
+    "server/diagnosis/histories.rs",
+    "server/next_step.rs",
+];
+
+/// Goes by the usual names, so it catches a habit, but not every disguise.
+fn reads_an_error_text(code: &str) -> bool {
+    let code: String = code.split_whitespace().collect();
+    let texts = [
+        "message()",
+        "error.to_string()",
+        "error",
+        "reason",
+        "cause",
+        "why",
+    ];
+    let searches = ["contains", "starts_with", "ends_with", "strip_prefix"];
+    let is_searched = |text: &&str| {
+        searches
+            .iter()
+            .any(|it| code.contains(&format!("{text}.{it}(")))
+    };
+    texts.iter().any(is_searched) || code.contains("message()==") || code.contains("message()!=")
+}
+
+#[test]
+fn only_edges_and_advice_read_the_text_of_an_error() {
+    let mut reading = BTreeSet::new();
+    for path in production() {
+        let text: String = code(&path).into_iter().map(|(_, line)| line).collect();
+        if reads_an_error_text(&text) {
+            reading.insert(path.strip_prefix(root()).unwrap().display().to_string());
+        }
+    }
+    let listed = EDGES.iter().chain(ADVISERS).map(|it| (*it).to_owned());
+    assert_eq!(reading, listed.collect());
+}
