@@ -90,6 +90,7 @@ pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey
 pub use repair::donor::{Donor, RepairStatus};
 pub use repair::fetch::{others_have_quorum, state_donors};
 pub use repair::fetched::discard_fetched;
+pub use repair::files::{StateWriter, file_pieces, state_files};
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};
 pub use repair::offline::{Rescued, rescue};
 pub use repair::survey::{Survey, has_served, state_damage};

@@ -1,17 +1,17 @@
 //! Answers a damaged member's calls for data. A member that is under repair itself answers from its intact parts.
 
+use super::files::{file_pieces, state_files};
 use super::holdings::{Holdings, span_from_proto};
 use super::survey::Survey;
 use crate::consensus::facade::Consensus;
 use crate::consensus::log_store::READ_BYTES_MAX;
 use crate::snapshot::snapshots::Snapshots;
 use crate::wire::{encode_membership, position_to_proto};
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_store::mvcc::{AlarmKind, Alarms};
-use quorate_store::storage::{StateFile, StateFileReader};
 use std::io;
 use std::sync::Arc;
 use tonic::Status;
@@ -162,40 +162,27 @@ impl Donor {
                 None,
             ),
         };
-        let disk = self.snapshots.disk().clone();
-        let list = move || {
-            let files = StateFile::list(&dir)?;
-            let sizes = files.iter().map(|it| disk.file_bytes(&it.path));
-            io::Result::Ok(Sending {
-                total_bytes: sizes.sum::<io::Result<u64>>()?,
-                files,
-                reader: None,
+        let (this, worker) = (self.clone(), self.snapshots.worker().clone());
+        let files = state_files(self.snapshots.disk().clone(), &worker, dir).await;
+        let files = files.map_err(|error| self.read_failed(error))?;
+        let total_bytes = files.iter().map(|it| it.1).sum();
+        let pieces = stream::iter(files).flat_map(move |(file, _)| {
+            // The stream owns the copy, so that its files stay until the end.
+            let (_held, name) = (&held, file.name());
+            file_pieces(file, worker.clone()).map_ok(move |bytes| peer::StatePiece {
+                name: name.clone(),
+                bytes,
+                total_bytes,
             })
-        };
-        let sending = self.read_state(list).await?;
-        let pieces = stream::try_unfold(
-            (self.clone(), sending, held),
-            |(this, mut sending, held)| async move {
-                let (piece, sending) = this
-                    .read_state(move || Ok((sending.next_piece()?, sending)))
-                    .await?;
-                Ok(piece.map(|piece| (piece, (this, sending, held))))
-            },
-        );
-        Ok(pieces.boxed())
+        });
+        Ok(pieces.map_err(move |error| this.read_failed(error)).boxed())
     }
 
-    async fn read_state<T: Send + 'static>(
-        &self,
-        read: impl FnOnce() -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Status> {
-        let read = self.snapshots.worker().run(read).await?;
-        if let Err(error) = &read
-            && error.kind() == io::ErrorKind::InvalidData
-        {
+    fn read_failed(&self, error: io::Error) -> Status {
+        if error.kind() == io::ErrorKind::InvalidData {
             self.status.lock().state_damage = error.to_string();
         }
-        Ok(read?)
+        error.into()
     }
 }
 
@@ -204,29 +191,4 @@ pub(super) fn is_suspect(alarms: &Alarms, me: NodeId) -> bool {
     alarms
         .iter()
         .any(|it| it.kind == AlarmKind::Corrupt && [0, me].contains(&it.member))
-}
-
-struct Sending {
-    /// The last one is being sent.
-    files: Vec<StateFile>,
-    reader: Option<StateFileReader>,
-    total_bytes: u64,
-}
-
-impl Sending {
-    fn next_piece(&mut self) -> io::Result<Option<peer::StatePiece>> {
-        while let Some(file) = self.files.last() {
-            let mut reader = self.reader.take().map_or_else(|| file.open(), Ok)?;
-            if let Some(bytes) = reader.next_piece()? {
-                self.reader = Some(reader);
-                return Ok(Some(peer::StatePiece {
-                    name: file.name(),
-                    bytes: bytes.into(),
-                    total_bytes: self.total_bytes,
-                }));
-            }
-            self.files.pop();
-        }
-        Ok(None)
-    }
 }

@@ -1,21 +1,20 @@
 //! Asks other members for their holdings, their entries and their state.
 
+use super::files::StateWriter;
 use super::holdings::{Holdings, span_to_proto};
 use super::survey::IntactState;
 use crate::log::{LogEntry, Span};
 use crate::peer::links::{Client, Links};
 use crate::peer::survey::{Rejection, Seen, ask};
-use crate::snapshot::receive::is_plain_name;
 use crate::snapshot::snapshots::Snapshots;
 use futures_util::future::join_all;
+use quorate_base::env::Disk;
 use quorate_base::env::disk::free_bytes_min;
-use quorate_base::env::{Disk, DiskFile};
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Status;
@@ -97,21 +96,23 @@ pub(super) async fn state(mut from: Client, snapshots: &Snapshots) -> io::Result
         snapshots.disk().clone(),
         snapshots.temporary(),
     );
-    let mut files = Receiving {
-        disk: disk.clone(),
-        dir: dir.clone(),
-        open: None,
-    };
+    let mut writer = StateWriter::new(disk.clone(), worker.clone(), dir.clone());
     let received = async {
         let mut pieces = within(from.fetch_state(peer::FetchStateRequest {}))
             .await?
             .into_inner();
-        while let Some(piece) = within(pieces.message()).await? {
-            files = worker
-                .run(move || files.write(&piece).map(|()| files))
-                .await??;
+        let mut next = within(pieces.message()).await?;
+        let (disk, dir, bytes) = (
+            disk.clone(),
+            dir.clone(),
+            next.as_ref().map_or(0, |it| it.total_bytes),
+        );
+        worker.run(move || prepare(&*disk, &dir, bytes)).await??;
+        while let Some(piece) = next {
+            writer.append(piece.name, piece.bytes).await?;
+            next = within(pieces.message()).await?;
         }
-        worker.run(move || files.finish()).await?
+        writer.into_state().await
     };
     let received = received.await;
     if received.is_err() {
@@ -126,48 +127,18 @@ async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> io::Result<
     answer.map_err(|status| io::Error::other(status.message().to_owned()))
 }
 
-struct Receiving {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
-    /// The current file, with its name and length.
-    open: Option<(Box<dyn DiskFile>, String, u64)>,
-}
-
-impl Receiving {
-    fn write(&mut self, piece: &peer::StatePiece) -> io::Result<()> {
-        if !is_plain_name(&piece.name) {
-            return Err(io::Error::other("the donor sent an invalid file name"));
-        }
-        let (file, at) = match self.open.take() {
-            Some((file, name, at)) if name == piece.name => (file, at),
-            before => {
-                before.map_or_else(|| self.begin(piece.total_bytes), |(file, ..)| file.sync())?;
-                (self.disk.create(&self.dir.join(&piece.name))?, 0)
-            }
-        };
-        file.write_all_at(&piece.bytes, at)?;
-        self.open = Some((file, piece.name.clone(), at + piece.bytes.len() as u64));
-        Ok(())
-    }
-
-    fn begin(&self, total_bytes: u64) -> io::Result<()> {
-        self.disk.create_dir_all(&self.dir)?;
-        let needed = total_bytes.saturating_add(free_bytes_min(0));
-        match needed
-            .saturating_sub(self.disk.free_bytes(&self.dir)?)
-            .div_ceil(1_000_000)
-        {
-            0 => Ok(()),
-            megabytes => Err(io::Error::new(
-                io::ErrorKind::StorageFull,
-                format!("it doesn't fit next to the damaged one; free up {megabytes} MB"),
-            )),
-        }
-    }
-
-    fn finish(self) -> io::Result<IntactState> {
-        self.open.ok_or(io::ErrorKind::UnexpectedEof)?.0.sync()?;
-        self.disk.sync_dir(&self.dir)?;
-        IntactState::verify(&self.dir)?.map_err(io::Error::other)
+/// Creates `dir`, and checks that the copy fits. Blocks.
+fn prepare(disk: &dyn Disk, dir: &Path, total_bytes: u64) -> io::Result<()> {
+    disk.create_dir_all(dir)?;
+    let needed = total_bytes.saturating_add(free_bytes_min(0));
+    match needed
+        .saturating_sub(disk.free_bytes(dir)?)
+        .div_ceil(1_000_000)
+    {
+        0 => Ok(()),
+        megabytes => Err(io::Error::new(
+            io::ErrorKind::StorageFull,
+            format!("it doesn't fit next to the damaged one; free up {megabytes} MB"),
+        )),
     }
 }

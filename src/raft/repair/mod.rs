@@ -10,6 +10,7 @@
 //! | [`plan`] | the decision, as a pure function of all members' holdings |
 //! | [`survey`] | verifies a member's files |
 //! | [`donor`] [`fetch`] | both ends of the peer calls |
+//! | [`files`] | reads and writes the files of a state that is being copied |
 //! | [`ahead`] [`fetched`] | copies a state before the member stops; keeps that copy |
 //! | [`mender`] | carries out the decision |
 //! | [`offline`] | the same decision for stopped members' directories |
@@ -18,6 +19,7 @@ mod ahead;
 pub(crate) mod donor;
 pub(crate) mod fetch;
 pub(crate) mod fetched;
+pub(crate) mod files;
 mod holdings;
 pub(crate) mod mender;
 pub(crate) mod offline;

@@ -20,11 +20,12 @@ use http::{Response, StatusCode};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
-use quorate_base::env::{Disk, DiskFile, Env, Worker};
+use quorate_base::env::{Disk, Env, Worker};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_node::NewCluster;
 use quorate_proto::peer::InspectRequest;
-use quorate_raft::{MemberNode, ask};
+use quorate_raft::{MemberNode, StateWriter, ask, file_pieces, state_files};
+use quorate_store::storage::StateFile;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::io;
@@ -32,7 +33,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::time::timeout;
 
-const PIECE_BYTES: usize = 256 << 10;
 const CRC_BYTES: u64 = 4;
 
 /// A member's progress in the takeover.
@@ -81,45 +81,29 @@ impl TakeoverServer {
         state.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// The files of the new state.
-    async fn files(&self) -> io::Result<Vec<String>> {
-        let (disk, state) = (self.disk.clone(), self.state()?);
-        self.worker.run(move || disk.list(&state)).await?
+    /// The files of the new state, each with its length.
+    async fn files(&self) -> io::Result<Vec<(StateFile, u64)>> {
+        state_files(self.disk.clone(), &self.worker, self.state()?).await
     }
 
-    async fn file(&self, name: &str) -> io::Result<Reply> {
-        let (disk, path) = (self.disk.clone(), self.state()?.join(name));
-        let open = move || {
-            let file = disk.open_to_read(&path)?;
-            let bytes = file.len()?;
-            Ok::<_, io::Error>((Arc::from(file), bytes))
-        };
-        let (file, bytes): (Arc<dyn DiskFile>, u64) = self.worker.run(open).await??;
-        let worker = self.worker.clone();
-        let start = Some((0, Digest::new(CrcAlgorithm::Crc32Iscsi)));
-        let pieces = stream::try_unfold(start, move |position| {
-            let (file, worker) = (file.clone(), worker.clone());
-            async move {
-                let Some((offset, mut digest)) = position else {
-                    return Ok(None);
-                };
-                if offset == bytes {
-                    return Ok(Some((crc(&digest).to_vec(), None)));
-                }
-                let length = at_most(bytes - offset, PIECE_BYTES);
-                let piece = worker
-                    .run(move || file.read_vec_at(length, offset))
-                    .await??;
-                digest.update(&piece);
-                Ok(Some((piece, Some((offset + length as u64, digest)))))
-            }
+    fn file(&self, file: StateFile, bytes: u64) -> Reply {
+        let pieces = Box::pin(file_pieces(file, self.worker.clone()));
+        let start = Some((pieces, Digest::new(CrcAlgorithm::Crc32Iscsi)));
+        let pieces = stream::try_unfold(start, |rest| async move {
+            let Some((mut pieces, mut digest)) = rest else {
+                return io::Result::Ok(None);
+            };
+            let Some(piece) = pieces.try_next().await? else {
+                return Ok(Some((Bytes::copy_from_slice(&crc(&digest)), None)));
+            };
+            digest.update(&piece);
+            Ok(Some((piece, Some((pieces, digest)))))
         });
-        let frames = pieces.map_ok(|piece| Frame::data(Bytes::from(piece)));
-        let mut reply = Response::new(StreamBody::new(frames).boxed_unsync());
+        let mut reply = Response::new(StreamBody::new(pieces.map_ok(Frame::data)).boxed_unsync());
         reply
             .headers_mut()
             .insert(CONTENT_LENGTH, (bytes + CRC_BYTES).into());
-        Ok(reply)
+        reply
     }
 }
 
@@ -128,9 +112,16 @@ impl Pages for TakeoverServer {
         let segments: Vec<_> = path.split('/').skip(1).collect();
         Ok(Some(match segments[..] {
             ["quorate", "founder", _] => json(&self.standing())?,
-            ["quorate", "state"] => json(&self.files().await?)?,
-            ["quorate", "state", name] if self.files().await?.iter().any(|file| file == name) => {
-                self.file(name).await?
+            ["quorate", "state"] => json(&Vec::from_iter(
+                self.files().await?.iter().map(|it| it.0.name()),
+            ))?,
+            ["quorate", "state", name] => {
+                let found = self
+                    .files()
+                    .await?
+                    .into_iter()
+                    .find(|it| it.0.name() == name);
+                return Ok(found.map(|(file, bytes)| self.file(file, bytes)));
             }
             _ => return Ok(None),
         }))
@@ -202,7 +193,8 @@ impl<'a> TakeoverPeer<'a> {
 
     /// Copies the files of its new state into a directory.
     pub(super) async fn copy_state(&self, into: &Path) -> anyhow::Result<()> {
-        let (disk, worker) = (&self.start.env.disk, &self.start.worker);
+        let (disk, worker) = (self.start.env.disk.clone(), self.start.worker.clone());
+        let mut writer = StateWriter::new(disk, worker, into.to_owned());
         let names = self
             .get("/quorate/state")
             .await
@@ -214,20 +206,13 @@ impl<'a> TakeoverPeer<'a> {
             .reporter("copying etcd's data from the newest member");
         for (done, name) in (0..).zip(&names) {
             report(done * 1000 / names.len() as u64)?;
-            ensure!(
-                !name.contains('/') && name != "..",
-                "it lists a file outside the state directory"
-            );
-            let copied = self.copy_file(name, into.join(name)).await;
+            let copied = self.copy_file(name, &mut writer).await;
             copied.with_context(|| format!("cannot copy {name}"))?;
         }
-        let (disk, into) = (disk.clone(), into.to_owned());
-        worker.run(move || disk.sync_dir(&into)).await??;
-        Ok(())
+        writer.finish().await.context("cannot verify the copy")
     }
 
-    async fn copy_file(&self, name: &str, path: PathBuf) -> anyhow::Result<()> {
-        let (disk, worker) = (&self.start.env.disk, &self.start.worker);
+    async fn copy_file(&self, name: &str, writer: &mut StateWriter) -> anyhow::Result<()> {
         let answer = self.get(&format!("/quorate/state/{name}")).await;
         let mut answer = answer.map_err(anyhow::Error::msg)?;
         let bytes = answer
@@ -237,21 +222,16 @@ impl<'a> TakeoverPeer<'a> {
             .filter(|_| answer.status == StatusCode::OK);
         let bytes = bytes.and_then(|bytes| bytes.checked_sub(CRC_BYTES));
         let bytes = bytes.context("file not found")?;
-        let disk = disk.clone();
-        let file = worker.run(move || disk.create(&path)).await??;
-        let file: Arc<dyn DiskFile> = Arc::from(file);
         let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
         let (mut offset, mut checksum) = (0, Vec::new());
         while let Some(frame) = timeout(TIMEOUT, answer.body.frame()).await? {
             let mut piece = frame?.into_data().unwrap_or_default();
             checksum.extend(piece.split_off(at_most(bytes - offset, piece.len())));
             digest.update(&piece);
-            let (file, at) = (Arc::clone(&file), offset);
             offset += piece.len() as u64;
-            worker.run(move || file.write_all_at(&piece, at)).await??;
+            writer.append(name.to_owned(), piece).await?;
         }
         ensure!(checksum == crc(&digest), "checksum mismatch");
-        worker.run(move || file.sync()).await??;
         Ok(())
     }
 
