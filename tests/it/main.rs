@@ -37,6 +37,7 @@ mod kubectl_reading;
 mod lease;
 mod library;
 mod lock;
+mod long_work;
 mod maintenance;
 mod members;
 mod memory;

@@ -84,8 +84,8 @@ impl Health {
         !self.symptoms.leaderless.is_zero() || self.verdict.is_starved()
     }
 
-    /// `elapsed` is the time since the previous step, without pauses of the process. Only a [probe](Self::probed) can
-    /// lead to `Serving`.
+    /// `elapsed` is the time since the previous step, without pauses of the process. Except during a huge delete, only a
+    /// [probe](Self::probed) can lead to `Serving`.
     pub(super) fn step(&mut self, elapsed: Duration, seen: &Observation) {
         let (now, is_on_standby) = (self.verdict.state, seen.disk.is_on_standby);
         // A new member has no data to read, and considers itself a learner.
@@ -106,6 +106,7 @@ impl Health {
             _ if is_new || !has_leader => now,
             _ if is_on_standby => Relaying,
             Serving | Relaying if self.verdict.is_starved() => CutOff,
+            Serving | Relaying | CutOff if self.shares_long_delete(seen) => Serving,
             Serving if lag > lag_max(seen) => Relaying,
             // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
             Serving if lag > LAG_MAX && seen.disk.write_delay > LAG_MAX / 4 => Relaying,
@@ -132,6 +133,16 @@ impl Health {
         if !could_flap || quick_probes >= QUICK_PROBES || seen.leader == Leader::Me {
             self.enter(Serving, seen);
         }
+    }
+
+    /// Whether this member applies a huge delete that the leader hasn't finished either. No probe succeeds anywhere until
+    /// then, so a slow election would leave all members unready, and none would renew leases.
+    fn shares_long_delete(&self, seen: &Observation) -> bool {
+        let is_level =
+            seen.leader == Leader::Me || seen.progress.applied >= seen.progress.leader_applied;
+        is_level
+            && self.verdict.fault.is_none()
+            && self.symptoms.delete.waited > seen.election.timeout
     }
 
     fn enter(&mut self, next: Availability, seen: &Observation) {
@@ -221,6 +232,7 @@ mod tests {
                 last: has("uncommitted").into(),
                 leader_applied: (has("lags") || has("starves")).into(),
                 is_writing: has("lags"),
+                is_deleting: has("deletes"),
                 ..Progress::default()
             },
             election: ElectionTimes {
@@ -274,6 +286,12 @@ mod tests {
             ("probe lags*22 probe*6 slow-probe probe*5", Relaying),
             ("probe lags*22 probe+leads", Serving),
             ("probe lags*22 starves*11", CutOff),
+            ("probe alone+deletes*99 deletes*4", CutOff),
+            ("probe alone+deletes*99 deletes*5", Serving),
+            ("probe alone*6 deletes+lags*99", CutOff),
+            ("probe deletes+lags*22", Relaying),
+            ("probe deletes+lags+leads*99", Serving),
+            ("deletes*99", Starting),
             ("probe starves*22", CutOff),
             ("probe starves+full*99", Relaying),
         ] {

@@ -94,6 +94,7 @@ impl AvailabilityWatch {
                 applied: index(status.applied),
                 leader_applied: consensus.leader_applied(),
                 arrivals: consensus.arrivals(),
+                is_deleting: self.replica.applying_bytes() > 0,
                 is_writing: consensus.log().oldest_pending().is_some(),
             },
             election: ElectionTimes {

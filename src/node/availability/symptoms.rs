@@ -16,6 +16,8 @@ pub(super) struct Progress {
     /// Rises whenever bytes of entries arrive.
     pub(super) arrivals: u64,
     pub(super) is_writing: bool,
+    /// Whether it is in the middle of applying a delete.
+    pub(super) is_deleting: bool,
 }
 
 #[derive(Default)]
@@ -30,6 +32,8 @@ pub(super) struct Symptoms {
     pub(super) commit: Wait,
     /// The time spent behind the leader with nothing to write or apply, and nothing arriving.
     pub(super) starved: Duration,
+    /// How long it has had a leader while it applies one delete.
+    pub(super) delete: Wait,
     /// The last log index and the arrival counter, as of the previous update.
     intake: (u64, u64),
 }
@@ -39,7 +43,7 @@ impl Symptoms {
         self.missed.update(log.applied, log.leader_applied, passed);
         if !has_leader {
             self.leaderless += passed;
-            (self.lag, self.commit, self.starved) = Default::default();
+            (self.lag, self.commit, self.delete, self.starved) = Default::default();
             return;
         }
         self.leaderless = Duration::ZERO;
@@ -47,6 +51,8 @@ impl Symptoms {
         let (last, applied, leader_applied) = (log.last, log.applied, log.leader_applied);
         self.lag.update(applied, leader_applied, passed);
         self.commit.update(committed, last, passed);
+        self.delete
+            .update(applied, applied + u64::from(log.is_deleting), passed);
         let intake = (last, log.arrivals);
         let before = std::mem::replace(&mut self.intake, intake);
         // Not the end of its log, because a deposed leader keeps its uncommitted entries until new ones replace them.

@@ -62,13 +62,13 @@ impl Leases {
             consensus: replica.consensus.clone(),
             proposer: writes.proposer.clone(),
             barrier: reads.availability.barrier.clone(),
+            reader: reads.own_reader.clone(),
             time_limit: request_timeout(replica.consensus.timers().election),
         });
         let (questions, rounds) = ask_leader(shared.clone(), links);
         tasks.spawn(rounds.run());
         tasks.spawn(PeerQuestions::new(shared.clone(), peers).run());
-        let reader = reads.own_reader.clone();
-        tasks.spawn(Expiry { shared, reader }.run());
+        tasks.spawn(Expiry { shared }.run());
         Self {
             replica,
             reads,

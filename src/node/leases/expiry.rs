@@ -7,7 +7,6 @@ use futures_util::future::{Either, Fuse, FusedFuture, FutureExt};
 use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::Worker;
 use quorate_base::mark::reached;
 use quorate_base::types::LeaseMark;
 use quorate_raft::{LeaderHint, LeaderWatch};
@@ -31,7 +30,6 @@ const RETRY: Duration = Duration::from_millis(500);
 
 pub(super) struct Expiry {
     pub(super) shared: Arc<Shared>,
-    pub(super) reader: Worker,
 }
 
 impl Expiry {
@@ -78,7 +76,7 @@ impl Expiry {
             }
         }));
         let read = store.clone();
-        let leases = self.reader.run(move || read.view()?.leases()).await;
+        let leases = self.shared.reader.run(move || read.view()?.leases()).await;
         match leases.ok()? {
             Ok(leases) => {
                 tracing::info!(term, leases = leases.len(), "started tracking lease expiry");

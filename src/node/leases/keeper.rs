@@ -8,6 +8,7 @@ use quorate_store::lease::{Ended, LeaseClock, LeaseTime, Left, Renewal};
 use quorate_store::mvcc::{LeaseChange, Store};
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -39,6 +40,8 @@ pub(super) enum LeaseStatus {
 pub(super) struct Keeper {
     /// `None` while this member does not lead.
     term: Mutex<Option<Term>>,
+    /// The newest term in which the clock was started.
+    begun: AtomicU64,
     /// The instant from which real time is measured.
     origin: Instant,
     /// Wakes the expiry task.
@@ -118,6 +121,7 @@ impl Keeper {
     pub(super) fn new(meters: Arc<NodeMeters>) -> Self {
         Self {
             term: Mutex::new(None),
+            begun: AtomicU64::new(0),
             origin: Instant::now(),
             changed: Notify::new(),
             meters,
@@ -136,6 +140,7 @@ impl Keeper {
         leases: &[Lease],
         election: Duration,
     ) {
+        self.begun.fetch_max(number, SeqCst);
         let mut clock = LeaseClock::default();
         let real = self.real();
         let time = LeaseTime::new(real, CONFIRM_INTERVAL + election);
@@ -151,6 +156,17 @@ impl Keeper {
             election,
             store,
         });
+    }
+
+    pub(super) fn has_begun(&self, term: u64) -> bool {
+        self.begun.load(SeqCst) >= term
+    }
+
+    pub(super) fn count_renewals(&self, answers: &[LeaseStatus]) {
+        let renewed = answers
+            .iter()
+            .filter(|it| matches!(it, LeaseStatus::Alive(_)));
+        self.meters.leases_renewed.add(renewed.count() as u64);
     }
 
     pub(super) fn end_term(&self) {

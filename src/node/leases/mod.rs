@@ -34,10 +34,12 @@
 //! | [`overview`] | all leases at once, for the UI |
 //! | [`questions`] | questions to the leader, from here and from other members |
 //! | [`keeper`] | the leader's lease timers |
+//! | [`early`] | renewals before a new leader has started those timers |
 //! | [`expiry`] | the leader's task: starts the clock, revokes, checkpoints |
 //! | [`shared`] | what the tasks share |
 
 mod api;
+mod early;
 mod expiry;
 mod keeper;
 mod overview;

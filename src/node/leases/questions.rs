@@ -1,6 +1,7 @@
 //! Lease queries, which only the leader can answer. This member sends its own in rounds ([`crate::rounds`]), and
 //! answers those of other members while it leads.
 
+use super::early::DELETE_PATIENCE;
 use super::keeper::{LeaseStatus, Question};
 use super::shared::Shared;
 use crate::NodeError;
@@ -25,8 +26,6 @@ const QUESTIONS_MAX: usize = 16_384;
 const PEER_BATCHES_MAX: usize = 64;
 /// Pause before asking again about a lease that is being revoked.
 const ENDING_PAUSE: Duration = Duration::from_millis(20);
-/// How long a renewal waits for a delete that is being applied.
-const DELETE_PATIENCE: Duration = Duration::from_millis(100);
 
 /// An answer, and the log position that it reflects.
 type StatusAt = (LeaseStatus, Position);
@@ -119,7 +118,9 @@ impl Shared {
         questions: &[Question],
         time_limit: Duration,
     ) -> Option<(Vec<LeaseStatus>, Position)> {
-        let received = self.keeper.receive(questions).ok()?;
+        let Ok(received) = self.keeper.receive(questions) else {
+            return Box::pin(self.answer_before_clock(questions)).await;
+        };
         let marked: Vec<_> = received.renewals.iter().filter_map(clearing_mark).collect();
         if !marked.is_empty() {
             self.checkpoint(received.term, marked).await.ok()?;

@@ -4,6 +4,7 @@ use super::keeper::Keeper;
 use crate::NodeError;
 use crate::barrier::Barrier;
 use crate::propose::Proposer;
+use quorate_base::env::Worker;
 use quorate_base::types::LeaseMark;
 use quorate_raft::Consensus;
 use quorate_store::state_machine::{Caller, Command};
@@ -16,6 +17,7 @@ pub(super) struct Shared {
     pub(super) consensus: Consensus,
     pub(super) proposer: Proposer,
     pub(super) barrier: Barrier,
+    pub(super) reader: Worker,
     /// The timeout for the commands that this member proposes on its own.
     pub(super) time_limit: Duration,
 }

@@ -65,7 +65,7 @@ impl LogStore {
 
 impl Consensus {
     /// Whether the log has an unapplied command that matches `wanted`. Blocks, because it reads the disk.
-    pub fn has_unapplied(&self, wanted: impl Fn(&Command) -> bool) -> io::Result<bool> {
+    pub fn has_unapplied(&self, mut wanted: impl FnMut(&Command) -> bool) -> io::Result<bool> {
         let first = self.store().load().applied().map_or(0, |at| at.index + 1);
         for entry in Backlog::new(self.log(), first..u64::MAX) {
             if let EntryPayload::Normal(batch) = entry?.payload {

@@ -403,8 +403,17 @@ impl Cluster {
     }
 
     pub async fn inspect(&self, number: usize) -> Option<InspectResponse> {
+        self.inspect_with(number, true).await
+    }
+
+    /// Like [`Self::inspect`], but without the hash, which reads the whole state.
+    pub async fn glance(&self, number: usize) -> Option<InspectResponse> {
+        self.inspect_with(number, false).await
+    }
+
+    async fn inspect_with(&self, number: usize, with_hash: bool) -> Option<InspectResponse> {
         let mut peer = PeerClient::new(self.channel(peer_address(number)));
-        let asked = peer.inspect(InspectRequest { with_hash: true }).await;
+        let asked = peer.inspect(InspectRequest { with_hash }).await;
         asked.ok().map(tonic::Response::into_inner)
     }
 

@@ -1,0 +1,118 @@
+//! Renewals on a new leader that can't start its lease clock yet, because it is still applying a huge delete.
+//!
+//! They need no record. Every clock that starts later, here or on another leader, gives a lease its full TTL unless the
+//! lease has a checkpoint. So it is enough that the lease will exist without one once the log is applied.
+
+use super::keeper::{LeaseStatus, Question};
+use super::shared::Shared;
+use quorate_base::types::{Lease, LeaseId, Position};
+use quorate_raft::Consensus;
+use quorate_store::lease::Left;
+use quorate_store::state_machine::Command;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long a renewal waits for a delete that is being applied.
+pub(super) const DELETE_PATIENCE: Duration = Duration::from_millis(100);
+
+impl Shared {
+    /// Returns `None` unless this member is such a leader.
+    pub(super) async fn answer_before_clock(
+        &self,
+        questions: &[Question],
+    ) -> Option<(Vec<LeaseStatus>, Position)> {
+        if questions.is_empty() || self.consensus.store().load().in_hand() == 0 {
+            return None;
+        }
+        sleep(DELETE_PATIENCE).await;
+        let at = self.consensus.read_index().await.ok()?;
+        // A clock of this term may have proposed revokes that aren't in the log yet.
+        if self.keeper.has_begun(at.term) {
+            return None;
+        }
+        let (consensus, questions) = (self.consensus.clone(), questions.to_vec());
+        let answers = self
+            .reader
+            .run(move || look_up(&consensus, &questions))
+            .await
+            .ok()??;
+        self.keeper.count_renewals(&answers);
+        Some((answers, at))
+    }
+}
+
+/// Blocks.
+fn look_up(consensus: &Consensus, questions: &[Question]) -> Option<Vec<LeaseStatus>> {
+    let (store, mut changes) = (consensus.store().load_full(), Unapplied::default());
+    let view = store.view().ok()?;
+    let note = |command: &Command| {
+        changes.note(command);
+        false
+    };
+    consensus.has_unapplied(note).ok()?;
+    // An entry that was applied meanwhile may be in neither the view nor the search.
+    if view.applied() != consensus.store().load().applied() {
+        return None;
+    }
+    let answer = |question: &Question| match question {
+        Question::Renew(id) => Some(changes.renewal(view.lease(*id).ok()?)),
+        Question::TimeLeft(_) => Some(LeaseStatus::Ending),
+    };
+    questions.iter().map(answer).collect()
+}
+
+/// The leases that unapplied commands may end or shorten.
+#[derive(Default)]
+struct Unapplied(BTreeSet<LeaseId>);
+
+impl Unapplied {
+    fn note(&mut self, command: &Command) {
+        if let Command::LeaseRevoke { id, .. } = command {
+            self.0.insert(*id);
+        } else if let Command::LeaseCheckpoint { marks, .. } = command {
+            self.0.extend(marks.iter().map(|it| it.id));
+        }
+    }
+
+    fn renewal(&self, stored: Option<Lease>) -> LeaseStatus {
+        match stored.filter(|it| it.remaining == 0 && !self.0.contains(&it.id)) {
+            Some(Lease { ttl, .. }) => LeaseStatus::Alive(Left { seconds: ttl, ttl }),
+            // Even a missing lease isn't gone, because its grant may be unapplied.
+            None => LeaseStatus::Ending,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_base::types::LeaseMark;
+
+    #[test]
+    fn renewal_waits_unless_the_next_clock_will_give_the_full_ttl() {
+        let (mut changes, granted_at) = (Unapplied::default(), 1);
+        changes.note(&Command::LeaseRevoke { id: 2, fence: None });
+        let marks = vec![LeaseMark {
+            id: 3,
+            granted_at,
+            remaining: 5,
+        }];
+        changes.note(&Command::LeaseCheckpoint { term: 1, marks });
+        let lease = |id, remaining| {
+            Some(Lease {
+                id,
+                ttl: 9,
+                remaining,
+                granted_at,
+            })
+        };
+        assert_eq!(
+            changes.renewal(lease(1, 0)),
+            LeaseStatus::Alive(Left { seconds: 9, ttl: 9 })
+        );
+        for stored in [lease(1, 5), lease(2, 0), lease(3, 0), None] {
+            assert_eq!(changes.renewal(stored), LeaseStatus::Ending, "{stored:?}");
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! What a member still does while one entry takes long to apply.
+
+use crate::harness::auth::{delete, put};
+use crate::harness::{Cluster, Member, eventually, http};
+use quorate::config::Config;
+use quorate::env::network::BoxFuture;
+use quorate::env::threads::{Job, Joiner, RealThreads};
+use quorate::env::{Env, Threads, Worker};
+use quorate::proto::etcdserverpb::request_op::Request;
+use quorate::proto::etcdserverpb::{
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RequestOp, TxnRequest,
+};
+use quorate_store::mvcc::Store;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+/// Enough for a delete that outlasts two elections in a debug build.
+const KEYS: usize = 400_000;
+const KEYS_PER_TXN: usize = 1_000;
+
+async fn filled_cluster() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    for number in 0..3 {
+        let config = Config {
+            max_txn_ops: KEYS_PER_TXN,
+            ..cluster.config(number)
+        };
+        cluster.start_with(number, config);
+    }
+    cluster.gets_all_features(0).await;
+    let mut kv = cluster.kv(cluster.leader().await);
+    for first in (0..KEYS).step_by(KEYS_PER_TXN) {
+        let puts = (first..first + KEYS_PER_TXN).map(|number| RequestOp {
+            request: Some(Request::RequestPut(put(&format!("k{number:07}"), ""))),
+        });
+        let txn = TxnRequest {
+            success: puts.collect(),
+            ..TxnRequest::default()
+        };
+        eventually("a batch of keys", async || kv.txn(txn.clone()).await.ok()).await;
+    }
+    cluster
+}
+
+async fn assert_serve_during_delete(cluster: &Cluster, members: &[usize], when: &str) {
+    let serves = async |number: &usize| {
+        let renewed = eventually("a renewal", async || {
+            let request = tokio_stream::iter([LeaseKeepAliveRequest { id: 1 }]);
+            let stream = cluster.lease(*number).lease_keep_alive(request).await;
+            stream.ok()?.into_inner().message().await.ok()?
+        });
+        assert_eq!(renewed.await.ttl, 100, "{when}");
+        let is_ready = async || {
+            http::get(cluster, *number, "/readyz")
+                .await
+                .status
+                .is_success()
+                .then_some(())
+        };
+        eventually("readiness", is_ready).await;
+        let seen = cluster.glance(*number).await.unwrap();
+        assert_ne!(
+            seen.applying_bytes, 0,
+            "n{number} waited for the delete {when}"
+        );
+    };
+    futures_util::future::join_all(members.iter().map(serves)).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn members_stay_ready_and_renew_leases_through_elections_during_a_huge_delete() {
+    let cluster = filled_cluster().await;
+    let grant = LeaseGrantRequest { id: 1, ttl: 100 };
+    cluster.lease(0).lease_grant(grant).await.unwrap();
+    for number in 0..3 {
+        let read = async || cluster.get(number, "k0000000", false).await;
+        eventually("the grant on every member", read).await;
+    }
+    let all = DeleteRangeRequest {
+        range_end: "l".into(),
+        ..delete("k")
+    };
+    let mut kv = cluster.kv(0);
+    tokio::spawn(async move { kv.delete_range(all).await });
+    let mut leader = None;
+    for number in 0..3 {
+        let deletes = async || {
+            cluster
+                .glance(number)
+                .await
+                .filter(|it| it.applying_bytes > 0)
+        };
+        let seen = eventually("the delete's start", deletes).await;
+        leader = leader.or((seen.role == "leader").then_some(number));
+    }
+    let old = leader.unwrap();
+    let others = [(old + 1) % 3, (old + 2) % 3];
+    cluster.cuts.cut_off(old);
+    assert_serve_during_delete(&cluster, &others, "after an election").await;
+
+    cluster.cuts.cut_off(others[0]);
+    for number in others {
+        let is_unready = async || {
+            http::get(&cluster, number, "/readyz")
+                .await
+                .status
+                .is_server_error()
+                .then_some(())
+        };
+        eventually("the loss of the quorum", is_unready).await;
+    }
+    cluster.cuts.heal();
+    assert_serve_during_delete(&cluster, &[0, 1, 2], "after an outage").await;
+}
+
+/// Real threads, except that the next job of the applier takes a while once the flag is set. That job clears the flag.
+struct SlowApply(Arc<AtomicBool>);
+
+impl Threads for SlowApply {
+    fn worker(&self, name: &str) -> io::Result<Worker> {
+        if name != "apply" {
+            return RealThreads.worker(name);
+        }
+        let is_slow = self.0.clone();
+        Ok(Worker::paused(Arc::new(move || {
+            let seconds = if is_slow.swap(false, SeqCst) { 2 } else { 0 };
+            Box::pin(tokio::time::sleep(Duration::from_secs(seconds)))
+        })))
+    }
+
+    fn spawn(&self, name: &str, body: Job) -> io::Result<Joiner> {
+        RealThreads.spawn(name, body)
+    }
+
+    fn runtime(&self, name: &str, future: BoxFuture<'static, ()>) -> io::Result<()> {
+        RealThreads.runtime(name, future)
+    }
+}
+
+#[tokio::test]
+async fn last_flush_includes_the_entry_that_was_being_applied() {
+    let (mut cluster, is_slow) = (Cluster::new(1), Arc::new(AtomicBool::new(false)));
+    let env = Env {
+        threads: Arc::new(SlowApply(is_slow.clone())),
+        ..cluster.env(0)
+    };
+    let config = cluster.config(0);
+    cluster.members[0] = Some(Member::spawn(|stop| {
+        quorate::server::serve(config, env, stop)
+    }));
+    cluster.gets_all_features(0).await;
+    cluster.put(0, "k", "v").await;
+    let before = cluster.last_log(0).await;
+    is_slow.store(true, SeqCst);
+    let mut kv = cluster.kv(0);
+    tokio::spawn(async move { kv.delete_range(delete("k")).await });
+    let committed = eventually("a committed entry that waits", async || {
+        let committed = cluster.glance(0).await?.committed?.index;
+        (committed > before && !is_slow.load(SeqCst)).then_some(committed)
+    })
+    .await;
+    // Otherwise the member would wait for its client.
+    cluster.cuts.sever_clients(0);
+    cluster.stop(0);
+    let flushed = Store::read_checkpoint(&cluster.data_dir(0).join("member/state-000001"));
+    assert!(flushed.unwrap().applied.unwrap().index >= committed);
+}
