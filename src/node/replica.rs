@@ -107,6 +107,11 @@ impl Replica {
         self.consensus.is_stuck()
     }
 
+    /// Whether it is stuck, and the cluster has no other member.
+    pub fn is_stuck_alone(&self) -> bool {
+        self.is_stuck() && self.members().len() == 1
+    }
+
     pub fn is_learner(&self) -> bool {
         self.consensus.is_learner()
     }

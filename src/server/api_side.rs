@@ -186,7 +186,7 @@ impl<'a> ApiSide<'a> {
                     front.open_to_all(&self.service, &self.site);
                 }
                 // No other member would answer the clients that `show_data` keeps waiting.
-                true if node.replica.is_stuck() && node.replica.members().len() == 1 => {
+                true if node.replica.is_stuck_alone() => {
                     front.open_to_all(&self.service, &self.site);
                 }
                 true => front.show_data(&self.service, &self.site),

@@ -1,5 +1,6 @@
 //! [`Authenticator`]: identifies clients, issues tokens, and guards changes of users and roles.
 
+use super::local_tokens::LocalTokens;
 use super::login_throttle::LoginThrottle;
 use super::passwords::Passwords;
 use super::token_expiry::TokenExpiry;
@@ -17,6 +18,7 @@ use quorate_store::state_machine::{Caller, Command};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -47,6 +49,9 @@ pub struct Authenticator {
     tokens: Tokens,
     in_use: Arc<InUse>,
     last_issued: LastIssued,
+    local: LocalTokens,
+    /// Set once a sole member is stuck, after which its log no longer grows.
+    has_final_auth: OnceCell<bool>,
 }
 
 impl Authenticator {
@@ -66,6 +71,8 @@ impl Authenticator {
             throttle: LoginThrottle::default(),
             in_use: Arc::default(),
             last_issued: LastIssued::default(),
+            local: LocalTokens::new(config.auth_token_ttl),
+            has_final_auth: OnceCell::new(),
         };
         let expiry = TokenExpiry {
             in_use: auth.in_use.clone(),
@@ -84,6 +91,15 @@ impl Authenticator {
         let consensus = self.replica.consensus.clone();
         let search = move || consensus.has_unapplied(|it| matches!(it, Command::ChangeAuth(_)));
         matches!(self.reads.own_reader.run(search).await, Ok(Ok(false)))
+    }
+
+    /// Whether this is a sole member that can't apply entries, but whose users are known to be current.
+    async fn logs_in_locally(&self) -> bool {
+        self.replica.is_stuck_alone()
+            && *self
+                .has_final_auth
+                .get_or_init(|| self.has_current_auth())
+                .await
     }
 
     /// Users and roles, including every change that was acknowledged before the call.
@@ -149,6 +165,9 @@ impl Authenticator {
             self.in_use.forget(id);
             return Ok(None);
         }
+        if let Some(caller) = self.local.caller(id, Instant::now()) {
+            return Ok(Some(caller));
+        }
         let token = store.token(id);
         let token = token.map_err(|error| unreadable(&error))?;
         let Some(token) = token else {
@@ -198,7 +217,11 @@ impl Authenticator {
     ) -> Result<String, NodeError> {
         let refused = |refusal: Refusal| NodeError::Refused(refusal.into());
         loop {
-            let auth = self.current_auth(deadline).await?;
+            let is_local = self.logs_in_locally().await;
+            let auth = match is_local {
+                true => self.replica.auth(),
+                false => self.current_auth(deadline).await?,
+            };
             if !auth.is_enabled() {
                 return Err(refused(Refusal::AuthNotEnabled));
             }
@@ -222,6 +245,12 @@ impl Authenticator {
             self.throttle.record_success(name, address);
             let rounds = self.replica.store().token_rounds();
             match &self.tokens {
+                Tokens::Simple if is_local => {
+                    let caller = Caller::named(name, Some(auth.state().revision));
+                    return Ok(self
+                        .local
+                        .issue(caller, &*self.replica.randomness, Instant::now()));
+                }
                 Tokens::Simple => {
                     if let Some(token) = self.last_issued.last(name, rounds.round)
                         && let Some(id) = tokens::id(&token)

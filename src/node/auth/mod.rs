@@ -20,11 +20,13 @@
 //! | [`token_kind`] | simple, signed or no tokens |
 //! | [`tokens`] | the token format; caches of recently issued and used tokens |
 //! | [`token_expiry`] | reports the tokens in use, and expires the rest |
+//! | [`local_tokens`] | tokens that a damaged sole member keeps in memory |
 //! | [`signed`] | signed tokens (JWT) |
 //! | [`passwords`] | hashing and verifying passwords |
 //! | [`login_throttle`] | delays logins after repeated wrong passwords |
 
 mod api;
+mod local_tokens;
 mod login_throttle;
 mod passwords;
 mod signed;

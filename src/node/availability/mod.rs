@@ -124,9 +124,7 @@ impl AvailabilityWatch {
         match state {
             Relaying => self.relay_cause(),
             // No other member can take the call, and waiting won't help.
-            _ if self.replica.consensus.is_stuck() && self.replica.members().len() == 1 => {
-                NodeError::Corrupt
-            }
+            _ if self.replica.is_stuck_alone() => NodeError::Corrupt,
             Starting | Stranded | Serving | CutOff => NodeError::NoQuorum,
         }
     }

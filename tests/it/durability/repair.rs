@@ -419,8 +419,8 @@ async fn scrubber_leaves_a_member_in_the_quorum_until_the_others_can_spare_it() 
     assert_eq!(keys(&members[0]), KEYS + 1);
 }
 
-#[tokio::test]
-async fn only_member_stays_up_after_a_write_that_it_cannot_apply() {
+/// A sole member that has no intact copy of the key `zone`.
+fn member_with_a_damaged_key() -> Server {
     let mut member = Server::started(&[]);
     fill(&member);
     empty_log(&mut member, &[]);
@@ -435,6 +435,57 @@ async fn only_member_stays_up_after_a_write_that_it_cannot_apply() {
     member.spawn_again(serve(), &[]);
     member.wait_for_log("serves what it can still read");
     member.becomes_ready();
+    member
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn only_member_that_cannot_apply_accepts_passwords_and_doctor_names_the_damage() {
+    let mut member = member_with_a_damaged_key();
+    for command in [
+        "user add root:secret",
+        "user add guest:secret",
+        "role add root",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        member.text(&Vec::from_iter(command.split(' ')));
+    }
+    let root = "--user=root:secret";
+    member.fails(&["put", "zone", "other", root]);
+    for is_restarted in [false, true] {
+        if is_restarted {
+            member.restart_with(serve(), &[]);
+            member.wait_for_log("serves what it can still read");
+        }
+        let report = eventually("the diagnosis", async || {
+            let output = member.client().args(["doctor", root]).output().unwrap();
+            let report = String::from_utf8(output.stdout).unwrap();
+            report
+                .contains("has stopped applying writes")
+                .then_some(report)
+        })
+        .await;
+        assert!(
+            !report.contains("catching up") && !report.contains("stalled"),
+            "{report}"
+        );
+        let get = |user| ["get", "key-01", "--consistency=s", user];
+        assert_eq!(member.text(&get(root)), "key-01\nvalue\n");
+        for (command, expected) in [
+            (get("--user=root:wrong"), "authentication failed"),
+            (get("--user=guest:secret"), "permission denied"),
+            (["put", "later", "", root], "corrupt cluster"),
+        ] {
+            let (error, _) = member.fails(&command);
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_member_stays_up_after_a_write_that_it_cannot_apply() {
+    let mut member = member_with_a_damaged_key();
     member.fails(&["put", "zone", "other"]);
     assert_serves_only_old_keys(&mut member).await;
     member.spawn_again(serve(), &[]);

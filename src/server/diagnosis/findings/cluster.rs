@@ -25,6 +25,8 @@ pub(super) enum Trouble {
     Starved,
     /// Its link to the leader is broken.
     CutOff,
+    /// It votes, but doesn't serve, because its state is damaged or has diverged.
+    Damaged,
     Stalled,
     FarBehind,
     /// It follows the leader, but doesn't serve its clients itself.
@@ -38,6 +40,7 @@ impl Trouble {
             Self::Full => "disk full",
             Self::Hung => "disk hangs",
             Self::Starved | Self::CutOff => "cut off",
+            Self::Damaged => "damaged",
             Self::Stalled => "stalled",
             Self::FarBehind | Self::Behind => "behind",
         }
@@ -188,6 +191,7 @@ impl<'a> Cluster<'a> {
             () if leader.is_none() => return None,
             () if own.is_some_and(|it| it.is_starved) => Trouble::Starved,
             () if is_cut_off => Trouble::CutOff,
+            () if self.is_stopped_by_damage(state) => Trouble::Damaged,
             () if state.stalled != 0 => Trouble::Stalled,
             () if self.frame.head.saturating_sub(state.same) > FAR_BEHIND => Trouble::FarBehind,
             () if own.is_some_and(|it| it.service() != Service::Serving) => Trouble::Behind,
@@ -195,15 +199,27 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Whether too few voters can store new entries. A member with a full disk uses its reserve if it is needed.
+    fn is_stopped_by_damage(self, state: &MemberState) -> bool {
+        let mut alarms = self.frame.alarms.iter();
+        let is_named = alarms.any(|it| it.alarm == "CORRUPT" && it.id == state.id);
+        (is_named || !state.evidence.repairs.state_damage.is_empty())
+            && condition(state)
+                .is_some_and(|it| matches!(it.service(), Service::CutOff | Service::Starting))
+    }
+
+    /// Whether too few voters can store new entries, or the leader can't apply them. A member with a full disk uses its
+    /// reserve if it is needed.
     pub(super) fn is_blocked(self) -> bool {
         let stores = |it: &MemberState| {
             matches!(
                 self.trouble(it),
-                None | Some(Trouble::Full | Trouble::Behind)
+                None | Some(Trouble::Full | Trouble::Behind | Trouble::Damaged)
             )
         };
         self.votes(stores) < self.majority()
+            || self
+                .leader()
+                .is_some_and(|it| self.is_stopped_by_damage(it))
     }
 
     /// How many more voters can fail, whichever they are. If `n` fail, one of the `n + 1` best-connected voters

@@ -1,6 +1,6 @@
 //! Findings about damaged files and their repairs.
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, Trouble};
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::text::duration_text;
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
@@ -65,11 +65,27 @@ pub(super) fn unrepaired(cluster: Cluster<'_>) -> Option<Finding> {
     let members =
         cluster.having(|it| !is_repairing(it) && !it.evidence.repairs.state_damage.is_empty());
     members.first()?;
+    let mut stopped = members.clone();
+    stopped.retain(|it| cluster.trouble(it) == Some(Trouble::Damaged));
+    let headline = match stopped.is_empty() {
+        true => format!(
+            "{} a damaged state that is not repaired yet.",
+            cluster.subject(&members, "has", "have")
+        ),
+        false => format!(
+            "{} applying writes because of a damaged state.",
+            cluster.subject(&stopped, "has stopped", "have stopped")
+        ),
+    };
+    let severity = match !stopped.is_empty() && cluster.is_blocked() {
+        true => Severity::Critical,
+        false => Severity::Degraded,
+    };
     Some(Finding {
-        headline: format!("{} a damaged state that is not repaired yet.", cluster.subject(&members, "has", "have")),
+        headline,
         evidence: each(cluster, &members, |it| it.state_damage.clone()),
         next: "A member copies a peer's state by itself. Bring back or upgrade the other members, and make room for a second state. Without a peer, try `quorate snapshot save --format etcd` or `quorate snapshot rescue`, or restore a backup or the archive.".to_owned(),
-        ..cluster.finding(Kind::StateDamaged, Severity::Degraded, &members)
+        ..cluster.finding(Kind::StateDamaged, severity, &members)
     })
 }
 

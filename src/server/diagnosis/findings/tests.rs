@@ -297,6 +297,20 @@ fn added_member_that_has_not_started_does_not_cost_the_quorum() {
 }
 
 #[test]
+fn member_that_damage_has_stopped_is_neither_behind_nor_stalled() {
+    for (count, status) in [(1, "Writes are blocked"), (3, "At risk")] {
+        for (service, stalled) in [(Service::Starting, 0), (Service::CutOff, NOW - 9_000)] {
+            let mut frame = healthy(count);
+            frame.member(count).evidence.repairs.state_damage = "7.sst is damaged".to_owned();
+            frame.member(count).stalled = stalled;
+            frame.report(count).service = service.into();
+            assert_eq!(frame.kinds(), ["state-damaged"]);
+            assert_eq!(frame.diagnosed().status, status);
+        }
+    }
+}
+
+#[test]
 fn slow_disk_ranks_above_a_lag_only_on_the_same_member() {
     let mut frame = healthy(5);
     frame.member(3).same = 7;

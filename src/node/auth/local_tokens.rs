@@ -1,0 +1,80 @@
+//! The tokens of a sole member that can't apply entries, and so can't store one. Its users can't change either.
+
+use super::tokens;
+use parking_lot::Mutex;
+use quorate_base::env::Randomness;
+use quorate_store::mvcc::TokenId;
+use quorate_store::state_machine::Caller;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Holds at most one token for each user.
+pub(super) struct LocalTokens {
+    ttl: Duration,
+    issued: Mutex<BTreeMap<TokenId, Issued>>,
+}
+
+struct Issued {
+    token: String,
+    caller: Caller,
+    used: Instant,
+}
+
+impl LocalTokens {
+    pub(super) fn new(ttl: Duration) -> Self {
+        Self {
+            ttl,
+            issued: Mutex::default(),
+        }
+    }
+
+    pub(super) fn issue(
+        &self,
+        caller: Caller,
+        randomness: &dyn Randomness,
+        now: Instant,
+    ) -> String {
+        let mut issued = self.issued.lock();
+        issued.retain(|_, it| now - it.used < self.ttl);
+        let earlier = issued.values().find(|it| it.caller == caller);
+        let token = earlier.map_or_else(|| tokens::draw(randomness, 0), |it| it.token.clone());
+        let new = Issued {
+            token: token.clone(),
+            caller,
+            used: now,
+        };
+        issued.extend(tokens::id(&token).map(|id| (id, new)));
+        token
+    }
+
+    /// The lookup counts as a use.
+    pub(super) fn caller(&self, id: &TokenId, now: Instant) -> Option<Caller> {
+        let mut issued = self.issued.lock();
+        let found = issued.get_mut(id).filter(|it| now - it.used < self.ttl)?;
+        found.used = now;
+        Some(found.caller.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_base::env::clock::SystemRandomness;
+
+    #[test]
+    fn token_belongs_to_one_user_and_expires_when_unused() {
+        let (local, start) = (LocalTokens::new(Duration::from_secs(10)), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let issue =
+            |name, seconds| local.issue(Caller::named(name, None), &SystemRandomness, at(seconds));
+        let token = issue("a", 0);
+        assert!(issue("a", 1) == token && issue("b", 1) != token);
+        let id = tokens::id(&token).unwrap();
+        assert_eq!(
+            [10, 19, 29].map(|it| local.caller(&id, at(it)).is_some()),
+            [true, true, false]
+        );
+        assert_ne!(issue("a", 29), token);
+    }
+}
