@@ -55,6 +55,7 @@ impl Node {
             quota_bytes: config.quota_bytes,
             memory: running.memory.clone(),
             consensus: consensus.clone(),
+            repairs: peers.donor().status.clone(),
             clock: env.clock.clone(),
             randomness: env.randomness.clone(),
             restoration: parking_lot::Mutex::default(),

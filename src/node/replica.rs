@@ -8,7 +8,7 @@ use quorate_base::env::{Clock, Randomness};
 use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
-use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode};
+use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode, RepairStatus};
 use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::mvcc::{
@@ -34,6 +34,7 @@ pub struct Replica {
     pub quota_bytes: Option<u64>,
     pub memory: Arc<Memory>,
     pub(super) consensus: Consensus,
+    pub(super) repairs: RepairStatus,
     pub(super) pacing: Arc<Pacing>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) randomness: Arc<dyn Randomness>,
@@ -110,6 +111,11 @@ impl Replica {
     /// Whether it is stuck, and the cluster has no other member.
     pub fn is_stuck_alone(&self) -> bool {
         self.is_stuck() && self.members().len() == 1
+    }
+
+    /// Whether this member's state is known to be wrong. It then serves nothing from it.
+    pub fn has_diverged(&self) -> bool {
+        self.repairs.has_diverged()
     }
 
     pub fn is_learner(&self) -> bool {

@@ -288,6 +288,9 @@ fn stage(node: &Node) -> String {
     if node.replica.is_stuck() {
         return "its state is damaged, so it cannot apply the next entry".to_owned();
     }
+    if node.replica.has_diverged() {
+        return "its state differs from the majority's, so it waits for a copy".to_owned();
+    }
     let status = node.replica.raft_status();
     if status.leader.is_none() {
         return "waiting for a quorum".to_owned();

@@ -106,7 +106,7 @@ impl AvailabilityWatch {
             }
             Some(WriteFault::CommitOverdue) | None => true,
         };
-        is_usable && self.replica.has_leader()
+        is_usable && self.replica.has_leader() && !self.replica.has_diverged()
     }
 
     fn verdict(&self) -> Verdict {
@@ -165,7 +165,7 @@ impl AvailabilityWatch {
     /// Fails if the local state may be older than responses relayed from the leader. Call this before reading the state
     /// without a barrier.
     pub fn check_not_relaying(&self) -> Result<(), NodeError> {
-        if self.now() == CutOff && self.lags_relayed_responses() {
+        if self.replica.has_diverged() || (self.now() == CutOff && self.lags_relayed_responses()) {
             return Err(NodeError::NoQuorum);
         }
         match self.now() == Relaying || self.replica.is_on_standby() {
@@ -214,10 +214,11 @@ impl AvailabilityWatch {
 
     /// Whether this member's copy of the users and permissions may be stale, because it lags or a full disk made it
     /// miss log entries. While there is a leader to ask, the member doesn't even trust its own record of whether
-    /// authentication is enabled. A member without a majority for its history is frozen too.
+    /// authentication is enabled. A member without a majority for its history or its state is frozen too.
     pub fn is_frozen(&self) -> bool {
         let verdict = self.verdict();
         let was_on_standby = match verdict.state {
+            _ if self.replica.has_diverged() => return true,
             Serving => return false,
             // Its clients would see another history than those of its peers.
             _ if self.to_leader.relays.conflict().is_some() => return true,

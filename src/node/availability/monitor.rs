@@ -69,8 +69,8 @@ impl AvailabilityWatch {
         });
         Observation {
             leader: match status.leader {
-                // No leader is of use to a member that can't apply entries.
-                _ if consensus.is_stuck() => Leader::Unknown,
+                // No leader is of use to a member that can't apply entries, or applies them to a wrong state.
+                _ if consensus.is_stuck() || self.replica.has_diverged() => Leader::Unknown,
                 None => Leader::Unknown,
                 Some(leader) if leader == me => Leader::Me,
                 Some(_) if self.can_call_leader() => Leader::Connected,

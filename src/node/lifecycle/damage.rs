@@ -39,6 +39,9 @@ struct History {
     repairs: Vec<Repair>,
     /// Damage to the state for which no member had a copy.
     unrepaired: String,
+    /// The name of a state directory that differs from the majority's. Its replacement gets another name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    diverged: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -48,7 +51,7 @@ struct Repair {
     source: String,
 }
 
-/// `repairs.json`. Nothing depends on it, so it starts over if it is damaged. Its methods block.
+/// `repairs.json`. A member can find its damage again, so it starts over if it is damaged. Its methods block.
 #[derive(Clone)]
 pub(super) struct Journal {
     disk: Arc<dyn Disk>,
@@ -102,6 +105,17 @@ impl Journal {
                 ..history
             });
         }
+    }
+
+    pub(super) fn diverged(&self) -> Option<String> {
+        self.read().diverged
+    }
+
+    pub(super) fn set_diverged(&self, diverged: Option<String>) {
+        self.write(&History {
+            diverged,
+            ..self.read()
+        });
     }
 
     pub(super) fn publish(&self, status: &RepairStatus) {

@@ -1,5 +1,5 @@
 //! A member that a CORRUPT alarm names compares itself with the others. The alarm alone proves nothing: anyone can raise
-//! one, and it stays after a repair.
+//! one, and it stays after a repair. If the member does differ, it keeps voting, but serves nothing from its state.
 
 use super::initial_check;
 use super::scrub::Scrubber;
@@ -21,16 +21,28 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const CONFIRM_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Scrubber {
+    /// Keeps a state that has diverged from serving after a restart. Blocks.
+    pub(super) fn recall_divergence(&self) {
+        self.status
+            .set_diverged(self.journal.diverged() == Some(self.state_name()));
+    }
+
     /// Returns once this member's state should be replaced.
     pub(super) async fn divergence(&self) -> String {
         let (mut pause, mut due, mut may_have_copy) = (ALARM_CHECK_INTERVAL, Instant::now(), true);
+        let mut state = self.state_name();
         loop {
             sleep(ALARM_CHECK_INTERVAL).await;
             let (alarms, me) = (self.consensus.store().load().alarms(), self.links.me().node);
-            if !alarms
+            let is_named = alarms
                 .iter()
-                .any(|it| it.kind == AlarmKind::Corrupt && it.member == me)
-            {
+                .any(|it| it.kind == AlarmKind::Corrupt && it.member == me);
+            let is_replaced = std::mem::replace(&mut state, self.state_name()) != state;
+            // The only voter must serve, or nobody could disarm the alarm.
+            if !is_named || is_replaced || self.consensus.status().voters == [me] {
+                self.set_diverged(None).await;
+            }
+            if !is_named {
                 (pause, due) = (ALARM_CHECK_INTERVAL, Instant::now());
                 if std::mem::take(&mut may_have_copy) {
                     let (disk, aside) = (self.disk.clone(), self.data_dir.member_dir.join(ASIDE));
@@ -40,22 +52,61 @@ impl Scrubber {
                         .await
                         .ok();
                 }
-            } else if due <= Instant::now()
-                && self.progress.repair_pause().is_none()
-                && let donors = self.donors().await
-                && !donors.is_empty()
-            {
+            } else if due <= Instant::now() && self.can_be_outvoted() {
+                let donors = match self.progress.repair_pause() {
+                    None => self.donors().await,
+                    Some(_) => BTreeSet::new(),
+                };
+                if donors.is_empty() && self.status.has_diverged() {
+                    continue;
+                }
                 let begun = Instant::now();
-                if let Some(majority) = self.differing_majority().await
-                    && !majority.is_disjoint(&donors)
-                {
-                    self.progress.set_majority(majority);
-                    return DAMAGE.to_owned();
+                if let Some(majority) = self.differing_majority().await {
+                    self.set_diverged(Some(state.clone())).await;
+                    if !majority.is_disjoint(&donors) {
+                        self.progress.set_majority(majority);
+                        return DAMAGE.to_owned();
+                    }
                 }
                 due = Instant::now() + pause.max(10 * begun.elapsed());
                 pause = PAUSE_MAX.min(2 * pause);
             }
         }
+    }
+
+    fn state_name(&self) -> String {
+        let store = self.consensus.store().load();
+        store
+            .dir()
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned()
+    }
+
+    async fn set_diverged(&self, state: Option<String>) {
+        if self.status.has_diverged() == state.is_some() {
+            return;
+        }
+        self.status.set_diverged(state.is_some());
+        if state.is_some() {
+            tracing::error!(
+                "this member's state differs from the majority's, so it relays calls until it has a copy"
+            );
+        }
+        let journal = self.journal.clone();
+        self.worker
+            .run(move || journal.set_diverged(state))
+            .await
+            .ok();
+    }
+
+    /// Whether the other voters that respond are a majority.
+    fn can_be_outvoted(&self) -> bool {
+        let (me, voters) = (self.links.me().node, self.members().1);
+        let responds =
+            |it: &&NodeId| **it != me && self.consensus.peer_liveness().is_responding(**it);
+        voters.iter().filter(responds).count() > voters.len() / 2
     }
 
     async fn differing_majority(&self) -> Option<BTreeSet<NodeId>> {

@@ -399,7 +399,7 @@ impl OpenMember {
         snapshots: &Snapshots,
         service: &PeerService,
     ) -> anyhow::Result<Scrubber> {
-        Ok(Scrubber {
+        let scrubber = Scrubber {
             consensus: consensus.clone(),
             snapshots: snapshots.clone(),
             data_dir: data_dir.clone(),
@@ -411,7 +411,9 @@ impl OpenMember {
             progress: self.progress.clone(),
             archive: self.startup.archive.clone(),
             worker: self.env.threads.worker("scrub")?,
-        })
+        };
+        scrubber.recall_divergence();
+        Ok(scrubber)
     }
 
     /// Opens the state, and then the peer port, which sends fatal errors to `halt`.

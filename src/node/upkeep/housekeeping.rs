@@ -92,7 +92,7 @@ impl Housekeeping {
             .purge(&self.consensus, self.snapshots.transfers(), &status)
             .await?;
         self.watch_store();
-        if self.consensus.is_stuck() {
+        if self.consensus.is_stuck() || self.repairs.has_diverged() {
             hand_over(&self.consensus).await;
         }
         self.count_keys_when_caught_up(&status);

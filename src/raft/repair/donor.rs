@@ -14,15 +14,28 @@ use quorate_proto::peer;
 use quorate_store::mvcc::{AlarmKind, Alarms};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tonic::Status;
 
 /// What a member tells others about its damage and its repairs. Clones share it.
 #[derive(Clone, Default)]
-pub struct RepairStatus(Arc<Mutex<peer::RepairReport>>);
+pub struct RepairStatus {
+    report: Arc<Mutex<peer::RepairReport>>,
+    has_diverged: Arc<AtomicBool>,
+}
 
 impl RepairStatus {
     pub fn lock(&self) -> MutexGuard<'_, peer::RepairReport> {
-        self.0.lock()
+        self.report.lock()
+    }
+
+    /// Whether the member has seen for itself that its state differs from the majority's.
+    pub fn has_diverged(&self) -> bool {
+        self.has_diverged.load(Relaxed)
+    }
+
+    pub fn set_diverged(&self, has_diverged: bool) {
+        self.has_diverged.store(has_diverged, Relaxed);
     }
 }
 

@@ -7,6 +7,7 @@ use quorate::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
     LeaseRevokeRequest, MoveLeaderRequest, PutRequest, StatusRequest,
 };
+use quorate::proto::peer::condition::Service;
 use quorate_store::mvcc::Head;
 use quorate_store::storage::{Engine, EngineOptions, Family, keys};
 use std::path::Path;
@@ -256,4 +257,46 @@ async fn initial_corrupt_check_stops_a_corrupt_member_from_starting() {
     let config = with_initial_check(&cluster, 1);
     cluster.start_with(1, config);
     cluster.put(1, "again", "1").await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn diverged_member_serves_nothing_of_its_own_while_it_waits_for_a_copy() {
+    let mut cluster = a_cluster().await;
+    copies_are_confirmed(&cluster).await;
+    cluster.stop(2);
+    tamper(&cluster.data_dir(2), Family::Current, b"k16", flip).await;
+    // This is enough to run, but a repair wants 64 MiB beside its copy.
+    cluster.gates[2].shrink(63 << 20);
+    cluster.start_with(2, checked(&cluster, 2));
+    let relays = async |cluster: &Cluster| {
+        let service = cluster.glance(2).await?.condition?.service();
+        let value = cluster.get(2, "k16", true).await?;
+        (service == Service::CutOff && value == "value").then_some(())
+    };
+    eventually("the right value", async || relays(&cluster).await).await;
+    assert_eq!(cluster.glance(2).await.unwrap().repairs.unwrap().total, 0);
+
+    // It can't compare itself now, and the other member needs its vote.
+    cluster.stop(2);
+    cluster.stop(1);
+    cluster.start_with(2, checked(&cluster, 2));
+    let first = eventually("a read", async || cluster.get(2, "k16", true).await).await;
+    assert_eq!(first, "value");
+
+    cluster.start_with(1, checked(&cluster, 1));
+    cluster.gates[2].shrink(0);
+    assert_detected(&cluster, 2).await;
+}
+
+/// A member that has needed a snapshot has no opinion of its own before this.
+async fn copies_are_confirmed(cluster: &Cluster) {
+    let is_copy = |number| {
+        let peers = std::fs::read_to_string(cluster.data_dir(number).join("member/peers.json"));
+        peers.unwrap().contains("copy_of")
+    };
+    eventually("confirmed copies", async || {
+        (!(0..3).any(is_copy)).then_some(())
+    })
+    .await;
 }

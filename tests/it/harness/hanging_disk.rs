@@ -27,6 +27,10 @@ pub struct Gate {
     occupied: Arc<AtomicU64>,
     /// The simulated size of the disk in bytes, or 0 for its real size.
     capacity: Arc<AtomicU64>,
+    /// Opening a file hangs while its path contains this text.
+    held: Arc<(Mutex<Option<&'static str>>, Condvar)>,
+    /// The files that were opened before this last rose can't be synced.
+    generation: Arc<AtomicU64>,
 }
 
 impl Gate {
@@ -57,11 +61,34 @@ impl Gate {
         self.capacity.store(bytes, Ordering::SeqCst);
     }
 
+    /// Makes the fsyncs of all open files fail. A file works again once it is reopened.
+    pub fn break_open_files(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Makes opening a file hang if its path contains `text`.
+    pub fn hold_files(&self, text: &'static str) {
+        *self.held.0.lock().unwrap() = Some(text);
+    }
+
+    fn pass_open(&self, path: &Path) {
+        let is_held =
+            |text: &mut Option<&str>| text.is_some_and(|it| path.to_string_lossy().contains(it));
+        let mut held = self.held.0.lock().unwrap();
+        if is_held(&mut held) {
+            self.waiting.fetch_add(1, Ordering::SeqCst);
+            drop(self.held.1.wait_while(held, is_held).unwrap());
+            self.waiting.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+
     pub fn release(&self) {
+        *self.held.0.lock().unwrap() = None;
+        self.held.1.notify_all();
         self.set(SyncMode::Working);
     }
 
-    /// The number of fsyncs that are currently blocked.
+    /// The number of calls that are currently blocked.
     pub fn waiting(&self) -> usize {
         self.waiting.load(Ordering::SeqCst)
     }
@@ -103,6 +130,7 @@ struct HangingFile {
     file: Box<dyn DiskFile>,
     gate: Gate,
     of_snapshot: bool,
+    generation: u64,
 }
 
 impl HangingDisk {
@@ -114,6 +142,7 @@ impl HangingDisk {
         Ok(Box::new(HangingFile {
             file: file?,
             gate: self.0.clone(),
+            generation: self.0.generation.load(Ordering::SeqCst),
             of_snapshot: path.components().any(|part| part.as_os_str() == "snapshot"),
         }))
     }
@@ -125,6 +154,7 @@ impl Disk for HangingDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        self.0.pass_open(path);
         self.wrap(path, RealDisk.open(path))
     }
 
@@ -194,6 +224,9 @@ impl DiskFile for HangingFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        if self.generation != self.gate.generation.load(Ordering::SeqCst) {
+            return Err(io::Error::other("the test's file is broken"));
+        }
         self.gate.pass()?;
         self.file.sync()
     }
