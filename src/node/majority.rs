@@ -72,17 +72,34 @@ impl Opinions {
         opinions
     }
 
-    /// Whether the copy that `me` has is known to be right: a member with another origin agrees with it, or all voters do.
-    pub(super) fn confirm(&self, me: NodeId, voters: &BTreeSet<NodeId>) -> bool {
-        let origin = |node: NodeId| origin(node, &self.sources);
-        self.places.values().any(|hashes| {
-            let agrees =
-                |node: &NodeId| hashes.contains_key(&me) && hashes.get(node) == hashes.get(&me);
-            voters.iter().all(agrees)
-                || hashes
-                    .keys()
-                    .any(|it| agrees(it) && origin(*it) != origin(me))
-        })
+    /// The members whose recent changes confirm the copy that `me` has. See [`witnesses`].
+    pub(super) fn witnesses(
+        &self,
+        me: NodeId,
+        voters: &BTreeSet<NodeId>,
+    ) -> Option<BTreeSet<NodeId>> {
+        self.places
+            .values()
+            .rev()
+            .find_map(|it| witnesses(me, it, voters, &self.sources))
+    }
+}
+
+/// The members that confirm the copy that `me` has: those with another origin that agree with it, or else all voters, if
+/// they all agree.
+pub(super) fn witnesses(
+    me: NodeId,
+    hashes: &Hashes,
+    voters: &BTreeSet<NodeId>,
+    sources: &Sources,
+) -> Option<BTreeSet<NodeId>> {
+    let own = hashes.get(&me)?;
+    let agrees = |node: &NodeId| hashes.get(node) == Some(own);
+    let is_independent = |node: &NodeId| origin(*node, sources) != origin(me, sources);
+    let found = BTreeSet::from_iter(hashes.keys().copied().filter(agrees).filter(is_independent));
+    match found.is_empty() {
+        true => voters.iter().all(agrees).then(|| voters.clone()),
+        false => Some(found),
     }
 }
 
@@ -148,7 +165,7 @@ mod tests {
                 places: [(at, hashes.iter().copied().collect())].into(),
                 sources: sources.iter().copied().collect(),
             };
-            opinions.confirm(3, &(1..=3).collect())
+            opinions.witnesses(3, &(1..=3).collect()).is_some()
         };
         assert!(confirms(&[(1, 7), (3, 7)], &[(3, 2)]));
         assert!(!confirms(&[(1, 8), (2, 7), (3, 7)], &[(3, 2)]));

@@ -3,7 +3,7 @@
 
 use super::initial_check;
 use super::scrub::Scrubber;
-use crate::majority::{Agreement, Hashes, Opinions, Sources, agreement};
+use crate::majority::{Agreement, Hashes, Opinions, Sources, agreement, witnesses};
 use quorate_base::types::NodeId;
 use quorate_raft::MemberNode;
 use quorate_store::mvcc::AlarmKind;
@@ -132,13 +132,25 @@ impl Scrubber {
                 pause = ALARM_CHECK_INTERVAL;
                 continue;
             }
-            let ((members, voters), store) = (self.members(), self.consensus.store().load_full());
+            let (me, (mut members, voters)) = (self.links.me().node, self.members());
+            let store = self.consensus.store().load_full();
             let opinions = Opinions::gather(&store, &self.links, &members, MARKS_TIMEOUT).await;
-            if opinions.confirm(self.links.me().node, &voters) && seen == Some(copy()) {
-                // After a failure, the next turn tries again.
-                self.pins.set_copy_of(None).await.ok();
+            let Some(asked) = opinions.witnesses(me, &voters) else {
+                pause = CONFIRM_PAUSE_MAX.min(2 * pause);
+                continue;
+            };
+            // Equal changes say nothing about the rows that no command has touched.
+            members.retain(|it| asked.contains(&it.0));
+            let begun = Instant::now();
+            let rows = initial_check::hashes(store, &members, &self.links, &self.worker).await;
+            let is_confirmed =
+                rows.is_ok_and(|it| witnesses(me, &it, &voters, &opinions.sources).is_some());
+            if is_confirmed && seen == Some(copy()) && self.pins.set_copy_of(None).await.is_ok() {
+                pause = ALARM_CHECK_INTERVAL;
+            } else {
+                tracing::info!("cannot confirm this member's copied state yet");
+                pause = PAUSE_MAX.min(2 * pause).max(10 * begun.elapsed());
             }
-            pause = CONFIRM_PAUSE_MAX.min(2 * pause);
         }
     }
 

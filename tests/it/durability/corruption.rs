@@ -1,5 +1,6 @@
 //! How the cluster detects a member whose data was corrupted on disk.
 
+use crate::harness::process::{Server, serve};
 use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -196,6 +197,7 @@ async fn corruption_alarm_is_raised_only_after_a_value_is_tampered_with() {
     churn(&mut cluster).await;
     cluster.put(0, "k16", "value").await;
     cluster.converged().await;
+    copies_are_confirmed(&cluster).await;
     assert_eq!(alarms(&cluster, 0).await, []);
     let victim = (cluster.leader().await + 1) % 3;
     cluster.stop(victim);
@@ -299,4 +301,42 @@ async fn copies_are_confirmed(cluster: &Cluster) {
         (!(0..3).any(is_copy)).then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn copy_of_a_wrong_row_is_not_confirmed_by_equal_changes() {
+    let program = || {
+        let mut program = serve();
+        program.arg("--snapshot-count=5");
+        program
+    };
+    let (mut members, flags) = Server::three(program);
+    for number in 0..40 {
+        members[number % 3].text(&["put", &format!("k{number}"), "value"]);
+    }
+    // The donor stops last, so that it has all entries of the member that copies.
+    for member in members.iter_mut().rev() {
+        member.signal(rustix::process::Signal::TERM);
+        member.child.wait().unwrap();
+    }
+    tamper(&members[0].place.data_dir, Family::Current, b"k1", flip).await;
+    let dir = members[2].place.data_dir.join("member");
+    let state = std::fs::read_to_string(dir.join("state.current")).unwrap();
+    for lost in [state.trim(), "snapshot"] {
+        std::fs::remove_dir_all(dir.join(lost)).unwrap();
+    }
+    for number in [0, 2, 1] {
+        members[number].spawn_again(serve(), &flags[number].each_ref().map(String::as_str));
+        if number == 2 {
+            members[2].becomes_ready();
+        }
+    }
+    assert_ne!(members[2].text(&["get", "k1"]), "k1\nvalue\n");
+    members[2].wait_for_log("cannot confirm this member's copied state");
+    assert!(
+        std::fs::read_to_string(dir.join("peers.json"))
+            .unwrap()
+            .contains("copy_of")
+    );
 }
