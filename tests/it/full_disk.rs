@@ -509,6 +509,8 @@ async fn member_that_loses_files_on_a_full_disk_waits_for_room_to_save_them() {
     let taken = disk.leave(5 << 20);
     server.signal(rustix::process::Signal::CONT);
     server.wait_for_log("free up disk space so that this member can save");
+    assert!(server.page("/livez").starts_with("HTTP/1.1 200"));
+    assert!(server.page("/readyz").starts_with("HTTP/1.1 503"));
     drop(taken);
     server.wait_for_log("it has saved all its data");
     server.becomes_ready();

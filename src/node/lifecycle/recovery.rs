@@ -5,10 +5,20 @@ use super::damage::{self, Journal};
 use super::data_dir::DataDir;
 use super::end::Ended;
 use super::progress::Progress;
-use quorate_base::env::Env;
+use quorate_base::env::{Disk, Env};
 use quorate_raft::Survey;
 use quorate_store::storage::Failure;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::timeout;
+
+const VERIFY_TIMEOUT_MIN: Duration = Duration::from_secs(20);
+/// A disk that reads more slowly counts as hung.
+const BYTES_PER_SECOND_MIN: u64 = 10_000_000;
+/// The deepest files are `snapshot/ID/data/FILE`.
+const DEPTH: u32 = 4;
 
 pub(super) struct Recovery {
     pub(super) journal: Journal,
@@ -44,12 +54,39 @@ impl Recovery {
     async fn verify(&self, data_dir: &DataDir) -> Option<String> {
         self.progress
             .set_stage("verifying its files after a failure");
-        let (dir, disk) = (data_dir.member_dir.clone(), self.env.disk.clone());
-        let (worker, mut stop) = (self.env.threads.worker("scrub").ok()?, self.stop.clone());
+        let mut stop = self.stop.clone();
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => None,
-            survey = worker.run(move || Survey::of(&dir, &disk, false)) => survey.ok()?.ok()?.damage(),
+            survey = self.survey(&data_dir.member_dir) => survey
+                .inspect_err(|error| tracing::error!(%error, "cannot verify this member's files"))
+                .ok()?
+                .damage(),
         }
+    }
+
+    /// Gives up on a disk that hangs. `/livez` passes meanwhile, so nothing else would end this process.
+    async fn survey(&self, member_dir: &Path) -> io::Result<Survey> {
+        let worker = self.env.threads.worker("scrub")?;
+        let (dir, disk) = (member_dir.to_owned(), self.env.disk.clone());
+        let bytes = timeout(
+            VERIFY_TIMEOUT_MIN,
+            worker.run(move || bytes_in(&*disk, &dir, DEPTH)),
+        )
+        .await??;
+        let limit = VERIFY_TIMEOUT_MIN + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let (dir, disk) = (member_dir.to_owned(), self.env.disk.clone());
+        timeout(limit, worker.run(move || Survey::of(&dir, &disk, false))).await??
+    }
+}
+
+/// The size of a file, or of a directory down to `depth`. Blocks.
+fn bytes_in(disk: &dyn Disk, path: &Path, depth: u32) -> u64 {
+    match disk.list(path) {
+        Ok(names) if depth > 0 && !names.is_empty() => names
+            .iter()
+            .map(|it| bytes_in(disk, &path.join(it), depth - 1))
+            .sum(),
+        _ => disk.file_bytes(path).unwrap_or(0),
     }
 }

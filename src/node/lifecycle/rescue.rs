@@ -2,7 +2,7 @@
 //!
 //! It runs whatever the reason for stopping, because a failed read or a signal can come before the next check.
 
-use super::damage::Damaged;
+use super::damage::{self, Damaged};
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
 use crate::upkeep::Ballast;
@@ -38,7 +38,7 @@ pub(super) async fn run(
         let (watch, mut data_dir) = (watch.clone(), data_dir.clone());
         match worker.run(move || save(&watch, &mut data_dir)).await? {
             // People delete files when a disk is full. Exiting would close the only copies.
-            Err(error) if Failure::of_text(&format!("{error:#}")) == Failure::FullDisk => {
+            Err(error) if is_full_disk(&error) => {
                 tracing::error!(
                     "free up disk space so that this member can save its data; stopping it now loses that data"
                 );
@@ -57,6 +57,11 @@ pub(super) async fn run(
         }
     }
     Err(Damaged(lost.to_string()).into())
+}
+
+fn is_full_disk(error: &anyhow::Error) -> bool {
+    let failure = damage::behind(error).or_else(|| error.downcast_ref().map(Failure::of_io));
+    failure == Some(Failure::FullDisk)
 }
 
 fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {

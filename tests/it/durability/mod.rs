@@ -5,6 +5,7 @@ mod adopt;
 mod backup;
 mod corruption;
 mod etcd_directory;
+mod failing_disk;
 mod file_systems;
 mod histories;
 mod lost_directory;

@@ -38,8 +38,12 @@ fn start(member: &mut Server, flags: &[String; 2]) {
 
 /// Flips a bit of `text` in each file of `part` that has it.
 fn flip(member: &Server, part: Part, text: &str) {
+    flip_in(&dir(member), part, text);
+}
+
+pub fn flip_in(member_dir: &Path, part: Part, text: &str) {
     let flipped = part
-        .files(&dir(member))
+        .files(member_dir)
         .unwrap()
         .into_iter()
         .filter_map(|path| {
