@@ -88,11 +88,8 @@ impl Scrubber {
                 continue;
             }
             if self.is_due(Remedy::Known) {
-                if !self.donors().await.is_empty() {
-                    failures = match self.copy_ahead().await {
-                        true => 0,
-                        false => failures + 1,
-                    };
+                if let Some(is_copied) = self.copy_ahead().await {
+                    failures = if is_copied { 0 } else { failures + 1 };
                     // Another member may have failed during the copy.
                     let may_stop = failures == 0 || failures >= COPY_FAILURES_MAX;
                     if may_stop && self.is_due(Remedy::Known) {
@@ -136,15 +133,17 @@ impl Scrubber {
         repair_time::is_due(remedy, self.is_met(), quorum)
     }
 
-    /// Returns false if the copy has failed.
-    async fn copy_ahead(&self) -> bool {
+    /// Returns whether the copy has succeeded, or `None` if no member offers a usable state.
+    async fn copy_ahead(&self) -> Option<bool> {
+        self.donors().await.first()?;
         let dir = &self.data_dir.member_dir;
-        let copied = Box::pin(self.consensus.copy_state_ahead(&self.snapshots, dir));
-        let copied = copied.await;
-        if let Err(error) = &copied {
-            tracing::warn!(%error, "cannot copy a state while this member runs");
+        match Box::pin(self.consensus.copy_state_ahead(&self.snapshots, dir)).await {
+            Ok(is_usable) => is_usable.then_some(true),
+            Err(error) => {
+                tracing::warn!(%error, "cannot copy a state while this member runs");
+                Some(false)
+            }
         }
-        copied.is_ok()
     }
 
     /// The members that offer a state, if there is room for it.

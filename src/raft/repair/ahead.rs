@@ -12,12 +12,13 @@ use std::io;
 use std::path::Path;
 
 impl Consensus {
-    /// Does nothing if the repair will need no other member's state, or none is on offer.
+    /// Does nothing if the repair will need no other member's state. Returns false if it needs one, but none of those on
+    /// offer is usable.
     pub async fn copy_state_ahead(
         &self,
         snapshots: &Snapshots,
         member_dir: &Path,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         let (links, me) = (self.links(), self.links().me().node);
         // The entries after the copy must stay in the log.
         let _retained = snapshots.transfers().begin(*self.applied().borrow());
@@ -32,9 +33,10 @@ impl Consensus {
         let offers =
             answers.filter_map(|(node, it)| Some((node, Holdings::from_proto(&it.answer()?))));
         let copies = Copies::from_iter(offers.chain([(me, own)]));
-        let Step::TakeState(donor) = plan::decide(me, end, &copies, links.member_ids().len())
-        else {
-            return Ok(());
+        let donor = match plan::decide(me, end, &copies, links.member_ids().len()) {
+            Step::TakeState(donor) => donor,
+            Step::Rebuild(_) => return Ok(true),
+            Step::Wait => return Ok(false),
         };
         let client = links.to_all().remove(&donor);
         let client = client.ok_or(io::ErrorKind::NotConnected)?.entries;
@@ -42,6 +44,6 @@ impl Consensus {
         reached("state-copied-while-voting");
         let (disk, member_dir) = (snapshots.disk().clone(), member_dir.to_owned());
         let keep = move || fetched::keep(&*disk, &member_dir, donor, &state.dir);
-        snapshots.worker().run(keep).await?
+        snapshots.worker().run(keep).await?.map(|()| true)
     }
 }
