@@ -158,6 +158,7 @@ impl Member<'_> {
             archive: repair::source(start),
             bucket_env: start.env.clone(),
             likely_peers: stateful_set::likely_peers(start.config),
+            stop: start.stop.clone(),
         };
         let progress = start.progress.clone();
         let mut raft = RaftSide::start(

@@ -113,7 +113,7 @@ pub async fn run(
         journal,
         env: env.clone(),
         progress: progress.clone(),
-        stop: stop.clone(),
+        stop: startup.stop.clone(),
     };
     let member = OpenMember::open(config, env, startup, &mut data_dir, peers, progress, stop);
     let member = match member {
