@@ -1,5 +1,6 @@
 //! How the cluster detects a member whose data was corrupted on disk.
 
+use super::repair::flip_in;
 use crate::harness::process::{Server, serve};
 use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
@@ -9,6 +10,7 @@ use quorate::proto::etcdserverpb::{
     LeaseRevokeRequest, MoveLeaderRequest, PutRequest, StatusRequest,
 };
 use quorate::proto::peer::condition::Service;
+use quorate_fault_injection::damage::Part;
 use quorate_store::mvcc::Head;
 use quorate_store::storage::{Engine, EngineOptions, Family, keys};
 use std::path::Path;
@@ -326,6 +328,8 @@ async fn copy_of_a_wrong_row_is_not_confirmed_by_equal_changes() {
     for lost in [state.trim(), "snapshot"] {
         std::fs::remove_dir_all(dir.join(lost)).unwrap();
     }
+    // Otherwise it would replay its own log.
+    flip_in(&dir, Part::Log, "k10");
     for number in [0, 2, 1] {
         members[number].spawn_again(serve(), &flags[number].each_ref().map(String::as_str));
         if number == 2 {
