@@ -133,6 +133,7 @@ async fn liveness_check_fails_while_the_disk_hangs() {
             archive: None,
             bucket_env: env.clone(),
             likely_peers: Vec::new(),
+            stop: stopping.clone(),
         },
         Vec::new(),
         progress,
