@@ -16,15 +16,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
-/// Enough for a delete that outlasts two elections in a debug build.
-const KEYS: usize = 400_000;
-const KEYS_PER_TXN: usize = 1_000;
+const KEYS: usize = 10_000;
+const KEYS_PER_TXN: usize = 100;
+/// Enough to outlast two elections in a debug build.
+const DELETES: usize = 2_000;
+
+/// Each range also covers the earlier ones, so this takes as long as a delete of far more keys.
+fn long_delete() -> TxnRequest {
+    let deletes = (1..=DELETES).map(|number| RequestOp {
+        request: Some(Request::RequestDeleteRange(DeleteRangeRequest {
+            range_end: format!("k{:07}", number * KEYS / DELETES).into(),
+            ..delete("k")
+        })),
+    });
+    TxnRequest {
+        success: deletes.collect(),
+        ..TxnRequest::default()
+    }
+}
 
 async fn filled_cluster() -> Cluster {
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
         let config = Config {
-            max_txn_ops: KEYS_PER_TXN,
+            max_txn_ops: DELETES,
             ..cluster.config(number)
         };
         cluster.start_with(number, config);
@@ -79,12 +94,8 @@ async fn members_stay_ready_and_renew_leases_through_elections_during_a_huge_del
         let read = async || cluster.get(number, "k0000000", false).await;
         eventually("the grant on every member", read).await;
     }
-    let all = DeleteRangeRequest {
-        range_end: "l".into(),
-        ..delete("k")
-    };
     let mut kv = cluster.kv(0);
-    tokio::spawn(async move { kv.delete_range(all).await });
+    tokio::spawn(async move { kv.txn(long_delete()).await });
     let mut leader = None;
     for number in 0..3 {
         let deletes = async || {
