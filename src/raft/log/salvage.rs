@@ -204,12 +204,13 @@ impl SalvagedLog {
                     position,
                     payload: place.zip(found.first_byte),
                 };
-                // If that record had cut the log or skipped entries, this one would have another index.
-                let before = self.before_gap.take();
-                let follows = self.end != Fact::Lost
-                    || before.is_some_and(|it| {
-                        it.index + 1 == position.index && it.term <= position.term
-                    });
+                if self.end == Fact::Lost
+                    && let Some(before) = self.entry_before(position)
+                {
+                    self.continue_at(Some(before));
+                }
+                self.before_gap = None;
+                let follows = self.end != Fact::Lost;
                 match self.fragments.last_mut().filter(|_| follows) {
                     Some(fragment) => fragment.push(slot),
                     None => self.fragments.push(vec![slot]),
@@ -231,6 +232,21 @@ impl SalvagedLog {
             }
             Some(Record::State(_)) | None => {}
         }
+    }
+
+    /// What the first entry after a gap follows, if that can be proven.
+    fn entry_before(&self, entry: Position) -> Option<Position> {
+        let precedes =
+            |it: &Position| entry.index.checked_sub(1) == Some(it.index) && it.term <= entry.term;
+        if let Fact::Known(Some(purged)) = self.purged
+            && precedes(&purged)
+        {
+            return Some(purged);
+        }
+        // The one lost record added no entry. If it cut the log, this entry's index says where.
+        let end = self.before_gap?;
+        let earlier = self.fragments.last()?.iter().rev().map(|it| it.position);
+        [end].into_iter().chain(earlier).find(precedes)
     }
 
     /// Makes the last fragment one that ends at `last`.

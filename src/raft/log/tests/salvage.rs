@@ -92,6 +92,30 @@ fn random_damage_never_gives_a_wrong_vote_end_or_entry() {
 }
 
 #[test]
+fn entry_after_a_lost_truncation_follows_what_was_kept_or_purged() {
+    // A snapshot of the second term can replace entries that the lost record dropped.
+    for (purged, next, kept) in [(None, 5, Some(4)), (Some(at(2, 6)), 7, None)] {
+        let disk = MemoryDisk::default();
+        let log = open(&disk).unwrap();
+        append(&log, entries(1, 0..10)).unwrap();
+        let path = segment(&disk, 0);
+        let before = disk.bytes(&path).unwrap();
+        log.truncate_after(Some(at(1, 4))).unwrap();
+        purged.into_iter().for_each(|it| log.purge(it).unwrap());
+        append(&log, entries(2, next..next + 1)).unwrap();
+        save_vote(&log, VOTE).unwrap();
+        let record = before
+            .iter()
+            .zip(disk.bytes(&path).unwrap())
+            .position(|(old, new)| *old != new);
+        disk.flip(&path, record.unwrap() as u64, 1).unwrap();
+        let last = salvage(&disk).fragments().pop().unwrap();
+        assert_eq!(last.iter().find(|it| it.term == 1).map(|it| it.last), kept);
+        assert_eq!(last.last().unwrap().end(), at(2, next));
+    }
+}
+
+#[test]
 fn vote_survives_a_last_write_that_looks_torn() {
     let (disk, _log) = written();
     let path = segment(&disk, 2);
