@@ -92,7 +92,7 @@ pub use repair::fetch::{others_have_quorum, state_donors};
 pub use repair::fetched::discard_fetched;
 pub use repair::files::{StateWriter, file_pieces, state_files};
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};
-pub use repair::offline::{Rescued, rescue};
+pub use repair::offline::{Rescued, rescue, salvage};
 pub use repair::survey::{Survey, has_served, state_damage};
 pub use snapshot::channel::PeerConnection;
 pub use snapshot::rate_limit::RateLimit;

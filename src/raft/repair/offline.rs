@@ -1,19 +1,22 @@
 //! Builds the newest state that stopped members' directories can still give, together.
 
 use super::donor::is_suspect;
-use super::plan::{Copies, end_of, furthest};
+use super::plan::{Copies, furthest};
 use super::survey::Survey;
 use crate::apply::applier::state_entries;
 use crate::log::Fact;
+use crate::snapshot::manifest::position_of;
 use crate::wire::stored_membership;
 use quorate_base::env::Disk;
 use quorate_base::types::{NodeId, Position};
-use quorate_store::state_machine::{StateMachine, StateOptions};
+use quorate_store::mvcc;
+use quorate_store::state_machine::salvage::Salvaged;
+use quorate_store::state_machine::{Error, StateMachine, StateOptions};
 use std::io;
 use std::path::Path;
 
 pub struct Rescued {
-    pub machine: StateMachine,
+    pub state: Salvaged,
     /// The newest entry that any directory mentions.
     pub newest: Option<Position>,
     pub voters: usize,
@@ -28,49 +31,129 @@ impl Rescued {
     pub fn is_complete(&self) -> bool {
         2 * self.covered >= self.voters.max(1) && !self.is_suspect
     }
+
+    fn is_better_than(&self, other: &Self) -> bool {
+        let by_revision = self.state.is_position_lost() || other.state.is_position_lost();
+        let rank = |it: &Self| {
+            let (store, losses) = (it.state.machine.store(), it.state.losses.as_ref());
+            let progress = (by_revision.then(|| store.revision()), store.applied());
+            // Keys come last, because the other copy can fill them in.
+            let has_auth = losses.is_none_or(|it| !it.has_lost_auth());
+            (
+                !it.is_suspect,
+                progress,
+                losses.is_none(),
+                has_auth,
+                store.keys(),
+            )
+        };
+        rank(self) > rank(other)
+    }
 }
 
-/// Builds the state in the new directory `work`. Entries that may not have been committed are applied too, because clients
-/// may have seen them acknowledged. Returns `None` if no state is intact, and no log reaches back to the start. Blocks.
+/// Builds the state from an intact one, in the new directory `work`. Entries that may not have been committed are applied
+/// too, because clients may have seen them acknowledged. Returns `None` if no state is intact, and no log reaches back to
+/// the start. Blocks.
 pub fn rescue(
     members: &[(NodeId, Survey)],
     disk: &dyn Disk,
     work: &Path,
 ) -> io::Result<Option<Rescued>> {
-    // Numbered by place, because two directories can be copies of one member.
-    let copies: Copies = (0..)
-        .zip(members.iter().map(|it| it.1.holdings()))
-        .collect();
     let states = members.iter().filter_map(|(node, it)| {
         let state = it.state.as_ref()?;
         Some((is_suspect(&state.info.alarms, *node), state))
     });
     let best = states.max_by_key(|(is_suspect, state)| (!is_suspect, state.info.applied));
-    let applied = best.and_then(|it| it.1.info.applied);
-    let route = furthest(0, applied, &copies);
-    let Some(reached) = end_of(&route).or(applied) else {
-        return Ok(None);
-    };
     disk.create_dir_all(work)?;
     if let Some((_, state)) = best {
         state.copy_to(disk, work, false)?;
     }
-    let mut machine =
-        StateMachine::open(work, &StateOptions::default()).map_err(io::Error::other)?;
+    let machine = StateMachine::open(work, &StateOptions::default()).map_err(io::Error::other)?;
+    let rescued = catch_up(
+        members,
+        Salvaged::whole(machine),
+        best.is_some_and(|it| it.0),
+    )?;
+    Ok(Some(rescued).filter(|it| it.state.machine.applied().is_some()))
+}
+
+/// Like [`rescue`], but from the damaged states. Returns `None` unless that gets further than `intact`. Blocks.
+pub fn salvage(
+    members: &[(NodeId, Survey)],
+    intact: Option<&Rescued>,
+    disk: &dyn Disk,
+    work: &Path,
+) -> io::Result<Option<Rescued>> {
+    if intact.is_some_and(Rescued::is_complete) {
+        return Ok(None);
+    }
+    let damaged = members.iter().filter(|it| it.1.state_damage.is_some());
+    let dirs = damaged.flat_map(|(node, it)| it.state_dirs.iter().map(|dir| (*node, dir)));
+    let mut best: Option<Rescued> = None;
+    for (number, (node, dir)) in dirs.enumerate() {
+        let state = match Salvaged::read(
+            disk,
+            dir,
+            position_of(disk, dir),
+            &work.join(number.to_string()),
+        ) {
+            // If intact rows contradict each other, none of them can be trusted.
+            Ok(None) | Err(Error::State(mvcc::Error::Corrupt { .. })) => continue,
+            Ok(Some(state)) => state,
+            Err(error) => return Err(io::Error::other(error)),
+        };
+        let is_suspect = is_suspect(&state.machine.store().alarms(), node);
+        let mut next = catch_up(members, state, is_suspect)?;
+        if let Some(mut other) = best.take() {
+            if !next.is_better_than(&other) {
+                std::mem::swap(&mut next, &mut other);
+            }
+            if !other.is_suspect {
+                next.state
+                    .fill_from(&other.state)
+                    .map_err(io::Error::other)?;
+            }
+        }
+        let best = best.insert(next);
+        if best.is_complete() && best.state.losses.is_none() {
+            break;
+        }
+    }
+    Ok(best.filter(|best| intact.is_none_or(|it| best.is_better_than(it))))
+}
+
+/// Applies all entries that can be put in order after the state.
+fn catch_up(
+    members: &[(NodeId, Survey)],
+    mut state: Salvaged,
+    is_suspect: bool,
+) -> io::Result<Rescued> {
+    // Numbered by place, because two directories can be copies of one member.
+    let copies: Copies = (0..)
+        .zip(members.iter().map(|it| it.1.holdings()))
+        .collect();
+    let route = if state.is_position_lost() {
+        let all = copies
+            .iter()
+            .flat_map(|(place, it)| it.fragments.iter().flatten().map(|span| (*place, *span)));
+        all.filter(|it| it.1.is_intact).collect()
+    } else {
+        furthest(0, state.machine.applied(), &copies)
+    };
     for (place, mut span) in route {
         let log = &members[usize::try_from(place).map_err(io::Error::other)?]
             .1
             .log;
         while span.first <= span.last {
-            let entries =
-                state_entries(&machine, log.entries(span.start(), span.last)?.into_iter())?;
+            let entries = state_entries(
+                &state.machine,
+                log.entries(span.start(), span.last)?.into_iter(),
+            )?;
             span.first += entries.len() as u64;
-            machine
-                .apply_unanswered(&entries)
-                .map_err(io::Error::other)?;
-            machine.maintain().map_err(io::Error::other)?;
+            state.apply(&entries).map_err(io::Error::other)?;
         }
     }
+    let (machine, reached) = (&state.machine, state.machine.applied());
     let ends = |node: NodeId| {
         members.iter().filter(move |it| it.0 == node).map(|it| {
             // A destroyed last record can leave no trace, so only the seal can confirm where the log ended.
@@ -81,16 +164,25 @@ pub fn rescue(
             }
         })
     };
-    let is_reached = |end| matches!(end, Fact::Known(end) if end <= Some(reached));
+    let is_reached = |end| matches!(end, Fact::Known(end) if end <= reached);
     let is_covered = |node: &&NodeId| ends(**node).next().is_some() && ends(**node).all(is_reached);
     // During a change of members, either half of the configuration may have gone on alone.
     let stored = stored_membership(machine.membership().as_ref())?;
-    let halves = stored.membership().get_joint_config().iter();
+    let surveyed = members
+        .iter()
+        .filter_map(|it| it.1.membership.as_ref())
+        .max_by_key(|it| it.0);
+    // The row may be lost.
+    let surveyed = surveyed.filter(|_| machine.membership().is_none());
+    let halves = surveyed
+        .map_or(stored.membership(), |it| &it.1)
+        .get_joint_config()
+        .iter();
     let counts = halves.map(|voters| (voters.iter().filter(is_covered).count(), voters.len()));
     let (covered, voters) = counts
         .min_by_key(|(covered, voters)| 2 * covered >= *voters)
         .unwrap_or_default();
-    Ok(Some(Rescued {
+    Ok(Rescued {
         newest: copies
             .values()
             .filter_map(|it| it.ends().max())
@@ -98,7 +190,7 @@ pub fn rescue(
             .max(),
         covered,
         voters,
-        is_suspect: best.is_some_and(|it| it.0),
-        machine,
-    }))
+        is_suspect,
+        state,
+    })
 }

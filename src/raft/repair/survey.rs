@@ -30,6 +30,8 @@ pub struct Survey {
     pub(super) fetched_from: Option<NodeId>,
     /// What is wrong with the current state.
     pub(super) state_damage: Option<String>,
+    /// The directories of the current state and of the snapshots.
+    pub(super) state_dirs: Vec<PathBuf>,
     /// The history of the newest state whose small rows can be read, even if others can't.
     history: Option<History>,
     /// The newest membership that any file has.
@@ -60,8 +62,10 @@ impl Survey {
         let stored = Store::read_checkpoint(&current).ok();
         let described = stored.as_ref().map(History::of_checkpoint);
         let mut memberships = vec![stored.and_then(|it| it.membership), logged_membership(&log)];
+        let mut state_dirs = vec![current.clone()];
         for (dir, membership) in snapshots_in(&**disk, &member_dir.join("snapshot"))? {
             memberships.push(membership);
+            state_dirs.push(dir.clone());
             if state_damage.is_some()
                 && let Ok(snapshot) = IntactState::verify(&dir)?
                 && snapshot.info.applied > applied(&state)
@@ -89,6 +93,7 @@ impl Survey {
             state,
             fetched_from,
             state_damage,
+            state_dirs,
             membership: decoded.max_by_key(|it| it.0),
         })
     }

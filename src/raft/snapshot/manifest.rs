@@ -116,6 +116,11 @@ pub(crate) fn snapshots_in(
     Ok(found.collect())
 }
 
+/// The position of the snapshot whose state is in `data`, unless its manifest is damaged.
+pub(crate) fn position_of(disk: &dyn Disk, data: &Path) -> Option<Position> {
+    Manifest::read(disk, data.parent()?).ok()??.label().last
+}
+
 /// Tells a snapshot from what operators, file managers and the file system itself leave in `snapshots`.
 pub(super) fn is_snapshot_dir(disk: &dyn Disk, snapshots: &Path, name: &str) -> bool {
     let is_number = |part| u64::from_str_radix(part, 16).is_ok();

@@ -1,5 +1,7 @@
 //! Writes a backup of what is left in stopped members' data directories, without changing them.
 
+pub use super::rescue_losses::Lost;
+use super::rescue_losses::new_password;
 use super::shell::shell_word;
 use anyhow::{Context, bail, ensure};
 use quorate_base::env::{Disk, Env};
@@ -18,15 +20,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub struct Rescue {
-    pub revision: Revision,
+    /// `None` if no backup was written, because it would have holes.
+    pub revision: Option<Revision>,
     /// What is wrong in each damaged directory.
     pub damage: Vec<String>,
     /// What the backup may lack. `None` if it has every acknowledged write.
     pub missing: Option<String>,
+    /// The backup's holes.
+    pub lost: Option<Lost>,
 }
 
 /// The backup has etcd's format. A copy of the state is built next to it. Blocks.
-pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result<Rescue> {
+pub fn rescue(
+    data_dirs: &[PathBuf],
+    backup: &Path,
+    allows_holes: bool,
+    env: &Env,
+) -> anyhow::Result<Rescue> {
     let (disk, shown) = (&env.disk, backup.display());
     ensure!(
         !disk.exists(backup)?,
@@ -41,30 +51,59 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
         env.randomness.next_u64() >> 32
     ));
     let build = || {
-        let rescued = quorate_raft::rescue(&members, &**disk, &work.join("state"));
-        let Some(rescued) =
-            rescued.with_context(|| format!("cannot build the state next to {shown}"))?
-        else {
-            bail!(
-                "no directory has an intact state, or a log that reaches back to the cluster's start ({}); add another \
+        let failed = || format!("cannot build the state next to {shown}");
+        let intact =
+            quorate_raft::rescue(&members, &**disk, &work.join("state")).with_context(failed)?;
+        let salvaged = quorate_raft::salvage(&members, intact.as_ref(), &**disk, &work);
+        let (mut rescued, hint) = match (salvaged, intact) {
+            (Err(error), Some(intact)) if !allows_holes => (
+                intact,
+                format!("; a damaged state may have more, but reading it failed: {error}"),
+            ),
+            (Err(error), _) => return Err(error).with_context(failed),
+            (Ok(Some(it)), Some(intact)) if it.state.losses.is_some() && !allows_holes => (
+                intact,
+                "; --allow-holes saves a newer state that has lost some rows".to_owned(),
+            ),
+            (Ok(Some(it)), _) | (Ok(None), Some(it)) => (it, String::new()),
+            (Ok(None), None) => bail!(
+                "no directory has a readable state, or a log that reaches back to the cluster's start ({}); add another \
                  member's directory, or restore a backup or the archive",
                 damage.join("; ")
-            );
+            ),
         };
+        let mut result = Rescue {
+            revision: None,
+            damage,
+            missing: mixed.or(missing(&rescued)).or(doubt).map(|it| it + &hint),
+            lost: rescued.state.losses.as_ref().map(Lost::of),
+        };
+        if let Some(lost) = &mut result.lost {
+            if !allows_holes {
+                return Ok(result);
+            }
+            let file = backup.with_added_extension("root-password");
+            let root = rescued
+                .state
+                .needs_root()
+                .then(|| new_password(&file, env))
+                .transpose()?;
+            lost.notes.extend(root.is_some().then(|| {
+                format!(
+                    "lost: the user root; its new password is in {}",
+                    file.display()
+                )
+            }));
+            rescued.state.finish(root).with_context(failed)?;
+        }
         export(&rescued, disk, &work, backup).with_context(|| format!("cannot write {shown}"))?;
-        Ok((
-            rescued.machine.store().revision(),
-            mixed.or(missing(&rescued)).or(doubt),
-        ))
+        result.revision = Some(rescued.state.machine.store().revision());
+        Ok(result)
     };
     let built = build();
     // It may not have been created.
     disk.remove_dir_all(&work).ok();
-    built.map(|(revision, missing)| Rescue {
-        revision,
-        damage,
-        missing,
-    })
+    built
 }
 
 /// For each directory, its member and its files. Then for each its history, and whether a description of that is left.
@@ -184,7 +223,10 @@ fn export(
     work: &Path,
     backup: &Path,
 ) -> anyhow::Result<()> {
-    let (view, waiting) = (HeldView::of(rescued.machine.store())?, Waiting::default());
+    let (view, waiting) = (
+        HeldView::of(rescued.state.machine.store())?,
+        Waiting::default(),
+    );
     let export = Export::begin(
         view,
         disk.clone(),
@@ -204,7 +246,9 @@ fn export(
 }
 
 fn missing(rescued: &Rescued) -> Option<String> {
-    let reached = rescued.machine.applied()?;
+    let Some(reached) = rescued.state.machine.applied() else {
+        return Some("the state's position in the log is lost, so the writes that only the log has are missing".to_owned());
+    };
     Some(match rescued.newest {
         _ if rescued.is_complete() => return None,
         _ if rescued.is_suspect => {

@@ -28,6 +28,7 @@
 //! | [`leases`] | leases and their attached keys |
 //! | [`auth`] | the rows of users, roles and tokens |
 //! | [`cluster`] | members, alarms, the feature level, preparing a backup for a new cluster |
+//! | [`salvage`] | which rows of a damaged state are certainly current |
 //! | [`error`] | refusals, which go to the client, and errors, which stop the member |
 
 pub mod auth;
@@ -37,6 +38,7 @@ pub mod error;
 pub mod hash;
 pub mod leases;
 pub mod read;
+pub mod salvage;
 pub mod store;
 pub mod write;
 

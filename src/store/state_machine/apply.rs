@@ -56,7 +56,7 @@ impl EntryBody {
 
 /// Applies entries to the store. After an error, nothing from the failed batch is visible, and the member must stop.
 pub struct StateMachine {
-    writer: Writer,
+    pub(super) writer: Writer,
 }
 
 impl StateMachine {
@@ -171,7 +171,7 @@ impl StateMachine {
 }
 
 /// Decodes an entry's commands. Those that are stamped for another term become `None`.
-fn commands(entry: &Entry) -> Result<Vec<Option<Wanted>>, Error> {
+pub(super) fn commands(entry: &Entry) -> Result<Vec<Option<Wanted>>, Error> {
     let EntryBody::Commands(bytes) = &entry.body else {
         return Ok(Vec::new());
     };
@@ -238,7 +238,7 @@ fn apply_entry(
     commands.into_iter().enumerate().map(apply).collect()
 }
 
-fn apply_command(
+pub(super) fn apply_command(
     txn: &mut WriteTxn<'_>,
     wanted: Option<Wanted>,
     reply: Option<&mut Allowance<'_>>,

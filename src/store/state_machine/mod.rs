@@ -10,6 +10,7 @@
 //! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
+//! * [`salvage`]: applies entries to what is left of a damaged state.
 //! * [`codec`]: the binary encoding of commands and replies.
 
 pub mod admission;
@@ -19,6 +20,7 @@ pub mod codec;
 pub mod command;
 pub mod footprint;
 pub mod outcome;
+pub mod salvage;
 pub mod txn;
 pub mod verdict;
 

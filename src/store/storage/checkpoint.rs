@@ -53,7 +53,7 @@ fn copy_live_files(from: &Path, to: &Path) -> io::Result<()> {
     let manifest = read_file(&RealDisk, &from.join(&name))?.ok_or(io::ErrorKind::NotFound)?;
     let tables = tables(&manifest).map_err(io::Error::other)?;
     RealDisk.create_dir_all(to)?;
-    for table in &tables.live {
+    for table in tables.live.keys() {
         copy_file(&from.join(table), &to.join(table))?;
     }
     write_file_durably(

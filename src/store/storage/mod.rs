@@ -19,6 +19,7 @@
 //! * `checkpoint`: copies of the directory, with or without hard links.
 //! * `manifest`: finds the MANIFEST, even while RocksDB switches to a new one.
 //! * `rescue`: notices lost files, and copies the rows that are still readable.
+//! * `salvage`: reads damaged tables without RocksDB.
 //! * `state_files`: reads the files against their checksums.
 //! * [`batch`]: changes that are written atomically.
 //! * [`view`]: point reads and cursors.
@@ -40,6 +41,7 @@ mod manifest;
 pub mod options;
 mod rescue;
 mod resize;
+mod salvage;
 mod small_files;
 mod state_files;
 mod table_sums;
@@ -54,6 +56,7 @@ pub use filters::Sieve;
 pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
 pub use options::EngineOptions;
+pub use salvage::Holes;
 pub use state_files::{StateFile, StateFileReader};
 pub use table_sums::table_sums;
 pub use view::{Bounds, Cursor, Frozen, Pinned, Scan, View};

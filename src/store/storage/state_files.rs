@@ -55,7 +55,7 @@ impl StateFile {
         let format = dir.join(format::FILE);
         let format = RealDisk.exists(&format)?.then_some(format);
         let small = [manifest, dir.join(CURRENT)].into_iter().chain(format);
-        let live = tables.live.iter().map(|name| Self {
+        let live = tables.live.keys().map(|name| Self {
             path: dir.join(name),
             sum: tables.sums.get(name).copied(),
         });

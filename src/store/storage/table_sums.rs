@@ -14,7 +14,8 @@
 //! ```
 
 use super::varint::{Input, Malformed};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
@@ -34,11 +35,22 @@ pub fn table_sums(manifest: &[u8]) -> Result<BTreeMap<String, u32>, Malformed> {
     (!tables.is_torn).then_some(tables.sums).ok_or(Malformed)
 }
 
+pub(super) struct Table {
+    pub(super) family: u32,
+    pub(super) level: u32,
+    pub(super) keys: RangeInclusive<Vec<u8>>,
+    pub(super) sequences: RangeInclusive<u64>,
+}
+
 #[derive(Default)]
 pub(super) struct Tables {
     pub(super) sums: BTreeMap<String, u32>,
-    /// The names of the tables that haven't been deleted.
-    pub(super) live: BTreeSet<String>,
+    /// The tables that haven't been deleted, by name.
+    pub(super) live: BTreeMap<String, Table>,
+    /// The names of the column families.
+    pub(super) families: BTreeMap<u32, Vec<u8>>,
+    /// Where the last complete atomic group of records ends.
+    pub(super) atomic_bytes: usize,
     /// Where the last complete record ends.
     pub(super) complete_bytes: usize,
     is_torn: bool,
@@ -78,8 +90,11 @@ pub(super) fn tables(manifest: &[u8]) -> Result<Tables, Malformed> {
             }
             record.extend_from_slice(part);
             if matches!(kind, 1 | 4) {
-                read_record(&record, &mut tables)?;
+                let left_in_group = read_record(&record, &mut tables)?;
                 tables.complete_bytes = block_end - input.rest().len();
+                if left_in_group == 0 {
+                    tables.atomic_bytes = tables.complete_bytes;
+                }
             }
         }
     }
@@ -92,15 +107,20 @@ fn record_sum(kind: u8, part: &[u8]) -> [u8; 4] {
     sum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 
-fn read_record(record: &[u8], tables: &mut Tables) -> Result<(), Malformed> {
+/// Returns how many records of its atomic group follow.
+fn read_record(record: &[u8], tables: &mut Tables) -> Result<u32, Malformed> {
+    let (mut family, mut added, mut left_in_group) = (0, Vec::new(), 0);
     let name = |number: u64| format!("{number:06}.sst");
     let mut input = Input::new(record);
     while !input.is_empty() {
         match input.u32()? {
-            // The comparator's name, or a new column family.
-            1 | 201 => drop(input.bytes()?),
+            // The comparator's name.
+            1 => drop(input.bytes()?),
+            200 => family = input.u32()?,
+            201 => drop(tables.families.insert(family, input.bytes()?.to_vec())),
+            300 => left_in_group = input.u32()?,
             // Log, file, sequence and column family numbers.
-            2..=4 | 9 | 10 | 200 | 203 | 300 => drop(input.u64()?),
+            2..=4 | 9 | 10 | 203 => drop(input.u64()?),
             // A compaction cursor.
             5 => {
                 input.u32()?;
@@ -112,8 +132,8 @@ fn read_record(record: &[u8], tables: &mut Tables) -> Result<(), Malformed> {
                 tables.live.remove(&name(input.u64()?));
             }
             103 => {
-                let (number, sum) = read_table(&mut input)?;
-                tables.live.insert(name(number));
+                let (number, table, sum) = read_table(&mut input)?;
+                added.push((name(number), table));
                 tables.sums.extend(sum.map(|sum| (name(number), sum)));
             }
             // A dropped column family.
@@ -122,19 +142,25 @@ fn read_record(record: &[u8], tables: &mut Tables) -> Result<(), Malformed> {
             _ => return Err(Malformed),
         }
     }
-    Ok(())
+    // A record names its family after its tables.
+    tables.live.extend(
+        added
+            .into_iter()
+            .map(|(name, it)| (name, Table { family, ..it })),
+    );
+    Ok(left_in_group)
 }
 
-fn read_table(input: &mut Input<'_>) -> Result<(u64, Option<u32>), Malformed> {
-    input.u32()?;
-    let number = input.u64()?;
-    input.u64()?;
-    for _key in 0..2 {
-        input.bytes()?;
-    }
-    for _sequence in 0..2 {
-        input.u64()?;
-    }
+fn read_table(input: &mut Input<'_>) -> Result<(u64, Table, Option<u32>), Malformed> {
+    let (level, number, _size) = (input.u32()?, input.u64()?, input.u64()?);
+    // Without its sequence number.
+    let key = |it: &[u8]| it[..it.len().saturating_sub(8)].to_vec();
+    let table = Table {
+        family: 0,
+        level,
+        keys: key(input.bytes()?)..=key(input.bytes()?),
+        sequences: input.u64()?..=input.u64()?,
+    };
     let (mut sum, mut name) = (None, None);
     loop {
         match input.u32()? {
@@ -146,7 +172,7 @@ fn read_table(input: &mut Input<'_>) -> Result<(u64, Option<u32>), Malformed> {
     }
     let sum = sum.filter(|_| name == Some(CRC32C));
     let sum = sum.map(|sum| sum.try_into().map(u32::from_be_bytes));
-    Ok((number, sum.transpose().map_err(|_| Malformed)?))
+    Ok((number, table, sum.transpose().map_err(|_| Malformed)?))
 }
 
 #[cfg(test)]

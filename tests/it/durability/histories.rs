@@ -43,6 +43,7 @@ fn rescued(cluster: &Cluster, numbers: &[usize]) -> anyhow::Result<Rescue> {
     rescue(
         &Vec::from_iter(dirs),
         &dir.path().join("rescued"),
+        false,
         &Env::real(),
     )
 }

@@ -17,5 +17,6 @@ mod past_json;
 mod past_reads;
 mod released;
 mod repair;
+mod rescue_holes;
 mod snapshots;
 mod undo;

@@ -2,7 +2,11 @@
 
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, serve};
+use quorate_base::types::Position;
 use quorate_fault_injection::damage::{Damage, Part};
+use quorate_raft::log::{LogEntry, LogOptions, SegmentedLog};
+use quorate_store::state_machine::BatchBuilder;
+use quorate_store::state_machine::command::{Command, Put};
 use rustix::process::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -527,19 +531,68 @@ fn records(segment: &[u8]) -> Vec<(usize, &[u8])> {
     found
 }
 
+/// Writes what a follower would when a new leader replaces its last two entries. A sole member has such records from the
+/// time before its peers were removed.
+fn truncate_purge_and_put(member: &Server) {
+    let env = quorate::env::Env::real();
+    let log = SegmentedLog::open(
+        &dir(member).join("log"),
+        &env.disk,
+        &env.threads,
+        LogOptions::default(),
+    )
+    .unwrap();
+    log.start_sealing().unwrap();
+    let (last, mut vote) = (log.state().last.unwrap(), log.state().vote.unwrap());
+    let put = |term, ahead: u64, key: &'static str| {
+        let mut batch = BatchBuilder::new();
+        batch.push(&Command::Put(Put {
+            key: key.into(),
+            value: "".into(),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        }));
+        let entry = LogEntry {
+            position: Position {
+                term,
+                index: last.index + ahead,
+            },
+            payload: batch.finish(),
+        };
+        let (done, written) = std::sync::mpsc::channel();
+        log.append(vec![entry], Box::new(move |it| done.send(it).unwrap()))
+            .unwrap();
+        written.recv().unwrap().unwrap();
+    };
+    put(last.term, 1, "dropped");
+    put(last.term, 2, "dropped");
+    vote.term += 1;
+    log.save_vote(vote, Box::new(drop)).unwrap();
+    log.truncate_after(Some(last)).unwrap();
+    log.purge(log.spans()[0].start()).unwrap();
+    put(vote.term, 1, "key-3");
+    log.close().unwrap();
+}
+
 #[test]
 fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged() {
     const ENTRY: u8 = 2;
     let mut member = Server::started(&[]);
     member.gets_all_features();
+    // This saves a state, so that the log's start can be purged.
+    stop(&mut member);
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
     member.text(&["put", "key-1", ""]);
     // This puts votes between the entries of two terms.
     member.kill();
     member.spawn_again(serve(), &[]);
     member.becomes_ready();
     member.text(&["put", "key-2", ""]);
-    member.text(&["put", "key-3", ""]);
     member.kill();
+    truncate_purge_and_put(&member);
     let (dirs, out) = (
         [member.place.data_dir.clone()],
         tempfile::tempdir().unwrap(),
@@ -551,16 +604,17 @@ fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged(
         let bytes = fs::read(&path).unwrap();
         for (at, record) in records(&bytes) {
             kinds.insert(record[20]);
+            let is_needed = record[20] == ENTRY && !record.windows(7).any(|it| it == b"dropped");
             // A byte of the header, and one of the payload if there is one.
             for offset in [at + 24, at + record.len().min(60) - 1] {
                 Damage::Flip.apply(&path, offset as u64, 1).unwrap();
                 let backup = out.path().join("backup");
                 let env = quorate::env::Env::real();
-                let rescued = quorate_server::start::rescue::rescue(&dirs, &backup, &env);
-                let kept = rescued.as_ref().map_or(0, |it| it.revision - 1);
+                let rescued = quorate_server::start::rescue::rescue(&dirs, &backup, false, &env);
+                let kept = rescued.as_ref().map_or(0, |it| it.revision.unwrap() - 1);
                 let place = format!("kind {} at {offset}: {kept} puts", record[20]);
                 assert!(
-                    kept >= if record[20] == ENTRY { puts } else { 3 },
+                    (if is_needed { puts } else { 3 }..=3).contains(&kept),
                     "{place}"
                 );
                 assert!(
@@ -574,7 +628,7 @@ fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged(
         }
     }
     assert!(
-        puts == 3 && kinds.is_superset(&[1, ENTRY, 3].into()),
+        puts == 3 && kinds.iter().copied().eq(1..=5),
         "{puts} {kinds:?}"
     );
 }

@@ -39,7 +39,7 @@ use std::collections::BTreeMap;
 
 /// The size limit for revoking a lease below [`feature_level::WHOLE_REVOKES`], and for a range delete below
 /// [`feature_level::LARGE_DELETES`].
-const COMMAND_BYTES_MAX: u64 = 128 << 20;
+pub(crate) const COMMAND_BYTES_MAX: u64 = 128 << 20;
 /// Overhead counted per key, for its revisions, its rows and the memory used to apply it.
 const KEY_BYTES: u64 = 128;
 /// Measured memory use of a deleted key: the number of copies of its bytes (in the change, the event, the rows and

@@ -1,0 +1,392 @@
+//! Decides which rows of a damaged state are certainly current.
+//!
+//! Two things can close a hole in `current`. A key's last event is its live version, unless later events are lost. And
+//! the head has a digest of all live versions, so it confirms the doubtful rows if every one of them is right.
+
+use super::auth::rows as auth_rows;
+use super::hash::digest::Digest;
+use super::leases::rows as lease_rows;
+use super::store::large_values::{LargeValue, SMALL_VALUE_BYTES_MAX};
+use super::store::row::{LiveValue, put_current, read_current, read_event};
+use super::store::{read_head, read_membership};
+use super::{Alarms, Change, Error, Head, Meta, Writer, feature_level};
+use crate::auth::{AuthStore, State};
+use crate::storage::{Batch, Bounds, Engine, EngineOptions, Family, Holes, Scan, keys};
+use bytes::Bytes;
+use quorate_base::env::Disk;
+use quorate_base::types::{KeyRange, Lease, LeaseId, Position, RangeEnd, Revision};
+use std::path::Path;
+
+const BATCH_BYTES: u64 = 1 << 20;
+/// The TTL of a lease that is known only from its keys. Its owner has time to come back, and a lock still ends.
+pub const STAND_IN_TTL: i64 = 3600;
+
+/// What a salvaged state doesn't know. It has no key, user or role inside these holes.
+#[derive(Clone, Debug, Default)]
+pub struct Losses {
+    pub keys: Holes,
+    /// The rows of `lease`. The attachment of a lost key counts as lost.
+    pub(crate) leases: Holes,
+    pub(crate) meta: Holes,
+    pub stand_in_leases: usize,
+    /// The keys that were written again after they were lost, so their versions start over.
+    pub recreated: Holes,
+    /// Revisions above this one may differ from those that clients saw.
+    pub exact_until: Option<Revision>,
+    /// Whether it is unknown which log entries the state has applied.
+    pub is_position_lost: bool,
+}
+
+impl Losses {
+    pub fn has_lost_auth(&self) -> bool {
+        [keys::USER_PREFIX, keys::ROLE_PREFIX]
+            .into_iter()
+            .any(|it| self.has_lost_meta(it))
+            || self.has_lost_auth_switch()
+    }
+
+    /// Whether it is unknown if authentication was on. It is on in the salvaged state.
+    pub fn has_lost_auth_switch(&self) -> bool {
+        self.meta.contains(keys::AUTH)
+    }
+
+    pub fn has_lost_leases(&self) -> bool {
+        self.leases
+            .overlaps(&KeyRange::prefix(vec![keys::LEASE_TAG].into()))
+    }
+
+    pub(crate) fn has_lost_meta(&self, prefix: &'static [u8]) -> bool {
+        self.meta.overlaps(&KeyRange::prefix(prefix.into()))
+    }
+
+    pub(crate) fn has_lost_keys_of(&self, lease: LeaseId) -> bool {
+        !self.keys.is_empty()
+            && self
+                .leases
+                .overlaps(&KeyRange::prefix(keys::attached(lease, &[]).into()))
+    }
+
+    pub(crate) fn lose_key(&mut self, key: &[u8], lease: LeaseId) {
+        self.keys.set_key(key, true);
+        if lease != 0 {
+            self.leases.set_key(&keys::attached(lease, key), true);
+        }
+    }
+}
+
+/// The readable rows of a state, in an engine of their own.
+pub(crate) struct Remains {
+    engine: Engine,
+    /// If the head is lost, only its revision and position are set.
+    pub(crate) head: Head,
+    losses: Losses,
+    /// Whether the engine has every row of the original.
+    pub(crate) is_whole: bool,
+}
+
+impl Remains {
+    /// Copies the rows of `dir` to `work`. `label` is the position that a snapshot's manifest gives.
+    pub(crate) fn read(
+        disk: &dyn Disk,
+        dir: &Path,
+        label: Option<Position>,
+        work: &Path,
+    ) -> Result<Option<Self>, Error> {
+        let engine = Engine::open(work, &EngineOptions::default())?;
+        let Some([keys, events, history, leases, meta]) = engine.salvage(disk, dir)? else {
+            return Ok(None);
+        };
+        let has = |key| {
+            engine
+                .latest()
+                .get(Family::Meta, key)
+                .map(|it| it.is_some())
+        };
+        let is_head_lost = meta.contains(keys::HEAD);
+        if !is_head_lost && !has(keys::HEAD)? {
+            return Ok(None);
+        }
+        let may_be_staged = meta.contains(keys::STAGED) || has(keys::STAGED)?;
+        let is_rest_whole = [&events, &history, &leases, &meta]
+            .iter()
+            .all(|it| it.is_empty());
+        let head = read_head(&engine.latest())?;
+        let mut remains = Self {
+            is_whole: is_rest_whole && keys.is_empty(),
+            losses: Losses {
+                keys,
+                leases,
+                meta,
+                ..Losses::default()
+            },
+            engine,
+            head,
+        };
+        if is_head_lost {
+            // Lost events may be the newest, and then the revision is unknown too.
+            remains.replace_head(label.filter(|_| !may_be_staged && events.is_empty()))?;
+        } else if !(remains.is_whole && may_be_staged) {
+            remains.fill_from_events(&events)?;
+            let steps = KeyRange {
+                start: keys::event(remains.head.revision + 1, 0).to_vec().into(),
+                end: RangeEnd::Unbounded,
+            };
+            remains.check_digest(may_be_staged && events.overlaps(&steps))?;
+            if may_be_staged {
+                // The steps have detached their keys from the leases.
+                let attachments = KeyRange {
+                    start: keys::attached(0, &[]).into(),
+                    end: RangeEnd::Unbounded,
+                };
+                remains.losses.leases.set(&attachments, true);
+            }
+            remains.is_whole = is_rest_whole && !may_be_staged && remains.losses.keys.is_empty();
+        }
+        remains.engine.flush()?;
+        Ok(Some(remains))
+    }
+
+    fn replace_head(&mut self, applied: Option<Position>) -> Result<(), Error> {
+        let mut revision = self.head.revision;
+        edit(&self.engine, Family::Events, |place, _, _| {
+            revision = revision.max(keys::split_event(place).map_or(0, |it| it.0));
+            Ok(())
+        })?;
+        edit(&self.engine, Family::Current, |_, row, _| {
+            revision = revision.max(read_current(row)?.0.modified);
+            Ok(())
+        })?;
+        self.head = Head {
+            applied,
+            revision,
+            ..Head::default()
+        };
+        (self.losses.exact_until, self.losses.is_position_lost) =
+            (Some(revision), applied.is_none());
+        Ok(())
+    }
+
+    fn fill_from_events(&mut self, lost_events: &Holes) -> Result<(), Error> {
+        let (view, head, losses) = (self.engine.latest(), &self.head, &mut self.losses);
+        // A staged change belongs to an entry that will be applied again, and it has replaced the version that counts.
+        let staged = keys::event(head.revision + 1, 0);
+        edit(&self.engine, Family::Events, |place, row, batch| {
+            if place >= &staged[..] {
+                let key = read_event(row)?.0.key;
+                batch.delete(Family::Current, key);
+                losses.keys.set_key(key, true);
+            }
+            Ok(())
+        })?;
+        let holes = losses.keys.clone();
+        edit(&self.engine, Family::Events, |place, row, batch| {
+            let (event, _) = read_event(row)?;
+            let kept = keys::split_event(place)
+                .filter(|it| (head.events_floor..=head.revision).contains(&it.0));
+            let Some((modified, sub)) = kept.filter(|_| holes.contains(event.key)) else {
+                return Ok(());
+            };
+            if let Change::Put {
+                create,
+                version,
+                lease,
+                value,
+            } = event.change
+            {
+                let (meta, mut row) = (
+                    Meta {
+                        create,
+                        modified,
+                        sub,
+                        version,
+                        lease,
+                    },
+                    Vec::new(),
+                );
+                let is_large = value.len() as u64 > SMALL_VALUE_BYTES_MAX
+                    && view
+                        .get(Family::Meta, &LargeValue::row_key(&meta))?
+                        .is_some();
+                let large = u32::try_from(value.len()).ok().filter(|_| is_large);
+                put_current(
+                    &mut row,
+                    &meta,
+                    large.map_or(LiveValue::Inline(value), LiveValue::Large),
+                );
+                batch.put(Family::Current, event.key, &row);
+            } else {
+                batch.delete(Family::Current, event.key);
+            }
+            let since = KeyRange::from_wire(place.to_vec().into(), staged.to_vec().into());
+            losses.keys.set_key(event.key, lost_events.overlaps(&since));
+            Ok(())
+        })
+    }
+
+    /// `has_lost_steps` says that unknown keys may have staged changes.
+    fn check_digest(&mut self, has_lost_steps: bool) -> Result<(), Error> {
+        let (mut all, mut certain, holes) =
+            (Digest::default(), Digest::default(), &mut self.losses.keys);
+        let mut all_others = Holes::default();
+        all_others.set(&KeyRange::prefix(Bytes::new()), has_lost_steps);
+        edit(&self.engine, Family::Current, |key, row, _| {
+            let (meta, value) = read_current(row)?;
+            all.begin(key, &meta, value.bytes());
+            if !holes.contains(key) && meta.modified <= self.head.revision {
+                certain.begin(key, &meta, value.bytes());
+                all_others.set_key(key, false);
+            }
+            Ok(())
+        })?;
+        if has_lost_steps {
+            *holes = all_others;
+        }
+        if all.agrees_on_live_keys(&self.head.digest) {
+            *holes = Holes::default();
+        } else if certain.agrees_on_live_keys(&self.head.digest) {
+            drop_rows(&self.engine, Family::Current, &std::mem::take(holes))?;
+        } else if holes.is_empty() {
+            return Err(Error::Corrupt {
+                what: "its keys don't match their digest",
+            });
+        }
+        Ok(())
+    }
+
+    /// Writes all that is certain into an empty store, without history.
+    pub(crate) fn settle(mut self, writer: &mut Writer) -> Result<Losses, Error> {
+        self.drop_doubtful_rows()?;
+        let (view, losses, mut txn) = (self.engine.latest(), &mut self.losses, writer.begin());
+        txn.raise_level(feature_level::KNOWN)?;
+        txn.start_at(self.head.revision + 1);
+        for lease in lease_rows::leases(&view)? {
+            txn.settle_lease(lease);
+        }
+        let mut rows = view.cursor(Family::Current, Bounds::default(), Scan::Bulk)?;
+        while let Some((key, row)) = rows.row() {
+            let (meta, live) = read_current(row)?;
+            match value_of(&self.engine, key, &meta, live)? {
+                Some(value) => drop(txn.settle(Bytes::copy_from_slice(key), Some((meta, value)))?),
+                None => losses.lose_key(key, meta.lease),
+            }
+            if meta.lease != 0
+                && losses.leases.contains(&keys::lease(meta.lease))
+                && txn.lease(meta.lease)?.is_none()
+            {
+                txn.settle_lease(Lease {
+                    id: meta.lease,
+                    ttl: STAND_IN_TTL,
+                    remaining: 0,
+                    granted_at: 0,
+                });
+                losses.stand_in_leases += 1;
+            }
+            if txn.batch_bytes() > BATCH_BYTES {
+                txn.commit()?;
+                txn = writer.begin();
+            }
+            rows.advance()?;
+        }
+        txn.settle_auth(auth_rows::read(&view)?)?;
+        for alarm in Alarms::read(&view)?.iter() {
+            txn.set_alarm(alarm, true);
+        }
+        if let Some((position, bytes)) = read_membership(&view)? {
+            txn.set_membership(position, bytes);
+        }
+        if let Some(applied) = self.head.applied {
+            txn.begin_entry(applied)?;
+        }
+        txn.commit()?;
+        Ok(std::mem::take(losses))
+    }
+
+    fn drop_doubtful_rows(&mut self) -> Result<(), Error> {
+        let losses = &mut self.losses;
+        for (family, holes) in [
+            (Family::Current, &losses.keys),
+            (Family::Lease, &losses.leases),
+            (Family::Meta, &losses.meta),
+        ] {
+            drop_rows(&self.engine, family, holes)?;
+        }
+        edit(&self.engine, Family::Lease, |attached, _, _| {
+            if attached
+                .get(keys::LEASE_KEY_BYTES..)
+                .is_some_and(|it| losses.keys.contains(it))
+            {
+                losses.leases.set_key(attached, true);
+            }
+            Ok(())
+        })?;
+        if losses.has_lost_auth_switch() {
+            let (left, mut batch) = (auth_rows::read(&self.engine.latest())?, self.engine.batch());
+            batch.put(
+                Family::Meta,
+                keys::AUTH,
+                &auth_rows::state_row(&enabled(&left)),
+            );
+            self.engine.write(batch)?;
+        }
+        Ok(())
+    }
+}
+
+/// Stands in for a lost auth state. Its revision is above any real one, so that no old token becomes valid again.
+fn enabled(left: &AuthStore) -> State {
+    State {
+        is_enabled: true,
+        revision: left.users().map(|it| it.1.password_at).max().unwrap_or(0) + (1 << 32),
+        disabled_at: 0,
+        users_made: left.users().map(|it| it.1.number).max().unwrap_or(0),
+    }
+}
+
+/// `None` if the event with a large value is lost.
+fn value_of(
+    engine: &Engine,
+    key: &[u8],
+    meta: &Meta,
+    live: LiveValue<'_>,
+) -> Result<Option<Bytes>, Error> {
+    if let LiveValue::Inline(value) = live {
+        return Ok(Some(Bytes::copy_from_slice(value)));
+    }
+    let view = engine.latest();
+    let Some(row) = view.get(Family::Events, &keys::event(meta.modified, meta.sub))? else {
+        return Ok(None);
+    };
+    let (event, _) = read_event(&row)?;
+    let value = event.value();
+    let is_same = event.key == key
+        && event.change == Change::of(meta, value)
+        && value.len() as u64 == live.bytes();
+    Ok(is_same.then(|| Bytes::copy_from_slice(value)))
+}
+
+fn drop_rows(engine: &Engine, family: Family, holes: &Holes) -> Result<(), Error> {
+    edit(engine, family, |key, _, batch| {
+        if holes.contains(key) {
+            batch.delete(family, key);
+        }
+        Ok(())
+    })
+}
+
+/// Visits the rows that a family has now, and writes the visitor's changes.
+fn edit(
+    engine: &Engine,
+    family: Family,
+    mut visit: impl FnMut(&[u8], &[u8], &mut Batch<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let (view, mut batch) = (engine.view(), engine.batch());
+    let mut rows = view.cursor(family, Bounds::default(), Scan::Bulk)?;
+    while let Some((key, row)) = rows.row() {
+        visit(key, row, &mut batch)?;
+        if batch.bytes() as u64 > BATCH_BYTES {
+            engine.write(std::mem::replace(&mut batch, engine.batch()))?;
+        }
+        rows.advance()?;
+    }
+    Ok(engine.write(batch)?)
+}

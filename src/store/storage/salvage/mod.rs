@@ -1,0 +1,145 @@
+//! Copies the readable rows of a damaged engine. RocksDB can't: it opens no directory that lacks a table or an index, and
+//! it doesn't say which keys a bad block covers.
+//!
+//! The tables are copied from the oldest to the newest. A lost block can hide a newer version or a tombstone of any key
+//! between its neighbors, so all those keys become a hole. A row of a newer table takes its key out of the hole again.
+
+mod block;
+mod holes;
+
+pub use holes::Holes;
+
+use super::table_sums::{Table, tables};
+use super::{Engine, Error, Family, StateFile};
+use block::{Block, block_at, salt};
+use bytes::Bytes;
+use holes::after;
+use quorate_base::env::Disk;
+use quorate_base::env::disk::{is_damage, read_file};
+use quorate_base::types::{KeyRange, RangeEnd};
+use std::cmp::Reverse;
+use std::io;
+use std::path::Path;
+
+const SECTOR_BYTES: usize = 4096;
+
+impl Engine {
+    /// Fills this empty engine from `dir`, and returns the holes in the order of [`Family::ALL`]. **Rows inside a hole are
+    /// copied too, but may be outdated.** Returns `None` if the list of tables is lost. Blocks.
+    pub fn salvage(&self, disk: &dyn Disk, dir: &Path) -> Result<Option<[Holes; 5]>, Error> {
+        if let Err(newer @ Error::NewerFormat { .. }) = Self::check_format(dir) {
+            return Err(newer);
+        }
+        let failed = |source| Error::Io {
+            action: "read its files",
+            path: dir.to_owned(),
+            source,
+        };
+        let manifest = StateFile::manifest(dir).and_then(|it| read_file(disk, &it));
+        let manifest = unless_lost(manifest)
+            .map_err(failed)?
+            .flatten()
+            .unwrap_or_default();
+        // Like RocksDB, ignore a flush that is recorded for only some of the families.
+        let listed = tables(&manifest).and_then(|it| tables(&manifest[..it.atomic_bytes]));
+        let Some(listed) = listed
+            .ok()
+            .filter(|it| it.families.len() >= Family::ALL.len())
+        else {
+            return Ok(None);
+        };
+        let mut live = Vec::from_iter(&listed.live);
+        live.sort_by_key(|(_, it)| (Reverse(it.level), *it.sequences.end()));
+        let mut holes = <[Holes; 5]>::default();
+        for (name, table) in live {
+            let named = listed.families.get(&table.family).map(Vec::as_slice);
+            let Some(family) = Family::ALL
+                .into_iter()
+                .find(|it| named == Some(it.name().as_bytes()))
+            else {
+                return Ok(None);
+            };
+            let bytes =
+                unless_lost(read_around_bad_sectors(disk, &dir.join(name))).map_err(failed)?;
+            self.copy_table(
+                family,
+                table,
+                &bytes.unwrap_or_default(),
+                &mut holes[family.position()],
+            )?;
+        }
+        Ok(Some(holes))
+    }
+
+    fn copy_table(
+        &self,
+        family: Family,
+        table: &Table,
+        bytes: &[u8],
+        holes: &mut Holes,
+    ) -> Result<(), Error> {
+        let salt = salt(bytes);
+        let is_intact = |block: &Block| {
+            Some(block.salt) == salt
+                && block.rows.iter().all(|it| {
+                    table.keys.contains(&it.key) && table.sequences.contains(&it.sequence)
+                })
+        };
+        let through = |start: &Bytes, last: &[u8]| KeyRange {
+            start: start.clone(),
+            end: RangeEnd::Before(after(last)),
+        };
+        // The keys below `next` are done.
+        let (mut at, mut next) = (0, Bytes::copy_from_slice(table.keys.start()));
+        while next[..] <= table.keys.end()[..]
+            && let Some((start, block)) =
+                (at..bytes.len()).find_map(|it| Some((it, block_at(bytes, it).filter(is_intact)?)))
+        {
+            // A key's versions can span blocks, newest first. So the first row after a gap may be outdated too.
+            let gap = block
+                .rows
+                .first()
+                .filter(|_| start != at)
+                .map(|it| through(&next, &it.key));
+            let mut batch = self.batch();
+            for row in &block.rows {
+                if row.key[..] < next[..] {
+                    continue;
+                }
+                match &row.value {
+                    Some(value) => batch.put(family, &row.key, value),
+                    None => batch.delete(family, &row.key),
+                }
+                holes.set_key(&row.key, false);
+                next = after(&row.key);
+            }
+            self.write(batch)?;
+            if let Some(gap) = gap {
+                holes.set(&gap, true);
+            }
+            at = block.end;
+        }
+        holes.set(&through(&next, table.keys.end()), true);
+        Ok(())
+    }
+}
+
+fn unless_lost<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if is_damage(&error) || error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Bad sectors read as zeros.
+fn read_around_bad_sectors(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
+    let file = disk.open_to_read(path)?;
+    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+    for (sector, at) in bytes
+        .chunks_mut(SECTOR_BYTES)
+        .zip((0..).step_by(SECTOR_BYTES))
+    {
+        unless_lost(file.read_exact_at(sector, at))?;
+    }
+    Ok(bytes)
+}
