@@ -32,6 +32,8 @@ struct Arguments {
 enum Command {
     /// Benchmark Quorate and etcd in turn under the same load.
     Bench(BenchArguments),
+    /// Give Quorate and etcd the same faults in their files, and count the outcomes. Run it as `scripts/bench damage`.
+    BenchDamage(bench::damage::Arguments),
     /// Run a no-op server, which the benchmark uses to measure its own client's overhead.
     #[command(hide = true)]
     EmptyHandler { address: String },
@@ -220,6 +222,7 @@ fn run(arguments: Arguments) -> Result<()> {
             drop(runtime);
             one_thread()?.block_on(Box::pin(bench::run(&arguments.plan())))
         }
+        Command::BenchDamage(arguments) => bench::damage::run(&arguments),
         Command::EmptyHandler { address } => {
             drop(runtime);
             one_thread()?.block_on(bench::empty::serve(&address))

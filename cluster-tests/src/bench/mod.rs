@@ -14,8 +14,10 @@
 //! | [`empty`] | the third system: a server that responds immediately, as the ceiling |
 //! | [`figures`], [`goals`] | the results and the goals |
 //! | [`report`] | the table |
+//! | [`damage`] | a benchmark of its own, which counts what becomes of damaged members |
 
 pub mod connection;
+pub mod damage;
 pub mod empty;
 pub mod figures;
 pub mod goals;
