@@ -109,14 +109,7 @@ pub(super) fn settings(given: &Given) -> Result<Archive, ConfigError> {
     if !INTERVALS.contains(&interval) {
         return Err(invalid("archive-interval", "expected 10ms to 1h"));
     }
-    // Go's durations have no unit for days, but retention is usually given in days, so accept a `d` suffix too.
-    let days = given
-        .get("archive-keep")
-        .and_then(|it| it.trim().strip_suffix('d')?.parse::<u32>().ok());
-    let keep = match days {
-        Some(days) => DAY * days,
-        None => given.duration("archive-keep")?.unwrap_or(DAY * KEEP_DAYS),
-    };
+    let keep = given.duration("archive-keep")?.unwrap_or(DAY * KEEP_DAYS);
     if !keep.is_zero() && keep < interval * 10 {
         return Err(invalid("archive-keep", "shorter than ten intervals"));
     }

@@ -6,6 +6,7 @@
 use super::error::ConfigError;
 use super::go_number::parse_integer;
 use super::parse_duration;
+use super::units::Unit;
 
 /// The type of a flag's value. Go parses all values first, so a malformed one is rejected even if the flag has no
 /// effect.
@@ -43,6 +44,8 @@ pub(super) struct Flag {
     pub(super) help: &'static str,
     /// The environment variable, if it isn't `ETCD_` followed by the name.
     variable: Option<&'static str>,
+    /// Set if the number can also be written as a size or a duration.
+    pub(super) unit: Option<Unit>,
 }
 
 const fn works(name: &'static str, form: Form, default: &'static str, help: &'static str) -> Flag {
@@ -53,6 +56,7 @@ const fn works(name: &'static str, form: Form, default: &'static str, help: &'st
         default,
         help,
         variable: None,
+        unit: None,
     }
 }
 
@@ -99,8 +103,8 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("data-dir", Text, "${name}.etcd", "path to this member's data directory"),
     works("wal-dir", Text, "", "with --take-over-etcd: path to etcd's WAL directory"),
     works("snapshot-count", Count, "10000", "number of log entries between snapshots"),
-    works("heartbeat-interval", Count, "50", "milliseconds between heartbeats"),
-    works("election-timeout", Count, "300", "minimum milliseconds without a leader before an election starts"),
+    works("heartbeat-interval", Count, "50", "milliseconds between heartbeats").counting(Unit::Milliseconds),
+    works("election-timeout", Count, "300", "minimum milliseconds without a leader before an election starts").counting(Unit::Milliseconds),
     idle("initial-election-tick-advance", Switch, "true", "the first election uses the same timeout as any other"),
     works("listen-client-urls", List, "http://localhost:2379", "URLs to listen on for clients"),
     works("listen-peer-urls", List, "http://localhost:2380", "URLs to listen on for peers"),
@@ -109,12 +113,12 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     idle("max-snapshots", Count, "5", CLEANS),
     idle("max-wals", Count, "5", CLEANS),
     idle("memory-mlock", Switch, "false", "memory is never locked"),
-    works("quota-backend-bytes", Integer, "0", "data size in bytes at which writes are rejected; 0 means 2 GiB, -1 no quota"),
+    works("quota-backend-bytes", Integer, "0", "data size at which writes are rejected, such as 8GiB; 0 means 2 GiB, -1 no quota").counting(Unit::Bytes),
     idle("backend-bbolt-freelist-type", Text, "map", BBOLT),
     idle("backend-batch-interval", Duration, "0s", BBOLT),
     idle("backend-batch-limit", Integer, "0", BBOLT),
     works("max-txn-ops", Count, "128", "maximum number of operations in a transaction"),
-    works("max-request-bytes", Count, "1572864", "maximum request size in bytes, up to 24 MiB"),
+    works("max-request-bytes", Count, "1572864", "maximum request size in bytes, up to 24 MiB").counting(Unit::Bytes),
     works("max-concurrent-streams", Count, "4294967295", "maximum number of concurrent streams per client connection"),
     idle("grpc-keepalive-min-time", Duration, "5s", "clients can send keepalive pings as often as they like"),
     works("grpc-keepalive-interval", Duration, "2h", "time after which a silent client is pinged; 0 disables"),
@@ -128,7 +132,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("config-file", Text, "", "read settings from this YAML file instead of etcd's flags and variables; Quorate's own still apply"),
     // The cluster.
     works("initial-advertise-peer-urls", List, "http://localhost:2380", "peer URLs to advertise to the other members"),
-    works("initial-cluster", List, "default=http://localhost:2380", "name=URL of each initial member"),
+    works("initial-cluster", List, "${name}=${initial-advertise-peer-urls}", "name=URL of each initial member"),
     works("initial-cluster-state", Text, "new", "'new', or 'existing' to join a running cluster"),
     works("initial-cluster-token", Text, "etcd-cluster", "token that distinguishes clusters with the same URLs"),
     works("advertise-client-urls", List, "http://localhost:2379", "client URLs to advertise"),
@@ -180,14 +184,14 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("peer-trusted-ca-file", Text, "", "CAs that verify peer certificates"),
     works("peer-auto-tls", Switch, "false", "generate a self-signed peer certificate if none is given; peers are not verified"),
     works("peer-skip-client-san-verification", Switch, "false", "accept peers from addresses that are not in their certificate"),
-    works("self-signed-cert-validity", Count, "1", "validity of generated certificates, in years"),
+    works("self-signed-cert-validity", Count, "1", "validity of generated certificates, in years").counting(Unit::Years),
     works("cipher-suites", List, "", "TLS 1.2 cipher suites, by their Go names; empty allows all"),
     works("tls-min-version", Text, "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3"),
     works("tls-max-version", Text, "", "maximum TLS version: TLS1.2 or TLS1.3; empty allows the newest"),
     works("cors", List, "*", "origins allowed by CORS, as http://host:port; * or empty allows all"),
     works("host-whitelist", List, "*", "host names accepted in requests without TLS; * or empty allows all"),
     works("auth-token", Text, "simple", "'simple', or 'jwt,sign-method=…,priv-key=…,pub-key=…,ttl=…'"),
-    works("auth-token-ttl", Count, "300", "seconds until an unused token expires"),
+    works("auth-token-ttl", Count, "300", "seconds until an unused token expires").counting(Unit::Seconds),
     works("bcrypt-cost", Count, "10", "bcrypt cost for hashing new passwords, from 4 to 31"),
     // Logging, metrics and tracing.
     idle("enable-pprof", Switch, "false", "there is no Go runtime to profile"),
@@ -212,7 +216,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     idle("compact-hash-check-time", Duration, "1m", COMPARES),
     idle("compaction-batch-limit", Integer, "1000", COMPACTS),
     idle("compaction-sleep-interval", Duration, "0s", COMPACTS),
-    idle("bootstrap-defrag-threshold-megabytes", Count, "0", "space is reclaimed without defragmentation"),
+    idle("bootstrap-defrag-threshold-megabytes", Count, "0", "space is reclaimed without defragmentation").counting(Unit::Megabytes),
     idle("downgrade-check-time", Duration, "5s", "downgrades need no monitoring"),
     idle("snapshot-catchup-entries", Count, "5000", "up to 5000 entries or 64 MiB are kept"),
     works("force-new-cluster", Switch, "false", "restart as a one-member cluster with this data, after permanently losing the other members"),
@@ -230,7 +234,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     older("experimental-distributed-tracing-instance-id", Text, "distributed-tracing-instance-id"),
     older("experimental-distributed-tracing-sampling-rate", Integer, "distributed-tracing-sampling-rate"),
     older("experimental-backend-bbolt-freelist-type", Text, "backend-bbolt-freelist-type"),
-    older("experimental-bootstrap-defrag-threshold-megabytes", Count, "bootstrap-defrag-threshold-megabytes"),
+    older("experimental-bootstrap-defrag-threshold-megabytes", Count, "bootstrap-defrag-threshold-megabytes").counting(Unit::Megabytes),
     idle("experimental-compact-hash-check-enabled", Switch, "false", COMPARES),
     older("experimental-compact-hash-check-time", Duration, "compact-hash-check-time"),
     older("experimental-compaction-batch-limit", Integer, "compaction-batch-limit"),
@@ -265,10 +269,10 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { default: "read", help: "web page at /ui: 'read', 'write' to allow changes, or 'off'", ..own("ui", "QUORATE_UI") },
     Flag { form: Duration, default: "0s", help: "how long to retain compacted history for 'quorate revert'; 0 disables", ..own("undo-retention", "QUORATE_UNDO_RETENTION") },
     Flag { form: Duration, default: "24h", help: "how often this member reads all its files to find and repair damage; 0 disables", ..own("scrub-interval", "QUORATE_SCRUB_INTERVAL") },
-    Flag { form: Integer, default: "0", help: "memory in bytes that caches, queues and responses must fit in; 0 means the cgroup's limit, -1 no limit", ..own("memory-limit-bytes", "QUORATE_MEMORY_LIMIT_BYTES") },
+    Flag { form: Integer, default: "0", help: "memory that caches, queues and responses must fit in, such as 512MiB; 0 means the cgroup's limit, -1 no limit", ..own("memory-limit-bytes", "QUORATE_MEMORY_LIMIT_BYTES") }.counting(Unit::Bytes),
     Flag { help: "copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///; 'none' ends the archive", ..own("archive", "QUORATE_ARCHIVE") },
     Flag { form: Duration, default: "1s", help: "how often the leader sends new writes to the archive", ..own("archive-interval", "QUORATE_ARCHIVE_INTERVAL") },
-    Flag { default: "30d", help: "how far back the archive can restore; 0 never deletes", ..own("archive-keep", "QUORATE_ARCHIVE_KEEP") },
+    Flag { form: Duration, default: "30d", help: "how far back the archive can restore; 0 never deletes", ..own("archive-keep", "QUORATE_ARCHIVE_KEEP") },
     Flag { form: Switch, default: "false", help: "get the bucket's credentials from the cloud's instance metadata service", ..own("archive-machine-role", "QUORATE_ARCHIVE_MACHINE_ROLE") },
     Flag { help: "encrypt the archive with the keys in this file, from 'age-keygen'", ..own("archive-key-file", "QUORATE_ARCHIVE_KEY_FILE") },
     Flag { form: Switch, default: "false", help: "restore the archive if every voting member starts without data", ..own("archive-auto-restore", "QUORATE_ARCHIVE_AUTO_RESTORE") },
@@ -284,6 +288,11 @@ pub(super) fn find(name: &str) -> Option<&'static Flag> {
 }
 
 impl Flag {
+    const fn counting(mut self, unit: Unit) -> Self {
+        self.unit = Some(unit);
+        self
+    }
+
     pub(super) fn variable(&self) -> String {
         self.variable
             .map_or_else(|| self.etcd_variable(), str::to_owned)
@@ -315,7 +324,8 @@ impl Flag {
     pub(super) fn accept(&self, spelling: &str, value: String) -> Result<Accepted, ConfigError> {
         // `checked` parses the other values itself, and gives more detailed errors.
         let is_checked_here = self.form == Form::Switch || self.kind != Kind::Works;
-        let value = match self.form.read(&value) {
+        let with_unit = || Some(self.unit?.count(&value)?.to_string());
+        let value = match self.form.read(&value).or_else(with_unit) {
             Some(read) if is_checked_here || matches!(self.form, Form::Count | Form::Integer) => {
                 read
             }

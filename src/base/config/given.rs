@@ -4,6 +4,7 @@ use super::error::ConfigError;
 use super::flag_table::{self, Accepted, Flag, Form, Kind};
 use super::go_duration::parse_duration;
 use super::go_number::parse_integer;
+use super::units::Unit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -144,7 +145,9 @@ impl Given {
     }
 
     pub(super) fn number<N: FromStr>(&self, name: &str) -> Result<Option<N>, ConfigError> {
-        self.parsed(name, |text| text.parse().or(Err("not a whole number")))
+        let unit = flag_table::find(name).and_then(|flag| flag.unit);
+        let reason = unit.map_or("not a whole number", Unit::expected);
+        self.parsed(name, |text| text.parse().or(Err(reason)))
     }
 
     /// A duration in Go's notation.

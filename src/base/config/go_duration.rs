@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-/// Go's `time.ParseDuration`, for non-negative durations: `1m30s`, `500ms`, `1.5s`.
+/// Go's `time.ParseDuration`, for non-negative durations: `1m30s`, `500ms`, `1.5s`. It also accepts spaces, words
+/// and longer units: `7d`, `1 hour 30 min`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
-    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    let trimmed = text.trim();
+    let mut rest = trimmed.strip_prefix('+').unwrap_or(trimmed);
     match rest {
         "" => return Err(invalid()),
         "0" => return Ok(Duration::ZERO),
@@ -22,20 +24,33 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
             .find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(behind.len());
         let (unit, behind) = behind.split_at(letters);
-        seconds += number
-            * match unit {
-                "ns" => 1e-9,
-                "us" | "µs" | "μs" => 1e-6,
-                "ms" => 1e-3,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3600.0,
-                "" => return Err(format!("time: missing unit in duration {text:?}")),
-                _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
-            };
+        let unit = unit.trim();
+        let length = seconds_in(unit).ok_or_else(|| match unit {
+            "" => format!("time: missing unit in duration {text:?}"),
+            _ => format!("time: unknown unit {unit:?} in duration {text:?}"),
+        })?;
+        seconds += number * length;
         rest = behind;
     }
     Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
+}
+
+fn seconds_in(unit: &str) -> Option<f64> {
+    const DAY: f64 = 86_400.0;
+    Some(match unit.to_ascii_lowercase().as_str() {
+        // In systemd and Grafana, this is a month.
+        _ if unit == "M" => return None,
+        "ns" => 1e-9,
+        "us" | "µs" | "μs" => 1e-6,
+        "ms" | "msec" | "millisecond" | "milliseconds" => 1e-3,
+        "s" | "sec" | "secs" | "second" | "seconds" => 1.0,
+        "m" | "min" | "mins" | "minute" | "minutes" => 60.0,
+        "h" | "hr" | "hrs" | "hour" | "hours" => 3600.0,
+        "d" | "day" | "days" => DAY,
+        "w" | "week" | "weeks" => 7.0 * DAY,
+        "y" | "year" | "years" => 365.0 * DAY,
+        _ => return None,
+    })
 }
 
 /// Go's `Duration.String`: `1.909156ms`, `1.0009262s`, `1m30s`, `2h0m0.5s`.
@@ -81,6 +96,22 @@ mod tests {
         );
         assert!(parse_duration("").is_err());
         assert!(parse_duration("1x").is_err());
+    }
+
+    #[test]
+    fn durations_can_have_words_and_spaces_unless_they_are_ambiguous() {
+        for text in ["1.5d", "36H", " 36 hours ", "1d 12h", "1\u{a0}Day 720min"] {
+            assert_eq!(
+                parse_duration(text),
+                Ok(Duration::from_secs(129_600)),
+                "{text}"
+            );
+        }
+        for text in [
+            "1M", "1 month", "1,5h", "1 000s", "1h 30", "1:30", "h", "-1d",
+        ] {
+            assert!(parse_duration(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@
 //! | [`intended_dir`] | finds the data directory in invalid settings |
 //! | [`described`] | describes the flags for man pages and completions |
 //! | [`urls`] [`go_duration`] [`go_number`] | etcd's syntax for URLs, durations and numbers |
+//! | [`units`] | sizes and durations where etcd has bare numbers |
 //! | [`paths`] [`unknown_variables`] | detect stray characters in paths, and mistyped variable names |
 //!
 //! This module uses the disk only to read the configuration file and to check whether a suspicious path exists. It uses
@@ -38,6 +39,7 @@ mod logging;
 mod paths;
 mod settings_file;
 mod tls;
+mod units;
 mod unknown_variables;
 mod urls;
 
@@ -64,6 +66,8 @@ pub use logging::{LogFormat, LogOutput};
 #[doc(hidden)]
 pub use settings_file::{variable_of_field, variables_of_file};
 pub use tls::{Allowed, CertificateFiles, TlsProtocol, TlsSettings, TlsVersions};
+#[doc(hidden)]
+pub use units::parse_size;
 pub use urls::check_peer_urls;
 
 use std::collections::BTreeMap;

@@ -15,6 +15,8 @@ These are the flags of `quorate serve`. For other commands, run `quorate help CO
 * With `--config-file`, etcd's flags and variables are ignored. Quorate's own still apply.
 * Quorate's own flags also work as fields of that file, and as `ETCD_` variables. The flag or its `QUORATE_` variable wins, with a warning.
 * A member doesn't start with an unknown flag.
+* A duration can be `500ms`, `1h30m`, `7d`, `2 weeks` or `1y` (365 days). That also works in flags that count milliseconds, seconds or years.
+* A size can be `8GB` or `512Mi`, in upper or lower case. `k`, `M`, `G` and `T` are powers of 1000, and `Ki`, `Mi`, `Gi` and `Ti` are powers of 1024.
 ";
 
 fn meaning(flag: &Flag) -> String {

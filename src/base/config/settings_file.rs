@@ -293,7 +293,8 @@ impl<'de> DeserializeSeed<'de> for Value {
             _ => deserializer.deserialize_any(AsText(self.0))?,
         };
         Ok(text.map(|text| match self.0.form {
-            Form::Duration => nanoseconds(text),
+            // Go never writes our own fields, and `scrub-interval: 24` doesn't mean nanoseconds.
+            Form::Duration if !self.0.is_own() => nanoseconds(text),
             Form::Switch => yaml_switch(text),
             Form::Count | Form::Integer if parse_integer(&text).is_none() => decimal(text),
             // This is the only text setting whose value is often a number.
@@ -473,6 +474,15 @@ peer-dial: x
             "--auto-compaction-retention=1000",
         ];
         assert_eq!(flags(text), expected);
+    }
+
+    #[test]
+    fn only_etcds_durations_default_to_nanoseconds() {
+        let text = "corrupt-check-time: 24\nscrub-interval: 24";
+        assert_eq!(
+            flags(text),
+            ["--corrupt-check-time=24ns", "--scrub-interval=24"]
+        );
     }
 
     #[test]

@@ -538,8 +538,8 @@ fn invalid_settings_give_one_sentence_errors() {
             1,
         ),
         (
-            &["--quota-backend-bytes=2GB"],
-            "invalid value \"2GB\" for --quota-backend-bytes: not a whole number",
+            &["--quota-backend-bytes=2,5GB"],
+            "invalid value \"2,5GB\" for --quota-backend-bytes: expected a number of bytes, or a size such as 8GB or 512MiB",
             1,
         ),
         (
@@ -1124,4 +1124,30 @@ fn archive_key_file_and_auto_restore_need_an_archive() {
     }
     let off = ["--archive-key-file=", "--archive-auto-restore=false"];
     assert_eq!(of(config(&off)), (None, false));
+}
+
+#[test]
+fn numbers_can_have_units() {
+    for (flag, written, meant) in [
+        ("quota-backend-bytes", "8GB", "8000000000"),
+        ("quota-backend-bytes", "0x1B", "27"),
+        ("memory-limit-bytes", "512Mi", "536870912"),
+        ("max-request-bytes", "10 MiB", "10485760"),
+        ("heartbeat-interval", "70ms", "70"),
+        ("election-timeout", "1.1s", "1100"),
+        ("auth-token-ttl", "1.1h", "3960"),
+        ("self-signed-cert-validity", "2 years", "2"),
+        ("auto-compaction-retention", "3d", "72"),
+        ("undo-retention", "1 week", "168h"),
+    ] {
+        let with = |value| config(&[&format!("--{flag}"), value]);
+        assert_eq!(with(written), with(meant), "{flag}");
+    }
+    for wrong in [
+        "--auth-token-ttl=500ms",
+        "--election-timeout=1GB",
+        "--max-txn-ops=1s",
+    ] {
+        assert!(sentence(&[wrong]).0.contains("whole"), "{wrong}");
+    }
 }
