@@ -1,16 +1,19 @@
-//! `snapshot save`: downloads a member's backup to a file.
+//! `snapshot save`: downloads a member's backup to a file or a pipe.
 
 use super::go;
 use super::options::{SnapshotCommand, SnapshotFormat};
 use super::outcome::{Done, Failure};
-use super::session::Session;
+use super::session::{Session, input};
+use super::signal::Signals;
 use super::terminal::own_name;
 use super::usage::elsewhere;
 use bytes::Bytes;
+use quorate_base::env::output::Output;
 use quorate_base::env::{Disk, DiskFile, Worker};
 use quorate_base::sha256::Sha256;
 use quorate_store::backup::begins_as_ours;
 use std::ffi::OsString;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -45,23 +48,68 @@ async fn save(
     };
     let endpoints = &session.global.endpoints;
     if endpoints.len() != 1 {
+        session.advise("a backup comes from one member. Choose it with --endpoints.");
         return Err(Failure::interrupted(format!(
             "snapshot must be requested to one selected node, not multiple [{}]",
             endpoints.join(" ")
         )));
     }
-    let fetching = fetch(session, Path::new(path), format);
+    let saving = save_to(session, Path::new(path), format);
     match session.global.command_timeout {
         // A backup has no deadline unless the user sets one.
-        None => fetching.await?,
-        Some(limit) => tokio::time::timeout(limit, fetching)
+        None => saving.await,
+        Some(limit) => tokio::time::timeout(limit, saving)
             .await
-            .map_err(|_| Failure::interrupted("context deadline exceeded"))??,
+            .map_err(|_| Failure::interrupted("context deadline exceeded"))?,
     }
-    let mut stdout = b"Snapshot saved at ".to_vec();
-    stdout.extend_from_slice(path.as_bytes());
-    stdout.push(b'\n');
-    Ok(Done::text(stdout))
+}
+
+async fn save_to(session: &Session, path: &Path, format: SnapshotFormat) -> Result<Done, Failure> {
+    let worker = session.env.threads.worker("snapshot").map_err(failed)?;
+    let owned = path.to_owned();
+    let output = worker
+        .run(move || Output::open(&owned))
+        .await
+        .map_err(failed)?;
+    let output = output.map_err(|error| not_opened(path, &error))?;
+    // With `2>&1`, even a message on stderr would become part of the backup.
+    let message = match output.as_ref().is_some_and(|it| it.is_stdout) {
+        true => Vec::new(),
+        false => [b"Snapshot saved at ", path.as_os_str().as_bytes(), b"\n"].concat(),
+    };
+    match output {
+        Some(output) => stream(session, &worker, output, format).await?,
+        // The shell handles Ctrl-C itself.
+        None if input::is_shell() => fetch(session, path, format).await?,
+        None => {
+            // This asks for a missing password while Ctrl-C can still end the prompt.
+            session.client_of_all(&session.global.endpoints)?;
+            let mut signals = Signals::listen()?;
+            tokio::select! {
+                fetched = fetch(session, path, format) => fetched?,
+                () = signals.next() => return Err(Failure::interrupted("interrupted")),
+            }
+        }
+    }
+    Ok(Done::text(message))
+}
+
+async fn stream(
+    session: &Session,
+    worker: &Worker,
+    output: Output,
+    format: SnapshotFormat,
+) -> Result<(), Failure> {
+    if output.is_terminal() || (output.is_stdout && input::is_shell()) {
+        return Err(Failure::bad_arguments(
+            "cannot print a backup on a terminal or in `quorate shell`: name a file, or use a pipe",
+        ));
+    }
+    if output.is_stdout {
+        // `output` has its own descriptor. A password prompt must not end up in the backup.
+        rustix::stdio::dup2_stdout(io::stderr()).map_err(|it| failed(it.into()))?;
+    }
+    write(session, worker, Sink::Stream(output), format).await
 }
 
 /// Downloads a backup. The file gets its final name only once it is complete and durable.
@@ -70,51 +118,90 @@ pub(super) async fn fetch(
     path: &Path,
     format: SnapshotFormat,
 ) -> Result<(), Failure> {
-    let part = part(path);
-    let io = |error: std::io::Error| Failure::interrupted(go::system_error(&error));
-    let worker = session.env.threads.worker("snapshot").map_err(io)?;
-    let disk = Arc::clone(&session.env.disk);
-    let opened = {
-        let (disk, part) = (Arc::clone(&disk), part.clone());
-        worker.run(move || recreate(disk.as_ref(), &part)).await
+    let worker = session.env.threads.worker("snapshot").map_err(failed)?;
+    let partial = Partial {
+        disk: Arc::clone(&session.env.disk),
+        path: part(path),
     };
-    let file = opened.map_err(io)?.map_err(|error| {
-        let (name, why) = (part.display(), go::system_error(&error));
-        Failure::interrupted(format!("could not open {name} (open {name}: {why})"))
-    })?;
-    let written = write(session, &worker, file.into(), format).await;
-    let path = path.to_owned();
-    worker
-        .run(move || match written {
-            Ok(()) => keep(disk.as_ref(), &part, &path).map_err(|error| {
-                disk.remove_file(&part).unwrap_or_default();
-                let (from, to, why) = (part.display(), path.display(), go::system_error(&error));
-                Failure::interrupted(format!("could not rename {from} to {to} ({why})"))
-            }),
-            Err(failure) => {
-                disk.remove_file(&part).unwrap_or_default();
-                Err(failure)
-            }
+    let (disk, part) = (Arc::clone(&partial.disk), partial.path.clone());
+    let opened = worker.run(move || recreate(disk.as_ref(), &part)).await;
+    let file = opened
+        .map_err(failed)?
+        .map_err(|error| not_opened(&partial.path, &error))?;
+    write(session, &worker, Sink::File(file), format).await?;
+    let (disk, part, path) = (
+        Arc::clone(&partial.disk),
+        partial.path.clone(),
+        path.to_owned(),
+    );
+    let rename = move || {
+        keep(disk.as_ref(), &part, &path).map_err(|error| {
+            let (from, to, why) = (part.display(), path.display(), go::system_error(&error));
+            Failure::interrupted(format!("could not rename {from} to {to} ({why})"))
         })
-        .await
-        .map_err(io)?
+    };
+    worker.run(rename).await.map_err(failed)?
+}
+
+/// Removes the unfinished file, even if a timeout or a signal cancels the download.
+struct Partial {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        // A finished file no longer has this name.
+        self.disk.remove_file(&self.path).unwrap_or_default();
+    }
+}
+
+enum Sink {
+    File(Box<dyn DiskFile>),
+    Stream(Output),
+}
+
+impl Sink {
+    fn append(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        match self {
+            Self::File(file) => file.write_all_at(bytes, offset),
+            Self::Stream(output) => output.write_all(bytes),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        match self {
+            Self::File(file) => file.sync(),
+            Self::Stream(output) => output.sync(),
+        }
+    }
+}
+
+fn not_opened(path: &Path, error: &io::Error) -> Failure {
+    let (name, why) = (path.display(), go::system_error(error));
+    Failure::interrupted(format!("could not open {name} (open {name}: {why})"))
+}
+
+#[allow(clippy::needless_pass_by_value, reason = "for map_err")]
+fn failed(error: io::Error) -> Failure {
+    Failure::interrupted(go::system_error(&error))
 }
 
 /// The temporary name of the file during the download.
-pub(super) fn part(path: &Path) -> PathBuf {
+fn part(path: &Path) -> PathBuf {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     part.into()
 }
 
-fn recreate(disk: &dyn Disk, part: &Path) -> std::io::Result<Box<dyn DiskFile>> {
+fn recreate(disk: &dyn Disk, part: &Path) -> io::Result<Box<dyn DiskFile>> {
     if disk.exists(part)? {
         disk.remove_file(part)?;
     }
     disk.create(part)
 }
 
-fn keep(disk: &dyn Disk, part: &Path, path: &Path) -> std::io::Result<()> {
+fn keep(disk: &dyn Disk, part: &Path, path: &Path) -> io::Result<()> {
     disk.rename(part, path)?;
     match path.parent() {
         Some(dir) if !dir.as_os_str().is_empty() => disk.sync_dir(dir),
@@ -122,14 +209,14 @@ fn keep(disk: &dyn Disk, part: &Path, path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// Writes the member's stream to `file`, verifies its checksum and syncs it.
+/// Writes the member's stream to `sink`, verifies its checksum and syncs it.
 async fn write(
     session: &Session,
     worker: &Worker,
-    file: Arc<dyn DiskFile>,
+    sink: Sink,
     format: SnapshotFormat,
 ) -> Result<(), Failure> {
-    let io = |error: std::io::Error| Failure::interrupted(go::system_error(&error));
+    let sink = Arc::new(sink);
     let client = session.client().await?;
     let opened = match format {
         SnapshotFormat::Quorate => client.snapshot().await,
@@ -149,20 +236,20 @@ async fn write(
                  members first",
             ));
         }
-        let (offset, blob, file) = (length, answer.blob, Arc::clone(&file));
+        let (offset, blob, sink) = (length, answer.blob, Arc::clone(&sink));
         length += blob.len() as u64;
         let add = move || {
             check.add(&blob);
-            file.write_all_at(&blob, offset).map(|()| check)
+            sink.append(&blob, offset).map(|()| check)
         };
-        check = worker.run(add).await.map_err(io)?.map_err(io)?;
+        check = worker.run(add).await.map_err(failed)?.map_err(failed)?;
     }
     check.end().map_err(Failure::interrupted)?;
     worker
-        .run(move || file.sync())
+        .run(move || sink.sync())
         .await
-        .map_err(io)?
-        .map_err(io)
+        .map_err(failed)?
+        .map_err(failed)
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]

@@ -18,6 +18,7 @@
 //! | [`cgroup`] [`allocator`] | the process's memory limit; returns freed memory near it |
 //! | [`local_members`] | finds the members that run on this machine |
 //! | [`directory`] | locks and notes on a directory itself, which add no file to it |
+//! | [`output`] | pipes and devices that the client writes to |
 //! | [`supervisor`] | status notifications to systemd |
 //! | [`user`] | the user that the process runs as |
 //! | `log_file` | log files and their rotation |
@@ -50,6 +51,8 @@ pub mod network_dns;
 pub mod network_memory;
 pub mod network_tcp;
 mod network_unix;
+#[doc(hidden)]
+pub mod output;
 pub mod process;
 mod race;
 mod send_file;

@@ -42,10 +42,8 @@ impl Fetched {
 
 impl Drop for Fetched {
     fn drop(&mut self) {
-        for path in [&self.path, &snapshot::part(&self.path)] {
-            // Only one of the partial file and the finished file exists, so ignore the error for the other.
-            self.disk.remove_file(path).unwrap_or_default();
-        }
+        // The file doesn't exist if the download failed.
+        self.disk.remove_file(&self.path).unwrap_or_default();
     }
 }
 

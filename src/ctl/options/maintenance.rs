@@ -59,7 +59,7 @@ pub(crate) enum SnapshotFormat {
 pub(crate) enum SnapshotCommand {
     /// Stores an etcd node backend snapshot to a given file
     Save {
-        /// <filename>
+        /// <filename>, which can be a pipe, or - for standard output
         arguments: Vec<OsString>,
         /// Backup format: `etcd` can also be restored by etcd, `quorate` is faster to save and
         /// restore [default: quorate, or etcd when invoked as etcdctl]
