@@ -571,3 +571,23 @@ async fn missing_jwt_key_or_log_directory_is_reported_until_it_is_back() {
         wait_for(doctor(&member), |it| finding(it, kind).is_none()).await;
     }
 }
+
+#[tokio::test]
+async fn http_proxy_at_a_peer_url_is_named_but_members_are_not() {
+    let (mut members, _) = Server::three(serve);
+    members[2].kill();
+    let url = &members[2].place.peer_url;
+    let proxy = TcpListener::bind(url.trim_start_matches("http://")).unwrap();
+    std::thread::spawn(move || {
+        for mut stream in proxy.incoming().flatten() {
+            stream.write_all(b"HTTP/1.1 400 Bad request\r\n\r\n").ok();
+            std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
+        }
+    });
+    wait_for(doctor(&members[0]), |it| {
+        it["advice"][0]["kind"] == "peer-proxy"
+    })
+    .await;
+    let text = String::from_utf8(doctor(&members[0]).output().unwrap().stdout).unwrap();
+    assert!(text.contains(&format!("answers at {url}, so")), "{text}");
+}

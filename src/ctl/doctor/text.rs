@@ -1,6 +1,7 @@
 //! A diagnosis as text for people.
 
 use crate::terminal::{columns, escaped};
+use quorate_server::diagnosis::advice::PEER_PROXY;
 use quorate_server::diagnosis::report::{MemberRow, Report};
 use quorate_server::diagnosis::text::{bytes_text, latency_text};
 
@@ -39,6 +40,17 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &
             "As seen by {} ({endpoint}) of cluster {} at {}, in term {}.",
             report.seen_by, report.cluster_id, report.time, report.term
         ));
+    }
+    // During an incident, only a proxy could be part of the cause.
+    let advice = report
+        .advice
+        .iter()
+        .filter(|it| verdict.findings.is_empty() || it.kind == PEER_PROXY);
+    for (index, it) in advice.enumerate() {
+        if index == 0 {
+            lines.extend([String::new(), "Advice:".to_owned()]);
+        }
+        lines.push(format!("  - {}", it.text));
     }
     let is_new = |note: &&String| {
         !verdict

@@ -29,6 +29,8 @@ pub enum PeerConnection {
 }
 
 impl PeerConnection {
+    pub const SNAPSHOT_GREETING: [u8; 8] = GREETING;
+
     /// Finds out from the first bytes what a connection is for.
     pub async fn identify(mut stream: Stream) -> io::Result<Self> {
         let mut first = GREETING;

@@ -13,11 +13,13 @@
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
 //! | [`histories`] | whether two members have data of different origins |
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
+//! | [`advice`] [`proxies`] | what the setup lacks, even if the cluster is healthy |
 //! | [`restored`] | the notice after a restore |
 //! | [`events`] | what has happened between two frames |
 //! | [`monitor`] | the loop that runs all of this in a member |
 //! | [`journal`] [`report`] | the log lines; what `quorate doctor` gets |
 
+pub mod advice;
 mod archive;
 pub mod events;
 mod findings;
@@ -29,6 +31,7 @@ mod histories;
 mod journal;
 mod monitor;
 pub mod offline;
+mod proxies;
 pub mod report;
 mod restored;
 pub mod runs;

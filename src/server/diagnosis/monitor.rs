@@ -1,11 +1,13 @@
 //! Diagnoses the cluster once a second, and whenever `quorate doctor` asks.
 
+use super::advice;
 use super::archive::ArchiveState;
 use super::events::{Event, EventDetector};
 use super::findings::{REPORT_AGE_MS_MAX, diagnose, not_reporting};
 use super::frame::Frame;
 use super::frames::{Frames, REPORT_WAIT};
 use super::journal::{Change, Journal, log_elections};
+use super::proxies::ProxyCheck;
 use super::report::Report;
 use super::restored;
 use super::self_check::{Certificates, Process, SelfCheck};
@@ -37,7 +39,8 @@ const EVENTS_MAX: usize = 256;
 pub struct Monitor {
     node: Arc<Node>,
     own: SelfCheck,
-    settings: String,
+    proxies: ProxyCheck,
+    config: Config,
     addresses: Vec<String>,
     latest: watch::Sender<Latest>,
     wanted: Notify,
@@ -83,10 +86,15 @@ impl Monitor {
         config: &Config,
         env: &Env,
     ) -> io::Result<Self> {
+        let peer_network = match &certificates.for_peers {
+            Some((_, calls)) => calls.over(env.network.clone()),
+            None => env.network.clone(),
+        };
         Ok(Self {
             node,
             own: SelfCheck::new(certificates, process, config, env)?,
-            settings: settings::without_secrets(config),
+            proxies: ProxyCheck::new(peer_network),
+            config: config.clone(),
             addresses: [&config.advertise_client_urls[..], &config.listen_client].concat(),
             latest: watch::Sender::default(),
             wanted: Notify::new(),
@@ -139,7 +147,14 @@ impl Monitor {
                 self.log_findings(&frame, members);
             }
             publish(members, &events, is_due.then_some(&frame));
-            let report = Report::new(&frame, members, &node.replica.identity, &self.addresses);
+            let advice = advice::on_setup(&self.config, &frame, node.replica.is_auth_enabled());
+            let report = Report::new(
+                &frame,
+                members,
+                &node.replica.identity,
+                &self.addresses,
+                advice,
+            );
             self.latest.send_replace(Latest::new(report, &frame, asked));
             sleep_until(asked + GAP_MIN).await;
         }
@@ -176,6 +191,17 @@ impl Monitor {
     /// A [`Report`] as JSON. It counts a member as healthy only if that member answers after this call has begun, so a
     /// script that has just stopped one sees that.
     pub async fn diagnosis(&self, is_root: bool) -> String {
+        let mut peers = self.node.replica.members();
+        peers.retain(|it| it.id != self.node.replica.identity.member_id);
+        let (mut report, proxy) = tokio::join!(self.fresh_report(), self.proxies.advice(&peers));
+        report.advice.extend(proxy);
+        match is_root {
+            true => json!(report.for_root()).to_string(),
+            false => json!(report).to_string(),
+        }
+    }
+
+    async fn fresh_report(&self) -> Report {
         // By this time, a missing report is a finding.
         let overdue = Instant::now() + Duration::from_millis(REPORT_AGE_MS_MAX);
         self.own.refresh().await;
@@ -186,15 +212,13 @@ impl Monitor {
             updates.changed().await.ok();
             let latest = updates.borrow_and_update();
             if latest.confirmed >= Some(now) || latest.asked > Some(overdue) {
-                return match is_root {
-                    true => json!(latest.report.for_root()).to_string(),
-                    false => json!(latest.report).to_string(),
-                };
+                return latest.report.clone();
             }
         }
     }
 
     pub fn bundle_part(&self, metrics: &str) -> String {
+        let settings = settings::without_secrets(&self.config);
         let samples = metrics.lines().filter(|line| !line.starts_with('#'));
         json!({
             "version": QUORATE_VERSION,
@@ -202,7 +226,7 @@ impl Monitor {
             "architecture": std::env::consts::ARCH,
             "diagnosis": self.latest.borrow().report.for_root(),
             "events": *self.history.lock(),
-            "settings": Vec::from_iter(self.settings.lines()),
+            "settings": Vec::from_iter(settings.lines()),
             "metrics": Vec::from_iter(samples),
         })
         .to_string()

@@ -1,5 +1,6 @@
 //! What `quorate doctor` gets from a member. Scripts read it as JSON, so the fields are stable.
 
+use super::advice::Advice;
 use super::frame::{Frame, MemberState, id_text};
 use super::verdict::Verdict;
 use quorate_base::telemetry::time_text;
@@ -21,6 +22,7 @@ pub struct Report {
     pub verdict: Verdict,
     /// Sorted by name.
     pub members: Vec<MemberRow>,
+    pub advice: Vec<Advice>,
 }
 
 /// The optional fields are `None` for a member that doesn't respond.
@@ -58,6 +60,7 @@ impl Report {
         members: &[Member],
         me: &MemberIdentity,
         addresses: &[String],
+        advice: Vec<Advice>,
     ) -> Self {
         let row = |(state, member): (&MemberState, &Member)| {
             let details = state.details.as_ref().filter(|_| state.silent == 0);
@@ -94,6 +97,7 @@ impl Report {
             term: frame.term,
             verdict: frame.verdict.clone(),
             members,
+            advice,
         }
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn advice_on_client_urls(members: &[Member]) -> Option<String> {
             .iter()
             .any(|it| place.starts_with(it))
     };
-    members.iter().find_map(|member| {
+    let shared = members.iter().find_map(|member| {
         let urls = &member.client_urls;
         let sharing = members.iter().filter(|it| it.client_urls == *urls);
         let names = Vec::from_iter(sharing.map(Member::label));
@@ -37,6 +37,17 @@ pub(super) fn advice_on_client_urls(members: &[Member]) -> Option<String> {
                 listed(&names)
             )
         })
+    });
+    shared.or_else(|| {
+        let is_remote = |url: &String| url.starts_with("http") && !is_local(url) && !url.contains("://127.");
+        let hidden = members.iter().find(|it| {
+            !it.client_urls.is_empty() && it.client_urls.iter().all(is_local) && it.peer_urls.iter().any(is_remote)
+        })?;
+        Some(format!(
+            "{} advertises only a local client URL, so clients that follow the member list can't reach it from other \
+             machines. Set its --advertise-client-urls.",
+            hidden.label()
+        ))
     })
 }
 
@@ -56,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_shared_local_client_url_gets_advice() {
+    fn on_one_machine_only_a_shared_local_client_url_gets_advice() {
         let advice = |urls| advice_on_client_urls(&members(urls));
         let local = "http://localhost:2379";
         assert!(
@@ -69,6 +80,13 @@ mod tests {
             advice([local, "http://localhost:1", "http://localhost:2"]),
             None
         );
+    }
+
+    #[test]
+    fn local_client_url_of_a_member_on_the_network_gets_advice() {
+        let mut members = members(["http://a:1", "http://b:1", "http://c:1"]);
+        members[1].client_urls = vec!["http://0.0.0.0:2379".to_owned()];
+        assert!(advice_on_client_urls(&members).unwrap().starts_with("n2 "));
     }
 
     #[test]

@@ -86,19 +86,19 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
             ),
         ),
     };
+    let mut conditions = cluster.frame.of.iter().filter_map(condition);
+    let has_no_reads =
+        !cluster.frame.of.iter().any(runs) || conditions.any(|it| it.history_conflict.is_some());
     let mut finding = Finding {
-        headline: format!(
-            "No quorum: only {} reachable, and {needed} {} needed.",
-            cluster.share(reachable),
-            agreeing(needed, "is", "are")
-        ),
-        evidence: match cluster
-            .frame
-            .of
-            .iter()
-            .filter_map(condition)
-            .any(|it| it.history_conflict.is_some())
-        {
+        headline: match reachable {
+            0 => "No quorum: no voting member is reachable.".to_owned(),
+            _ => format!(
+                "No quorum: only {} reachable, and {needed} {} needed.",
+                cluster.share(reachable),
+                agreeing(needed, "is", "are")
+            ),
+        },
+        evidence: match has_no_reads {
             true => cause.trim_end().to_owned(),
             false => format!(
                 "{} Serializable (possibly stale) reads still work.",
@@ -113,7 +113,8 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
         &errors(cluster, &cluster.having(|it| it.evidence.votes)),
     );
     // Members that reject a call are alive. Forcing a new cluster beside them would split the cluster.
-    if missing > 0 && waited >= LONG_DOWN_MS && advice.is_none() && !cluster.is_dev() {
+    let may_be_lost = missing > 0 && advice.is_none() && !cluster.is_dev();
+    if may_be_lost && waited >= LONG_DOWN_MS {
         let steps = [
             "Follow these steps only if a majority is gone for good. First, save a snapshot from a surviving member.",
             "Stop the survivors. Start the one with the highest revision, using --force-new-cluster for that start \
@@ -124,12 +125,16 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
         finding.steps = steps.map(str::to_owned).into();
         finding.commands = vec!["snapshot save backup.db".to_owned()];
     }
+    if may_be_lost {
+        finding.steps.push(LOST_MAJORITY.to_owned());
+    }
     if let Some(advice) = advice {
         advice.clone_into(&mut finding.next);
     }
     finding
 }
 
+const LOST_MAJORITY: &str = "If a majority is gone for good, see \"Recover from a lost majority\" in the manual (docs/lost-majority.md).";
 const CHECK_TLS: &str = "Check the members' peer certificates, their CA, and their clocks.";
 
 /// What to do if these errors show that the other end is running.

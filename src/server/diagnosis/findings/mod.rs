@@ -77,11 +77,14 @@ pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
         Some(worst) => unwell(cluster, worst),
         None => well(cluster),
     };
+    let advice = advertised::advice_on_client_urls(members).unwrap_or_default();
+    let detail = format!("{} {advice}", verdict.detail).trim().to_owned();
     let unhealthy = frame
         .of
         .iter()
         .filter_map(|it| Some((id_text(it.id), cluster.trouble(it)?.name().to_owned())));
     Verdict {
+        detail,
         findings,
         unhealthy: unhealthy.collect(),
         ..verdict
@@ -120,11 +123,6 @@ fn well(cluster: Cluster<'_>) -> Verdict {
         ),
         None => String::new(),
     };
-    let advice = advertised::advice_on_client_urls(cluster.members);
-    let detail = [detail, advice.unwrap_or_default()]
-        .join(" ")
-        .trim()
-        .to_owned();
     let status = if voters.len() > 2 {
         "Healthy"
     } else {

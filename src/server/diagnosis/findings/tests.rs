@@ -258,6 +258,24 @@ fn forcing_a_new_cluster_is_never_suggested_for_a_certificate_problem() {
 }
 
 #[test]
+fn no_quorum_points_to_the_recovery_and_promises_reads_only_while_a_member_runs() {
+    let mut frame = healthy(3);
+    frame.leaderless = NOW - 1_000;
+    frame.lose(2, "refused");
+    frame.lose(3, "refused");
+    let found = &frame.diagnosed().findings[0];
+    assert!(found.evidence.contains("reads still work"), "{found:?}");
+    assert!(
+        found.steps.concat().contains("lost-majority.md"),
+        "{found:?}"
+    );
+    frame.lose(1, "refused");
+    let found = &frame.diagnosed().findings[0];
+    assert_eq!(found.headline, "No quorum: no voting member is reachable.");
+    assert!(!found.evidence.contains("reads"), "{found:?}");
+}
+
+#[test]
 fn member_of_another_cluster_is_not_blamed_on_the_network() {
     for (lost, is_heard) in [(3..=3, true), (3..=3, false), (2..=3, true), (2..=3, false)] {
         let mut frame = healthy(3);
@@ -442,4 +460,13 @@ fn any_reports_give_findings_with_a_headline_and_a_next_step() {
             );
         }
     }
+}
+
+#[test]
+fn a_finding_does_not_hide_a_local_client_url() {
+    let (mut frame, mut members) = (healthy(3), members(3));
+    members[0].client_urls = vec!["http://localhost:2379".to_owned()];
+    frame.member(2).slow = true;
+    let detail = diagnose(&frame, &members).detail;
+    assert!(detail.contains("--advertise-client-urls"), "{detail}");
 }
