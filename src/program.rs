@@ -49,6 +49,7 @@ Usage:
   quorate snapshot save                save a backup
   quorate snapshot restore|status      restore or verify a Quorate or etcd backup, offline
   quorate snapshot hashkv              hash the keys in a backup, like endpoint hashkv
+  quorate snapshot rescue              make a backup from the data directories of stopped members
   quorate archive list|verify|base     show or test the bucket of `serve --archive`, or ask for a new base
   quorate adopt --from ENDPOINTS       follow another cluster until its clients move over
   quorate make-mirror ENDPOINT         copy keys to another cluster, and keep them up to date

@@ -151,6 +151,16 @@ pub(super) fn parse_decimal(text: &str) -> Result<i64, String> {
     parse_int(text, 10)
 }
 
+/// A TTL, as a number of seconds or a duration. It is rounded up, because leases count whole seconds. The error is
+/// etcdctl's.
+pub(super) fn parse_seconds(text: &str) -> Result<i64, String> {
+    parse_decimal(text).or_else(|error| {
+        let duration = parse_duration(text).ok();
+        let seconds = duration.map(|it| it.as_nanos().div_ceil(1_000_000_000));
+        seconds.and_then(|it| it.try_into().ok()).ok_or(error)
+    })
+}
+
 /// `strconv.ParseInt`, with Go's error messages.
 pub(super) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     i64::from_str_radix(text, radix).map_err(|error| {

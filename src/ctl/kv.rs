@@ -30,6 +30,7 @@ pub(super) async fn get(session: &Session, options: &Get) -> Result<Done, Failur
             "--count-only is only for `--write-out=fields`",
         ));
     }
+    let is_folder = request.range_end.is_empty() && request.key.ends_with(b"/");
     let response = match options.stream {
         true => session.client().await?.range_stream(request).await?,
         false => session.client().await?.range(request).await?,
@@ -38,6 +39,9 @@ pub(super) async fn get(session: &Session, options: &Get) -> Result<Done, Failur
         return Err(Failure::bad_arguments(
             "print-value-only is only for `--write-out=simple`",
         ));
+    }
+    if is_folder && response.count == 0 && session.is_friendly() {
+        session.advise("no key has exactly this name. Add --prefix to get the keys that start with it, or list them with `ls`.");
     }
     session.print(&Answer::Range(response, options.print_value_only))
 }
@@ -77,14 +81,22 @@ fn is_rejection(error: &ClientError) -> bool {
 
 pub(super) async fn del(session: &Session, options: &Del) -> Result<Done, Failure> {
     let (request, client) = (delete_request(options)?, session.client().await?);
-    if options.arguments.len() == 2 && !options.range {
+    if looks_like_two_keys(options) {
         explain_range(client, &request).await?;
     }
     session.print(&Answer::Delete(client.delete_range(request).await?))
 }
 
 /// In other stores, `del a b` deletes two keys.
-async fn explain_range(client: &Client, request: &DeleteRangeRequest) -> Result<(), Failure> {
+pub(super) fn looks_like_two_keys(options: &Del) -> bool {
+    !options.range && options.arguments.get(1).is_some_and(|end| !end.is_empty())
+}
+
+/// Warns that a whole range is deleted. An interactive shell asks instead.
+pub(super) async fn explain_range(
+    client: &Client,
+    request: &DeleteRangeRequest,
+) -> Result<(), Failure> {
     let (key, end) = (
         terminal::word(&request.key),
         terminal::word(&request.range_end),

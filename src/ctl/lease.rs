@@ -41,8 +41,10 @@ async fn grant(session: &Session, arguments: &[String]) -> Result<Done, Failure>
             "lease grant command needs TTL argument",
         ));
     };
-    let ttl =
-        go::parse_decimal(ttl).map_err(|why| Failure::bad_arguments(format!("bad TTL ({why})")))?;
+    let ttl = go::parse_seconds(ttl).map_err(|why| {
+        session.advise("give a number of seconds, or a duration such as 30s or 2h.");
+        Failure::bad_arguments(format!("bad TTL ({why})"))
+    })?;
     session.must_print(&Answer::LeaseGrant(LeaseGrantResponse::default()))?;
     let request = LeaseGrantRequest { ttl, id: 0 };
     let response = session.client().await?.lease_grant(request).await;

@@ -23,6 +23,9 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
     let ends_in_separator = separator.is_some_and(|at| at + 1 == words.len());
     let (options, matches) = match options::parse_with_matches(&words) {
         Ok(parsed) => parsed,
+        Err(error) if let Some(failure) = usage::missing_serve(&error, arguments) => {
+            return Done::failed(failure).finish();
+        }
         Err(error) => return usage::report(&error),
     };
     let Options {

@@ -18,8 +18,12 @@ use super::session::{Session, input};
 use super::{go, kv};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest};
 use std::io::{BufRead, IsTerminal, Write};
+
+/// Input that ends early could have been cut off, so it must not run. The first line is etcdctl's.
+const EOF: &str = "EOF\nHint: nothing was sent. A transaction has three sections (comparisons, requests on success and \
+                   requests on failure), and each must end with an empty line.";
 
 pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failure> {
     if !options.arguments.is_empty() {
@@ -36,32 +40,42 @@ pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failur
                 .unwrap_or_default();
         }
     };
-    let request = match input::is_shell() {
+    let (request, doubtful) = match input::is_shell() {
         true => read(&mut input::unbuffered(), prompt)?,
         false => read(&mut std::io::stdin().lock(), prompt)?,
     };
-    let response = session.client().await?.txn(request).await?;
+    let client = session.client().await?;
+    for deletion in &doubtful {
+        kv::explain_range(client, deletion).await?;
+    }
+    let response = client.txn(request).await?;
     session.print(&Answer::Txn(response))
 }
 
-fn read(input: &mut impl BufRead, prompt: impl Fn(&str)) -> Result<TxnRequest, Failure> {
+/// Also returns the deletions that may have been meant for two keys.
+fn read(
+    input: &mut impl BufRead,
+    prompt: impl Fn(&str),
+) -> Result<(TxnRequest, Vec<DeleteRangeRequest>), Failure> {
+    let mut doubtful = Vec::new();
     prompt("compares:\n");
     let compare = section(input, parse_compare)?;
     prompt("success requests (get, put, del):\n");
-    let success = section(input, parse_operation)?;
+    let success = section(input, |line| parse_operation(line, &mut doubtful))?;
     prompt("failure requests (get, put, del):\n");
-    let failure = section(input, parse_operation)?;
-    Ok(TxnRequest {
+    let failure = section(input, |line| parse_operation(line, &mut doubtful))?;
+    let request = TxnRequest {
         compare,
         success,
         failure,
-    })
+    };
+    Ok((request, doubtful))
 }
 
 /// Parses lines up to an empty one, which is required.
 fn section<T>(
     input: &mut impl BufRead,
-    parse: impl Fn(&str) -> Result<T, Failure>,
+    mut parse: impl FnMut(&str) -> Result<T, Failure>,
 ) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
     loop {
@@ -70,7 +84,7 @@ fn section<T>(
             .read_line(&mut line)
             .map_err(|error| Failure::invalid_input(error.to_string()))?;
         if !line.ends_with('\n') {
-            return Err(Failure::invalid_input("EOF"));
+            return Err(Failure::invalid_input(EOF));
         }
         let line = line.trim();
         if line.is_empty() {
@@ -154,7 +168,10 @@ fn parse_parts(text: &str) -> Result<Parts, (Vec<u8>, String)> {
 }
 
 /// `get`, `put` or `del` with their flags.
-fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
+fn parse_operation(
+    line: &str,
+    doubtful: &mut Vec<DeleteRangeRequest>,
+) -> Result<RequestOp, Failure> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {line}"));
     // Scripts keep etcdctl's splitting, in which `del "a/"b` deletes a range.
     let words = match input::is_shell() {
@@ -188,7 +205,13 @@ fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
             Command::Put(options).check_surplus(input::is_shell())?;
             Request::RequestPut(request)
         }
-        Operation::Del(options) => Request::RequestDeleteRange(kv::delete_request(&options)?),
+        Operation::Del(options) => {
+            let request = kv::delete_request(&options)?;
+            if kv::looks_like_two_keys(&options) {
+                doubtful.push(request.clone());
+            }
+            Request::RequestDeleteRange(request)
+        }
     };
     Ok(RequestOp {
         request: Some(request),
@@ -200,7 +223,7 @@ mod tests {
     use super::*;
 
     fn request(text: &str) -> Result<TxnRequest, Failure> {
-        read(&mut text.as_bytes(), |_| {})
+        read(&mut text.as_bytes(), |_| {}).map(|it| it.0)
     }
 
     #[test]
@@ -234,9 +257,9 @@ mod tests {
     #[test]
     fn syntax_errors_match_etcdctl() {
         for (text, expected) in [
-            ("", "EOF"),
-            ("\n\n", "EOF"),
-            ("mod(\"a\") > \"0\"", "EOF"),
+            ("", EOF),
+            ("\n\n", EOF),
+            ("mod(\"a\") > \"0\"", EOF),
             ("bad\n", "malformed comparison: bad"),
             (
                 "foo(\"a\") > \"0\"\n",

@@ -1,9 +1,13 @@
 //! Help, and the errors for a command line that cannot be parsed.
 
-use super::options::guide::SEPARATE;
+use super::options::Options;
+use super::options::guide::{SEPARATE, position};
 use super::outcome::{Done, Failure};
 use super::terminal::own_name;
+use clap::CommandFactory;
 use clap::error::{ContextKind, ErrorKind};
+use quorate_base::config::serve_command;
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// The error for a command that has its own parser, but was passed to the client's parser.
@@ -16,6 +20,19 @@ pub(super) fn elsewhere(commands: &str) -> Failure {
 /// Prints the help or the error that clap returned instead of options.
 pub(super) fn report(error: &clap::Error) -> ExitCode {
     outcome(error).finish()
+}
+
+/// The error for a member's flag on a command line that has no command.
+pub(super) fn missing_serve(error: &clap::Error, arguments: &[OsString]) -> Option<Failure> {
+    let flag = error.get(ContextKind::InvalidArg)?.to_string();
+    let name = flag.strip_prefix("--")?;
+    let is_meant = error.kind() == ErrorKind::UnknownArgument
+        && position(&Options::command(), arguments).path.is_empty()
+        && serve_command()
+            .get_arguments()
+            .any(|it| it.get_long() == Some(name));
+    let hint = format!("\nHint: to start a member, run `quorate serve {flag} ...`.");
+    is_meant.then(|| Failure::error(error_text(error) + &hint))
 }
 
 pub(super) fn outcome(error: &clap::Error) -> Done {
@@ -31,6 +48,8 @@ pub(super) fn outcome(error: &clap::Error) -> Done {
     }
     let hint = error
         .get(ContextKind::SuggestedArg)
+        // This hidden flag is for tests.
+        .filter(|flag| flag.to_string() != "--nameserver")
         .map(|flag| format!("\nHint: did you mean {flag}?"));
     let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
     let is_negative = argument.is_some_and(|it| it.parse::<i64>().is_ok_and(i64::is_negative));

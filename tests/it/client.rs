@@ -423,3 +423,91 @@ fn check_datascale_reports_memory_and_removes_its_keys() {
     );
     assert_eq!(out(&server, "ls"), "");
 }
+
+#[test]
+fn first_mistakes_get_hints_and_units_are_understood() {
+    let server = Server::started(&["--quota-backend-bytes=1GiB"]);
+    out(&server, "put app/color blue --max-request-bytes 1KiB");
+    has(&Terminal::screen(&server, "$Q get app/"), "Add --prefix");
+    assert_eq!(out(&server, "get app/"), "");
+    has(&out(&server, "lease grant 1d"), "TTL(86400s)");
+    out(&server, "lock --ttl 1m jobs true");
+    has(
+        &err(&server, "txn", 3),
+        "Error: EOF\nHint: nothing was sent",
+    );
+    has(&err(&server, "--name n1", 1), "`quorate serve --name ");
+    assert!(!err(&server, "get a --name n1", 1).contains("serve"));
+    has(&out(&server, "--help"), "snapshot rescue");
+    for path in ["/v2", "/v2/machines"] {
+        has(&server.page(path), "only etcd's v3 API");
+    }
+}
+
+#[test]
+fn deleting_a_range_warns_in_a_script_and_asks_in_the_shell() {
+    let server = Server::started(&[]);
+    let warning = |text| String::from_utf8(server.txn(text).stderr).unwrap();
+    has(&warning("\n\ndel a c\n\n"), "Warning: deleting the range");
+    assert_eq!(warning("\ndel --range a c\ndel a\n\n\n"), "");
+    let mut shell = Terminal::run(&server, "$Q shell");
+    shell.expect(PROMPT);
+    for text in ["del a c", "txn\n\ndel a c\n\n\n"] {
+        server.txn("\nput a 1\nput b 1\nput c 1\n\n\n");
+        for (answer, left) in [("\r", "a\nb\nc\n"), ("y\r", "c\n")] {
+            shell.press(&format!("\x1b[200~{text}\x1b[201~\r"));
+            has(&shell.expect("[y/N]"), "This deletes 2 keys");
+            shell.press(answer);
+            shell.expect(PROMPT);
+            assert_eq!(out(&server, "ls"), left, "{text}");
+        }
+    }
+}
+
+#[test]
+fn a_backup_streams_into_pipes_and_descriptors() {
+    let server = Server::started(&[]);
+    out(&server, "put a 1");
+    // A link of our own stands in for /dev/stdout, which a faulty client would replace.
+    let stdout = server.place.data_dir.with_file_name("stdout");
+    symlink("/proc/self/fd/1", stdout).unwrap();
+    for line in [
+        "$Q snapshot save - 2>&1 | cat > copy",
+        "$Q snapshot save stdout > copy && test -L stdout",
+        "echo pw | $Q snapshot save stdout --user me | cat > copy",
+        "$Q snapshot save /dev/fd/3 3> copy",
+        "mkfifo pipe; cat pipe > copy & $Q snapshot save pipe && test -p pipe && wait",
+    ] {
+        let line = format!("cd; rm -f copy; {line} && $Q snapshot status copy -w json");
+        has(&Terminal::screen(&server, &line), r#""revision":2"#);
+    }
+    has(
+        &Terminal::screen(&server, "cd; $Q snapshot save -"),
+        "on a terminal",
+    );
+    let full = "cd; $Q snapshot save - > /dev/full; echo exit $?";
+    has(&Terminal::screen(&server, full), "exit 5");
+}
+
+#[tokio::test]
+async fn a_canceled_backup_leaves_nothing_behind() {
+    use rustix::process::{Pid, Signal, kill_process};
+    let server = Server::started(&[]);
+    server.signal(Signal::STOP);
+    let dir = tempfile::tempdir().unwrap();
+    let files = || dir.path().read_dir().unwrap().count();
+    for (timeout, signal) in [
+        ("300ms", None),
+        ("1m", Some(Signal::INT)),
+        ("1m", Some(Signal::TERM)),
+    ] {
+        let mut client = server.client();
+        client.args(["snapshot", "save", "backup", "--command-timeout", timeout]);
+        let mut client = client.current_dir(&dir).spawn().unwrap();
+        if let Some(signal) = signal {
+            eventually("the partial file", async || (files() == 1).then_some(())).await;
+            kill_process(Pid::from_child(&client), signal).unwrap();
+        }
+        assert_eq!((client.wait().unwrap().code(), files()), (Some(5), 0));
+    }
+}

@@ -2,7 +2,7 @@
 
 use crate::go;
 use clap::Args;
-use quorate_base::config::inside_quotes;
+use quorate_base::config::{inside_quotes, parse_size};
 use quorate_client as client;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
@@ -30,11 +30,11 @@ pub(crate) struct Global {
     /// Timeout for short running command (excluding dial timeout; 5s by default)
     #[arg(long, global = true, value_parser = go::parse_duration)]
     pub(crate) command_timeout: Option<Duration>,
-    /// Largest request to send, in bytes (0 means no limit)
-    #[arg(long, global = true, default_value = "0")]
+    /// Largest request to send, in bytes or as a size such as 4MiB (0 means no limit)
+    #[arg(long, global = true, default_value = "0", value_parser = parse_size)]
     pub(crate) max_request_bytes: usize,
-    /// Largest response to accept, in bytes (0 means no limit)
-    #[arg(long, global = true, default_value = "0")]
+    /// Largest response to accept, in bytes or as a size such as 4MiB (0 means no limit)
+    #[arg(long, global = true, default_value = "0", value_parser = parse_size)]
     pub(crate) max_recv_bytes: usize,
     /// Disable transport security for client connections; =false requires TLS for every endpoint
     #[arg(long, global = true, default_value = "true")]

@@ -92,15 +92,11 @@ pub(crate) struct Put {
     pub(crate) ignore_lease: bool,
 }
 
-/// A duration or a number of seconds. It is rounded up, because leases count whole seconds.
 fn parse_ttl(text: &str) -> Result<i64, &'static str> {
-    let seconds = text.parse().ok().or_else(|| {
-        let nanoseconds = go::parse_duration(text).ok()?.as_nanos();
-        i64::try_from(nanoseconds.div_ceil(1_000_000_000)).ok()
-    });
-    seconds
+    go::parse_seconds(text)
+        .ok()
         .filter(|it| *it > 0)
-        .ok_or("expected a positive duration in s, m or h, such as 30s or 24h")
+        .ok_or("expected a positive duration, such as 30s or 24h")
 }
 
 #[derive(Args, Debug)]

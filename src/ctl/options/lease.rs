@@ -42,7 +42,7 @@ pub(crate) struct WatchLine {
 pub(crate) enum LeaseCommand {
     /// Creates leases
     Grant {
-        /// <ttl>
+        /// <ttl>, in seconds or as a duration such as 5m
         arguments: Vec<String>,
     },
     /// Revokes leases
@@ -77,9 +77,9 @@ pub(crate) enum LeaseCommand {
 pub(crate) struct Lock {
     /// <lockname> [exec-command arg1 arg2 ...]
     pub(crate) arguments: Vec<OsString>,
-    /// Timeout for session
+    /// Timeout for session, in seconds or as a duration such as 5m
     #[arg(long, default_value = "10", allow_negative_numbers = true)]
-    #[arg(value_parser = go::parse_decimal)]
+    #[arg(value_parser = go::parse_seconds)]
     pub(crate) ttl: i64,
 }
 

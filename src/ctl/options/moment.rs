@@ -73,31 +73,9 @@ fn split_zone(text: &str) -> Option<(&str, Option<FixedOffset>)> {
     (named.is_none() || Some(zone) == utc).then_some((rest[..at].trim_end(), Some(zone)))
 }
 
-/// Parses a duration in Go's syntax, or with longer units, as in `1w2d` and `5 minutes`.
 fn duration_ms(text: &str) -> Option<u64> {
-    if let Ok(duration) = go::parse_duration(text) {
-        return Some(duration.as_millis().try_into().unwrap_or(u64::MAX));
-    }
-    let (mut rest, mut total) = (text, 0_u64);
-    loop {
-        let (number, tail) = rest.split_at(rest.find(char::is_alphabetic)?);
-        let end = tail.find(|it: char| !it.is_alphabetic());
-        let (unit, tail) = tail.split_at(end.unwrap_or(tail.len()));
-        let unit_ms = match unit {
-            "s" | "sec" | "secs" | "second" | "seconds" => 1000,
-            "m" | "min" | "mins" | "minute" | "minutes" => 60 * 1000,
-            "h" | "hour" | "hours" => 60 * 60 * 1000,
-            "d" | "day" | "days" => DAY_MS,
-            "w" | "week" | "weeks" => 7 * DAY_MS,
-            _ => return None,
-        };
-        let number: u64 = number.trim().parse().ok()?;
-        total = total.saturating_add(number.saturating_mul(unit_ms));
-        if tail.is_empty() {
-            return Some(total);
-        }
-        rest = tail;
-    }
+    let duration = go::parse_duration(text).ok()?;
+    Some(duration.as_millis().try_into().unwrap_or(u64::MAX))
 }
 
 /// Parses `14:05`, `14:05:30`, `9am` or `2:05 pm`.

@@ -204,7 +204,7 @@ impl Inner {
         let list = [("/livez", &self.livez), ("/readyz", &self.readyz)]
             .into_iter()
             .find_map(|(name, checks)| Some((checks, path.strip_prefix(name)?)));
-        if path.starts_with("/v2/") {
+        if path == "/v2" || path.starts_with("/v2/") {
             return response::error(
                 StatusCode::NOT_FOUND,
                 "404 page not found\nThis server has only etcd's v3 API. Set the client to use that.",
