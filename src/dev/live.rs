@@ -12,21 +12,21 @@ use parking_lot::Mutex;
 use quorate_base::config::{ETCD_VERSION, QUORATE_VERSION};
 use quorate_base::env::Env;
 use quorate_node::{Member, Observation};
-use quorate_server::diagnosis::events::{Event, EventDetector};
+use quorate_server::diagnosis::events::{BLIP_MS, Event, EventDetector};
 use quorate_server::diagnosis::{diagnose, frame::Frame, frames::Frames};
 use quorate_server::http::ui::feed::{Feed, Hello};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// The polling interval with and without viewers.
 const TICK: Duration = Duration::from_millis(20);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// 30 seconds of frames at the faster polling rate.
 const FRAMES_MAX: usize = 1_500;
-/// A member that takes longer to answer counts as unreachable.
+/// A member that takes longer to answer has missed the poll.
 const POLL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Ticks between two refreshes of the member list.
 const ROSTER_TICKS: usize = 100;
@@ -120,16 +120,26 @@ impl Live {
         let observer = |member| ExternalObserver::new(&env.network, places.peer(member));
         let mut observers: Vec<_> = places.members().map(observer).collect();
         let mut pollers = JoinSet::new();
-        for (at, mut observer) in observers.iter().cloned().enumerate() {
+        for (at, (member, mut observer)) in places.members().zip(observers.clone()).enumerate() {
             // Poll once before the first frame. Otherwise that frame would show an outage, and the second would report
             // a recovery.
             let first = observer.look(IDLE_TICK).await;
             latest.lock()[at] = first;
             let (latest, live) = (latest.clone(), self.clone());
             pollers.spawn(async move {
+                let mut late_since = None;
                 loop {
                     let seen = observer.look(POLL_TIMEOUT).await;
-                    latest.lock()[at] = seen;
+                    late_since = seen
+                        .is_none()
+                        .then(|| late_since.unwrap_or_else(Instant::now));
+                    // On a busy machine, a running member misses polls. The headline must not flicker for that.
+                    let is_blip = late_since
+                        .is_some_and(|it| it.elapsed() < Duration::from_millis(BLIP_MS))
+                        && live.members.lock().life(member) == Life::Runs;
+                    if !is_blip {
+                        latest.lock()[at] = seen;
+                    }
                     sleep(live.tick()).await;
                 }
             });

@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 /// Leaderless periods shorter than this are reported without a duration, because frames are too far apart to measure
 /// them.
 const MEASURABLE_MS: u64 = 2000;
+/// A shorter silence is left out unless it causes an election, because it is usually just a late answer to a poll.
+/// Slightly under a second, so that a member's second frame is never too early.
+pub const BLIP_MS: u64 = 900;
 
 /// An event, described in text for the page.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -51,6 +54,10 @@ pub struct EventDetector {
     /// The members that we saw stop responding. Only these can be reported as back, because after a restart all other
     /// members look unresponsive at first.
     lost: BTreeSet<NodeId>,
+    /// The members that have stopped responding too recently to report.
+    late: BTreeSet<NodeId>,
+    /// Whether the next leader is news, even if it is the same as before.
+    awaits_leader: bool,
 }
 
 impl EventDetector {
@@ -60,17 +67,19 @@ impl EventDetector {
         let before = self.before.replace((frame.clone(), members.to_vec()));
         let Some((before, members_before)) = before else {
             self.last_leader = (frame.leader, frame.term);
+            self.awaits_leader = frame.leaderless != 0;
             return events;
         };
         let name = |id| name_of(members, &members_before, id);
-        self.leaders(&before, frame, &name, &mut events);
+        let has_election = frame.term > self.last_leader.1;
         for now in &frame.of {
             if let Some(then) = before.of.iter().find(|then| then.id == now.id) {
-                self.responsiveness(frame.t, then, now, &name(now.id), &mut events);
+                self.responsiveness(frame.t, has_election, then, now, &name(now.id), &mut events);
                 health(frame.t, then, now, &name(now.id), &mut events);
                 election(frame.t, then, now, &name(now.id), &mut events);
             }
         }
+        self.leaders(&before, frame, &name, &mut events);
         alarms(&before, frame, &name, &mut events);
         joined(frame.t, &members_before, members, &mut events);
         events
@@ -84,7 +93,10 @@ impl EventDetector {
         events: &mut Vec<Event>,
     ) {
         if now.leaderless != 0 {
-            if before.leaderless == 0 {
+            let is_real =
+                now.term > self.last_leader.1 || now.t.saturating_sub(now.leaderless) >= BLIP_MS;
+            if is_real && !self.awaits_leader {
+                self.awaits_leader = true;
                 let event = Event::new(now.t, "vote", "No leader".to_owned());
                 events.push(event.explained("Writes are blocked until a majority elects one."));
             }
@@ -92,7 +104,7 @@ impl EventDetector {
         }
         let led = std::mem::replace(&mut self.last_leader, (now.leader, now.term));
         let is_new = led != self.last_leader;
-        if !is_new && before.leaderless == 0 {
+        if !std::mem::take(&mut self.awaits_leader) && !is_new {
             return;
         }
         if led.0 == 0 || !is_new {
@@ -130,13 +142,20 @@ impl EventDetector {
     fn responsiveness(
         &mut self,
         t: u64,
+        has_election: bool,
         then: &MemberState,
         now: &MemberState,
         name: &str,
         events: &mut Vec<Event>,
     ) {
+        if now.silent == 0 {
+            self.late.remove(&now.id);
+        } else if then.silent == 0 {
+            self.late.insert(now.id);
+        }
+        let is_real = has_election || t.saturating_sub(now.silent) >= BLIP_MS;
         match (then.silent, now.silent) {
-            (0, 1..) => {
+            (_, 1..) if is_real && self.late.remove(&now.id) => {
                 self.lost.insert(now.id);
                 events.push(Event::new(t, "lost", format!("{name} stopped responding")));
             }
@@ -286,7 +305,7 @@ mod tests {
         let scenario = [
             (frame(1000, (1, 6), &all), members(&[1, 2])),
             (
-                frame(2000, (0, 6), &[(1, 2000, 0), (2, 0, 0)]),
+                frame(2000, (0, 7), &[(1, 2000, 0), (2, 0, 0)]),
                 members(&[1, 2]),
             ),
             (
@@ -311,8 +330,8 @@ mod tests {
             );
         }
         let expected = [
-            "vote: No leader",
             "lost: n1 stopped responding",
+            "vote: No leader",
             "leader: n2 was elected leader (term 7)",
             "healed: n1 is responding again",
             "healed: n1 discarded 3 uncommitted entries",
@@ -344,6 +363,35 @@ mod tests {
         let detail = |at: usize| events[at].as_ref().unwrap().detail.as_str();
         assert_eq!(detail(2), "No leader was visible for about 66 s.");
         assert_eq!(detail(4), "");
+    }
+
+    #[test]
+    fn a_silence_without_an_election_is_reported_only_if_it_lasts() {
+        let texts = |length: u64| {
+            let all = [(1, 0, 0), (2, 0, 0)];
+            let silent = frame(2000, (0, 6), &[(1, 2000, 0), (2, 0, 0)]);
+            let later = |t| Frame {
+                t,
+                ..silent.clone()
+            };
+            let mut detector = EventDetector::default();
+            let frames = [
+                frame(1000, (1, 6), &all),
+                later(2000),
+                later(2000 + length),
+                later(2020 + length),
+                frame(2040 + length, (1, 6), &all),
+            ];
+            let events = frames
+                .iter()
+                .flat_map(|it| detector.read(it, &members(&[1, 2])));
+            Vec::from_iter(events.map(|it| it.text)).join("; ")
+        };
+        assert_eq!(texts(400), "");
+        assert_eq!(
+            texts(1000),
+            "n1 stopped responding; No leader; n1 is responding again; n1 is the leader (term 6)"
+        );
     }
 
     #[test]

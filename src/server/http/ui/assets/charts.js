@@ -44,9 +44,10 @@ function charts() {
     const at = samples.reduce((best, one) => (Math.abs(one.t - wanted) < Math.abs(best.t - wanted) ? one : best));
     // Average the latest value over a few seconds, so that it is steady enough to read.
     const recent = pointed === null ? samples.slice(-5) : [at];
-    const mean = (/** @type {(one: Sample) => number} */ of) => recent.reduce((sum, one) => sum + of(one), 0) / recent.length;
-    say(numbers.writes, grouped(mean((one) => one.writes)));
-    say(numbers.reads, grouped(mean((one) => one.reads)));
+    for (const rate of /** @type {const} */ (["writes", "reads"])) {
+      const known = recent.flatMap((one) => one[rate] ?? []);
+      say(numbers[rate], at[rate] === null ? "–" : grouped(known.reduce((sum, one) => sum + one, 0) / known.length));
+    }
     say(numbers.p50, at.p50 ? lasted(at.p50) : "–");
     say(numbers.p99, at.p99 ? lasted(at.p99) : "–");
 
@@ -81,7 +82,7 @@ function charts() {
       sv("text", { x: LEFT - 8, y: y + 4, "text-anchor": "end" }, text),
     ];
 
-    const most = Math.max(4, ...samples.map((one) => Math.max(one.writes, one.reads)));
+    const most = Math.max(4, ...samples.map((one) => Math.max(one.writes ?? 0, one.reads ?? 0)));
     const unit = 10 ** Math.floor(Math.log10(most));
     const top = ([1, 2, 4, 5, 6, 8, 10].find((k) => k * unit >= most * 1.02) ?? 20) * unit;
     const up = (/** @type {number} */ value) => 100 - (value / top) * 92;

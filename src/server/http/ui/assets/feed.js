@@ -29,8 +29,8 @@
  *   tick: number, members: Member[], frames: Frame[], events: Happened[]}} Hello
  */
 /**
- * One data point in the charts.
- * @typedef {{t: number, writes: number, reads: number, p50: number | null, p99: number | null,
+ * One data point in the charts. A null is drawn as a gap.
+ * @typedef {{t: number, writes: number | null, reads: number | null, p50: number | null, p99: number | null,
  *   roles: Map<string, string>}} Sample
  */
 
@@ -184,17 +184,20 @@ function keep(frame) {
 let sampled = null;
 /** @param {Frame} frame */
 function sample(frame) {
-  if (!sampled || frame.t < sampled.t || frame.t - sampled.t > 60_000) sampled = frame;
+  if (!sampled || frame.t < sampled.t) sampled = frame;
   const took = frame.t - sampled.t;
   if (took < 490) return;
-  const within = feed.frames.slice(frameIndex(sampled.t) + 1);
+  const within = took > DEAD ? [] : feed.frames.slice(frameIndex(sampled.t) + 1);
+  const reported = within.length > 0 && hasData(sampled) && hasData(frame);
+  // Without a leader, the revision can be a stale one. Catching up would then look like a burst of writes.
+  const counted = reported && !sampled.leaderless && !frame.leaderless && frame.revision >= sampled.revision;
   const all = (/** @type {(frame: Frame) => number | null} */ of) =>
     within.map(of).filter((value) => value !== null && value > 0);
   const mean = (/** @type {any[]} */ list) => (list.length ? list.reduce((sum, one) => sum + one, 0) / list.length : null);
   feed.samples.push({
     t: frame.t,
-    writes: ((frame.revision - sampled.revision) * 1000) / took,
-    reads: mean(all((one) => one.reads)) ?? 0,
+    writes: counted ? ((frame.revision - sampled.revision) * 1000) / took : null,
+    reads: reported ? (mean(all((one) => one.reads)) ?? 0) : null,
     p50: mean(all((one) => one.p50)),
     p99: within.length ? Math.max(...all((one) => one.p99).map(Number)) : null,
     roles: new Map(frame.of.map((one) => [one.id, one.role])),
@@ -207,6 +210,8 @@ function sample(frame) {
 
 // --- Values derived from frames.
 
+/** Whether any member has reported on its store. Revisions begin at 1. @param {Frame} frame */
+const hasData = (frame) => frame.revision > 0;
 const tick = () => feed.hello?.tick ?? 1000;
 const latest = () => /** @type {Frame | undefined} */ (feed.frames[feed.frames.length - 1]);
 /** The current time on the server's clock. */

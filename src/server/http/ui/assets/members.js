@@ -4,6 +4,7 @@
 function membersView(box) {
   const tally = el("dl", { class: "tally" });
   const body = el("tbody");
+  const saving = el("div");
   const backup = feed.token ? null : el("a", { class: "button", href: "api/backup", download: "backup.db" }, "Download");
   put(
     box,
@@ -24,7 +25,7 @@ function membersView(box) {
           "A backup is a snapshot: one file with all keys, history and leases. Clients are not interrupted.",
           backup,
         ),
-        command(`${program()} snapshot save backup.db`),
+        saving,
       ),
       el(
         "section",
@@ -69,9 +70,11 @@ function membersView(box) {
       works,
       leader?.id,
       frame.term,
+      program(),
     ]);
     if (state === drawn) return update();
     drawn = state;
+    put(saving, command(`${program()} snapshot save backup.db`));
     const figure = (/** @type {Child} */ value, /** @type {string} */ small, /** @type {string} */ name) =>
       el("div", el("dt", name), el("dd", value, " ", el("small", small)));
     put(

@@ -113,12 +113,13 @@ function overview(box) {
     deletion.draw();
     archive.draw(frame);
     const { hello } = feed;
+    const stored = (/** @type {string} */ name, /** @type {string} */ value) => fact(name, hasData(frame) ? value : "unknown");
     put(
       facts,
-      fact("keys", grouped(frame.keys)),
-      fact("revision", grouped(frame.revision)),
-      fact("space used", bytes(frame.size) + (frame.quota > 0 ? ` of ${bytes(frame.quota)}` : "")),
-      fact("watchers", grouped(frame.watchers)),
+      stored("keys", grouped(frame.keys)),
+      stored("revision", grouped(frame.revision)),
+      stored("space used", bytes(frame.size) + (frame.quota > 0 ? ` of ${bytes(frame.quota)}` : "")),
+      stored("watchers", grouped(frame.watchers)),
       fact("leases", frame.leases === null ? "unknown" : grouped(frame.leases)),
       fact("rejected requests", `${grouped(frame.refused)}/s`),
       fact("version", `${hello?.version} (etcd ${hello?.etcd} API)`),

@@ -25,7 +25,10 @@ const writes = () => feed.hello?.mode === "write";
 function program() {
   const frame = latest();
   const asked = frame && serves(frame) ? frame.leader : feed.hello?.me;
-  const address = feed.members.find(({ id }) => id === asked)?.client[0] ?? location.origin;
+  const addressOf = (/** @type {string | undefined} */ id) => feed.members.find((one) => one.id === id)?.client[0];
+  // The page of `quorate dev` has a port of its own, which clients can't use.
+  const ids = [...(frame?.of.filter(runs) ?? []), ...feed.members].map(({ id }) => id);
+  const address = addressOf(asked) ?? (feed.hello?.dev ? (ids.map(addressOf).find(Boolean) ?? "ENDPOINT") : location.origin);
   const near = /^http:\/\/(127\.0\.0\.1|localhost):2379\/?$/.test(address);
   const user = feed.user !== "" && `--user ${shellWord(feed.user)}`;
   return prose("quorate", !near && `--endpoints ${shellWord(address)}`, user);
