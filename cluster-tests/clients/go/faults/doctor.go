@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // A cause is a kind of finding, and the members that it must name. Without members, it can name any.
@@ -68,14 +69,39 @@ type finding struct {
 	Members []string
 }
 
-func (r *run) checkDoctor(situation, program string) {
-	var endpoints []string
-	for _, m := range r.all {
-		endpoints = append(endpoints, clientURL(m.number))
+// endpoints returns the administrator's endpoints in the worst order: a member that is down, or else a faulty one, comes first.
+func (r *run) endpoints(situation string) string {
+	text, err := asClient(administrator, `printf %s "$ETCDCTL_ENDPOINTS"`).Output()
+	check(err, "read the endpoints")
+	endpoints := strings.Split(string(text), ",")
+	first := slices.IndexFunc(r.all, (*member).hasExited)
+	if causes := r.causes(situation); first < 0 && len(causes) > 0 && len(causes[0].members) > 0 {
+		first = slices.Index(r.all, causes[0].members[0])
 	}
+	if first > 0 {
+		endpoints[0], endpoints[first] = endpoints[first], endpoints[0]
+	}
+	return strings.Join(endpoints, ",")
+}
+
+// checkDoctor asks from the client machine, with both kinds of login. They run together, because some findings expire.
+func (r *run) checkDoctor(situation string) {
+	doctor := "ETCDCTL_ENDPOINTS=" + r.endpoints(situation) + " quorate doctor -w json"
+	log.Print(doctor)
+	var running sync.WaitGroup
+	for login, command := range map[string]*exec.Cmd{
+		"certificate": asClient(administrator, doctor),
+		"password":    asClient(guest, "ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat "+passwordFile+") "+doctor),
+	} {
+		running.Go(func() { r.checkDiagnosis(situation, login, command) })
+	}
+	running.Wait()
+}
+
+func (r *run) checkDiagnosis(situation, login string, doctor *exec.Cmd) {
 	// The exit code isn't 0 if there are findings.
-	output, exit := exec.Command(program, "doctor", "-w", "json", "--endpoints", strings.Join(endpoints, ",")).Output()
-	log.Printf("doctor (%v): %s", exit, output)
+	output, exit := doctor.Output()
+	log.Printf("doctor with a %s (%v): %s", login, exit, output)
 	var report struct{ Findings []finding }
 	check(json.Unmarshal(output, &report), "read the diagnosis")
 	// These disks really are smaller than the default quota.
@@ -90,5 +116,5 @@ func (r *run) checkDoctor(situation, program string) {
 	}
 	require(slices.EqualFunc(found, causes, func(it finding, wanted cause) bool {
 		return it.Kind == wanted.kind && (wanted.members == nil || fmt.Sprint(it.Members) == fmt.Sprint(wanted.members))
-	}), fmt.Sprintf("doctor found %v, which isn't the cause", found))
+	}), fmt.Sprintf("doctor with a %s found %v, which isn't the cause", login, found))
 }

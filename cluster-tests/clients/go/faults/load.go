@@ -50,7 +50,7 @@ type watch struct {
 }
 
 func connect(endpoints ...string) *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, TLS: access.tls, Logger: zap.NewNop()})
 	check(err, "create a client")
 	return client
 }

@@ -11,6 +11,7 @@
 //	disk.go        slow syncs
 //	names.go       two name servers
 //	certificate.go a peer certificate that expires
+//	secure.go      TLS and users, for the runs that check doctor
 //	load.go        requests, leases and watches
 //	doctor.go      what `quorate doctor` must say in each situation
 //	figures.go     from requests to a row
@@ -45,7 +46,7 @@ Runs every situation unless you name some. Set QUORATE_BIN to use a program that
 
 `
 
-var checksDoctor = flag.Bool("doctor", false, "fail unless quorate doctor names each cause first")
+var checksDoctor = flag.Bool("doctor", false, "run Quorate with TLS and users, and fail unless quorate doctor names each cause first")
 
 type job struct {
 	situation situation

@@ -39,7 +39,9 @@ type member struct {
 
 func memberName(number int) string { return fmt.Sprint("m", number) }
 
-func clientURL(number int) string { return fmt.Sprintf("http://%s:%d", address(number), clientPort) }
+func clientURL(number int) string {
+	return fmt.Sprintf("%s://%s:%d", access.scheme, address(number), clientPort)
+}
 
 // commandLine sets only names, addresses and certificates, so both stores run with their defaults.
 func commandLine(store, program string, number int, peers peerURLs) []string {
@@ -114,7 +116,7 @@ func (m *member) start() {
 }
 
 func (m *member) becomesReady(timeout time.Duration) bool {
-	client := http.Client{Timeout: 2 * time.Second}
+	client := http.Client{Transport: access.http, Timeout: 2 * time.Second}
 	ready := false
 	eventually(timeout, func() bool {
 		if response, err := client.Get(clientURL(m.number) + "/readyz"); err == nil {

@@ -14,7 +14,7 @@ import (
 const plainInterval = 50 * ms
 
 // The plain client uses the JSON gateway. It never retries, and never takes a request to another member.
-var plainClient = &http.Client{Timeout: requestTimeout}
+var plainClient = &http.Client{Transport: access.http, Timeout: requestTimeout}
 
 func (l *load) sendPlainRequests() {
 	ticks := time.NewTicker(plainInterval)
@@ -35,7 +35,7 @@ func (l *load) sendPlain(isPut bool, number int) {
 		path, body = "/v3/kv/put", `{"key":"cGxhaW4=","value":"dg=="}`
 	}
 	it := request{isPut: isPut, began: time.Now()}
-	it.err = post(clientURL(number)+path, body)
+	_, it.err = post(clientURL(number)+path, body)
 	it.ended = time.Now()
 	// A member that isn't running says nothing about its store.
 	if errors.Is(it.err, syscall.ECONNREFUSED) {
@@ -46,15 +46,21 @@ func (l *load) sendPlain(isPut bool, number int) {
 	l.plainRequests = append(l.plainRequests, it)
 }
 
-func post(url, body string) error {
-	response, err := plainClient.Post(url, "application/json", strings.NewReader(body))
+func post(url, body string) ([]byte, error) {
+	call, err := http.NewRequest(http.MethodPost, url, strings.NewReader(body))
+	check(err, "create a request")
+	call.Header.Set("Content-Type", "application/json")
+	if access.token != "" {
+		call.Header.Set("Authorization", access.token)
+	}
+	response, err := plainClient.Do(call)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer response.Body.Close()
 	text, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %q", url, text)
+		return nil, fmt.Errorf("%s: %q", url, text)
 	}
-	return err
+	return text, err
 }

@@ -48,14 +48,25 @@ func measure(it situation, store, program string, checksDoctor bool) figures {
 	case expiringTLS:
 		r.expiry = writeCertificate()
 	}
+	isSecure := checksDoctor && store == "quorate"
+	if isSecure {
+		prepareSecureCluster(program, it.peers)
+	}
 	for number := 1; number <= members; number++ {
-		r.all = append(r.all, newMember(number, r.network, commandLine(store, program, number, it.peers)))
+		command := commandLine(store, program, number, it.peers)
+		if isSecure {
+			command = secureCommandLine(number)
+		}
+		r.all = append(r.all, newMember(number, r.network, command))
 	}
 	for _, m := range r.all {
 		m.start()
 	}
 	for _, m := range r.all {
 		require(m.becomesReady(setupTimeout), m.name+" did not become ready")
+	}
+	if isSecure {
+		enableUsers()
 	}
 	load := startLoad()
 	time.Sleep(warmUp)
@@ -68,8 +79,8 @@ func measure(it situation, store, program string, checksDoctor bool) figures {
 
 	it.faults(r)
 	time.Sleep(observation)
-	if checksDoctor && store == "quorate" {
-		r.checkDoctor(it.name, program)
+	if isSecure {
+		r.checkDoctor(it.name)
 	}
 	result := load.finish(r.steps)
 	for _, it := range r.effects {
