@@ -93,12 +93,16 @@ part_seeds() {
     "$LAB" sim --seeds 0..2 --accidents
 }
 
-part manual ci shared "runs the commands of the tutorial and the Fix pages as printed"
-prepare_manual() { need curl; need openssl; PATH="$PATH:/usr/sbin" need ip iproute2; }
-part_manual() {
+needs_machines() {
+    need curl
+    need openssl
+    PATH="$PATH:/usr/sbin" need ip iproute2
     unshare --map-root-user --net --mount --pid --fork --mount-proc true || skip "user namespaces are not available"
-    "$ROOT/scripts/lib/manual"
 }
+
+part manual ci shared "runs the tutorial, and the production and Fix pages with TLS and users, as printed"
+prepare_manual() { needs_machines; }
+part_manual() { "$ROOT/scripts/lib/manual"; }
 
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }
@@ -229,7 +233,7 @@ part_soak() {
 part sick-member full alone "checks that etcdctl, quorate, the Go client and jetcd see no errors while one member is unhealthy"
 part_sick-member() { needs_etcd; sick_member; }
 
-part doctor full alone "checks that quorate doctor names the cause first, in every situation of docs/faults.md"
+part doctor full alone "checks that quorate doctor names the cause first, with TLS and users, in every situation of docs/faults.md"
 prepare_doctor() { needs_etcd; build_optimized; }
 # With more clusters than this, the machine itself delays round trips by 100 ms, and doctor rightly reports a slow link.
 part_doctor() { QUORATE_BIN="$OPTIMIZED/quorate" scripts/bench faults --store quorate --doctor --jobs "$((2 * $(nproc)))"; }
@@ -427,6 +431,17 @@ part_etcd-tests() {
         etcd_tests e2e '^Test(Auth|Connection|Ctl|Curl|Range|Reproduce20340|V3)'
     fi
 }
+
+part examples full shared "runs the manual's examples for Go, Python and curl as printed, and the commands of its Compose file"
+prepare_examples() {
+    needs_machines
+    needs_go "the example"
+    need_python
+    need jq
+    command -v micromamba > /dev/null || skip "no micromamba here to install Compose with"
+    "$ROOT/scripts/lib/examples" --prepare
+}
+part_examples() { "$ROOT/scripts/lib/examples"; }
 
 part python full shared "tests Quorate with the Python client etcd3"
 prepare_python() { [ -z "$LONG" ] || needs_etcd; need curl; setup_python; }
