@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// The polling interval with and without viewers.
 const TICK: Duration = Duration::from_millis(20);
@@ -127,19 +127,15 @@ impl Live {
             latest.lock()[at] = first;
             let (latest, live) = (latest.clone(), self.clone());
             pollers.spawn(async move {
-                let mut late_since = None;
                 loop {
-                    let seen = observer.look(POLL_TIMEOUT).await;
-                    late_since = seen
-                        .is_none()
-                        .then(|| late_since.unwrap_or_else(Instant::now));
+                    let mut seen = observer.look(POLL_TIMEOUT).await;
                     // On a busy machine, a running member misses polls. The headline must not flicker for that.
-                    let is_blip = late_since
-                        .is_some_and(|it| it.elapsed() < Duration::from_millis(BLIP_MS))
+                    let is_late = seen.as_ref().is_some_and(|it| it.response.is_none())
                         && live.members.lock().life(member) == Life::Runs;
-                    if !is_blip {
-                        latest.lock()[at] = seen;
+                    if is_late {
+                        seen = observer.look(Duration::from_millis(BLIP_MS)).await;
                     }
+                    latest.lock()[at] = seen;
                     sleep(live.tick()).await;
                 }
             });
