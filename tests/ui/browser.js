@@ -28,13 +28,16 @@ export async function dev() {
   return { url, store: /** @type {Member} */ (member) };
 }
 
+/** The secure clusters, by their members' URLs. @type {Map<string, Member["secured"]>} */
+const secure = new Map();
 /**
- * A real cluster for the rest of the test.
- * @param {import("node:test").TestContext} test
+ * A real cluster for the rest of the test. By default, it has TLS and users.
+ * @param {{after: (close: () => unknown) => void}} test
  * @param {Parameters<typeof Member.start>[2] & {mode?: string}} [options]
  */
 export async function cluster(test, { mode = "write", ...options } = {}) {
-  const members = await Member.start(BINARY, mode, options);
+  const members = await Member.start(BINARY, mode, { secure: true, ...options });
+  for (const { url, secured } of members) secure.set(url, secured);
   test.after(() => Promise.all(members.map((member) => member.close())));
   return members;
 }
@@ -57,6 +60,13 @@ export async function shot(page, name) {
  */
 export const says = (page, name) => page.getByRole("heading", { name }).waitFor({ timeout: 60_000 });
 
+/** Logs in to a secure cluster as root. @param {import("playwright-core").Page} page */
+export async function logIn(page) {
+  await page.getByRole("textbox", { name: "User" }).fill("root");
+  await page.getByRole("textbox", { name: "Password" }).fill(secure.get(new URL(page.url()).origin)?.password ?? "");
+  await page.getByRole("button", { name: "Log in" }).click();
+}
+
 /**
  * Opens the page at an address within it, runs the story, and looks whether the browser had anything to complain of.
  * @param {string} url
@@ -66,7 +76,10 @@ export const says = (page, name) => page.getByRole("heading", { name }).waitFor(
  *   `expected`: complaints that belong to the story
  */
 export async function look(url, address, story, { expected, ...options } = {}) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...options });
+  const secured = secure.get(url);
+  // Playwright can't add a CA to the browser. Member verifies the server's certificate instead.
+  const tls = secured && { ignoreHTTPSErrors: true, clientCertificates: [{ origin: url, ...secured.browser }] };
+  const context = await browser.newContext({ viewport: { width: 1280, height: 900 }, ...tls, ...options });
   /** @type {string[]} */
   const complaints = [];
   const { origin } = new URL(url);
@@ -85,9 +98,11 @@ export async function look(url, address, story, { expected, ...options } = {}) {
       response?.headers()["content-security-policy"] ?? "",
       /default-src 'none'.*require-trusted-types-for 'script'/,
     );
+    if (secured) await logIn(page);
     await story(page);
     assert.deepEqual(
-      complaints.filter((text) => !expected?.test(text)),
+      // A 401 is how the page learns that it must log in.
+      complaints.filter((text) => !expected?.test(text) && !(secured && text.includes("status of 401"))),
       [],
     );
   } catch (error) {

@@ -2,9 +2,14 @@
 
 import { spawn } from "node:child_process";
 import { mkdtemp, rm, statfs } from "node:fs/promises";
+import http from "node:http";
+import https from "node:https";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { json } from "node:stream/consumers";
+
+import { init } from "./secure.js";
 
 /** In memory if there is room, so that a busy machine's disk doesn't show up as a slow one. */
 const SCRATCH = await statfs("/dev/shm").then(
@@ -36,6 +41,9 @@ export class Member {
   pid = 0;
   /** Its data directory is in here. */
   directory = "";
+  /** @type {import("./secure.js").Secured | undefined} */
+  secured;
+  token = "";
 
   /**
    * A member that somebody else started: to call it.
@@ -49,40 +57,57 @@ export class Member {
 
   /**
    * Starts a cluster on free ports, and waits until it serves. `disk` gives the first member a tmpfs of that size, and `tlsPort`
-   * gives a single member a second client port.
+   * gives a single member a second client port. A `secure` cluster comes from `quorate init`, and has TLS and users.
    * @param {string} program
    * @param {string} mode what its page can do
-   * @param {{size?: number, flags?: string[], disk?: string, tlsPort?: number}} [options]
+   * @param {{size?: number, flags?: string[], disk?: string, tlsPort?: number, secure?: boolean}} [options]
    */
-  static async start(program, mode, { size = 1, flags = [], disk, tlsPort } = {}) {
-    const url = async () => `http://127.0.0.1:${await freePort()}`;
+  static async start(program, mode, { size = 1, flags = [], disk, tlsPort, secure } = {}) {
+    const url = async () => `${secure ? "https" : "http"}://127.0.0.1:${await freePort()}`;
     const places = await Promise.all(Array.from({ length: size }, async (_, i) => [`n${i + 1}`, await url(), await url()]));
     const cluster = places.map(([name, , peer]) => `${name}=${peer}`).join(",");
+    const secured = secure ? await init(program, places) : undefined;
     const started = places.map(async ([name, client, peer], i) => {
       const directory = await mkdtemp(join(SCRATCH, "quorate-ui-"));
       const settings = {
         name,
-        ui: mode,
-        "data-dir": join(directory, name),
         "listen-client-urls": tlsPort ? `${client},https://127.0.0.1:${tlsPort}` : client,
         "advertise-client-urls": client,
         "listen-peer-urls": peer,
         "initial-advertise-peer-urls": peer,
         "initial-cluster": cluster,
       };
-      const words = [program, "serve", ...Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`), ...flags];
+      const words = secured?.serve(name) ?? [
+        program,
+        "serve",
+        ...Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`),
+      ];
+      words.push(`--ui=${mode}`, `--data-dir=${join(directory, name)}`, "--bcrypt-cost=4", ...flags);
       const mount = `mount -t tmpfs -o size=${disk} tmpfs "$0" && exec "$@"`;
       if (disk && i === 0) words.unshift("unshare", "--map-root-user", "--mount", "sh", "-c", mount, directory);
-      return Object.assign(await Member.#run(words, client, directory), { name, directory });
+      return Object.assign(await Member.#run(words, Object.assign(new Member(client), { secured }), directory), {
+        name,
+        directory,
+      });
     });
-    return Promise.all(started);
+    const members = await Promise.all(started);
+    if (!secured) return members;
+    try {
+      const { password } = secured;
+      await secured.shell("quorate user add root --interactive=false && quorate auth enable", `${password}\n`);
+      for (const member of members) member.token = (await member.call("auth/authenticate", { name: "root", password })).token;
+    } catch (error) {
+      await Promise.all(members.map((member) => member.close()));
+      throw error;
+    }
+    return members;
   }
   /**
    * @param {string[]} words
-   * @param {string} client
+   * @param {Member} member
    * @param {string} directory
    */
-  static async #run([program, ...words], client, directory) {
+  static async #run([program, ...words], member, directory) {
     let log = "";
     const child = spawn(program, words, { stdio: ["ignore", "pipe", "pipe"] });
     for (const stream of [child.stdout, child.stderr]) {
@@ -102,14 +127,35 @@ export class Member {
       await rm(directory, { recursive: true, force: true });
     };
     for (let tries = 0; ; tries++) {
-      const answer = await fetch(`${client}/health`).catch(() => null);
-      if (answer?.ok) return Object.assign(new Member(client, close), { pid: child.pid });
+      const answer = await member.#request("/health").catch(() => null);
+      if (answer?.ok) return Object.assign(member, { close, pid: child.pid });
       if (tries > 600 || child.exitCode !== null) {
         await close();
         throw new Error(`${program} does not serve:\n${log}`);
       }
       await pause(100);
     }
+  }
+
+  /**
+   * Node's `fetch` can't present a client certificate.
+   * @param {string} path
+   * @param {object} [body]
+   * @returns {Promise<{ok: boolean, answer: any}>}
+   */
+  #request(path, body) {
+    const options = {
+      method: body ? "POST" : "GET",
+      agent: this.secured?.agent,
+      headers: this.token ? { Authorization: this.token } : {},
+      signal: AbortSignal.timeout(10_000),
+    };
+    return new Promise((resolve, reject) => {
+      const request = (this.secured ? https : http).request(this.url + path, options, (response) => {
+        json(response).then((answer) => resolve({ ok: response.statusCode === 200, answer }), reject);
+      });
+      request.on("error", reject).end(JSON.stringify(body));
+    });
   }
 
   /** Its ID, and its leader's. @returns {Promise<[string, string]>} */
@@ -137,13 +183,8 @@ export class Member {
    * @returns {Promise<any>}
    */
   async call(path, body) {
-    const response = await fetch(`${this.url}/v3/${path}`, {
-      method: "POST",
-      body: JSON.stringify(body),
-      signal: AbortSignal.timeout(10_000),
-    });
-    const answer = await response.json();
-    if (!response.ok) throw new Error(answer.message ?? answer.error);
+    const { ok, answer } = await this.#request(`/v3/${path}`, body);
+    if (!ok) throw new Error(answer.message ?? answer.error);
     this.revision = Math.max(this.revision, Number(answer.header?.revision ?? 0));
     return answer;
   }

@@ -90,6 +90,45 @@ test("faults by key: k kills the leader, h heals; a line of the graph is a butto
     await page.locator(".wire.off").waitFor({ state: "detached" });
   }));
 
+test(
+  "while every member is paused, the page claims nothing and the chart gets a gap",
+  { skip: !REAL && "needs real pauses" },
+  () =>
+    withFaults(async (page) => {
+      await healed(page);
+      const rate = page.locator(".figure span", { hasText: "writes/s" });
+      await rate.getByText(/\d/).waitFor();
+      const { t, revision } = await page.evaluate("latest()");
+      for (const name of ["n1", "n2", "n3"])
+        await page
+          .getByRole("group", { name: `Faults for ${name}` })
+          .getByRole("button", { name: "Pause" })
+          .click();
+      await page.locator(".facts div", { hasText: /^revision\s*unknown$/ }).waitFor();
+      await rate.getByText("–").waitFor();
+      assert.doesNotMatch(await page.locator("main").innerText(), /reads still work/);
+      await page.getByRole("link", { name: "Members", exact: true }).click();
+      assert(!(await page.locator("code", { hasText: "snapshot save" }).innerText()).includes(url));
+      await page.getByRole("link", { name: "Overview" }).click();
+      await healed(page);
+      await rate.getByText(/\d/).waitFor();
+      /** @type {[(number | null)[], number]} */
+      const [rates, reached] = await page.evaluate(
+        `[feed.samples.filter((one) => one.t > ${t}).slice(1).map((one) => one.writes), latest().revision]`,
+      );
+      // A sample covers at least 0.49 s, and can't hold more writes than there were.
+      assert(
+        rates.every((one) => one === null || (one >= 0 && one * 0.49 <= reached - revision)),
+        String(rates),
+      );
+      const line = page
+        .getByRole("img", { name: /^Writes and reads/ })
+        .locator("path")
+        .last();
+      assert.match((await line.getAttribute("d")) ?? "", /^M.*M/);
+    }),
+);
+
 test("a storm ends with a card that can be saved as a picture", { skip: !REAL && "the played cluster has no storm" }, () =>
   withFaults(async (page) => {
     await healed(page);

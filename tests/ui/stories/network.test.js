@@ -23,7 +23,7 @@ async function watchSees(page, member, key) {
 }
 
 test("behind nginx with a plain proxy_pass and a path prefix, frames and watches arrive", needs(["nginx", "-v"]), async (t) => {
-  const [member] = await cluster(t);
+  const [member] = await cluster(t, { secure: false });
   const [port, { directory }] = [await freePort(), member];
   const temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(
     (kind) => `${kind}_temp_path ${directory}/${kind};`,
@@ -61,7 +61,7 @@ test("behind nginx with a plain proxy_pass and a path prefix, frames and watches
  */
 async function recoversFromDeadConnections(t, scheme) {
   const tlsPort = scheme === "https" ? await freePort() : undefined;
-  const [member] = await cluster(t, { tlsPort, flags: tlsPort ? ["--auto-tls"] : [] });
+  const [member] = await cluster(t, { secure: false, tlsPort, flags: tlsPort ? ["--auto-tls"] : [] });
   /** @type {[import("node:net").Socket, import("node:net").Socket][]} */
   const pairs = [];
   const relay = createServer((browser) => {

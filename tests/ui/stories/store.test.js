@@ -1,12 +1,13 @@
 // Keys, their past, what is written and who holds what.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { after, test } from "node:test";
 
-import { dev, look } from "../browser.js";
+import { cluster, logIn, look } from "../browser.js";
 import { furnish, SCRIPT } from "../data.js";
 
-const { url, store } = await dev();
+const [store] = await cluster({ after }, { size: 3 });
+const { url } = store;
 await furnish(store);
 
 test("two people edit a key: the second sees the conflict", () =>
@@ -51,6 +52,7 @@ test("nothing is put back over what somebody wrote meanwhile", () =>
   look(url, "#history/flags/dark-mode", async (page) => {
     await store.put("flags/dark-mode", "off");
     await page.reload();
+    await logIn(page);
     await page.getByRole("button", { name: "Overwrite 1 key…" }).click();
     await store.put("flags/dark-mode", "by somebody else");
     await page.getByRole("button", { name: "Undo changes" }).click();
@@ -63,6 +65,7 @@ test("more keys than fit one transaction go in steps", () =>
     await Promise.all(Array.from({ length: 250 }, (_, i) => store.put(`many/${i}`, `${i}`)));
     await store.call("kv/deleterange", { key: btoa("many/"), range_end: btoa("many0") });
     await page.reload();
+    await logIn(page);
     await page.getByRole("button", { name: "Restore 250 keys…" }).click();
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page.getByText("250 keys reverted to revision").waitFor();

@@ -1,15 +1,12 @@
 // Undo on the page, with more keys than fit in one response.
 
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
 import { after, test } from "node:test";
 
-import { BINARY, cluster, look, says, shot } from "../browser.js";
-import { serve } from "../server.js";
+import { cluster, look, says, shot } from "../browser.js";
 
-const { url, member, close } = await serve("healthy", { program: BINARY, mode: "write" });
-after(close);
-const store = /** @type {import("../member.js").Member} */ (member);
+const [store] = await cluster({ after });
+const { url } = store;
 
 const below = (/** @type {string} */ folder) => ({ key: btoa(`${folder}/`), range_end: btoa(`${folder}0`) });
 /**
@@ -184,8 +181,7 @@ test("the commands of a read-only page touch exactly their keys in a real shell"
         await page.getByRole("button", { name }).click();
         const line = await page.locator("dialog .command code").innerText();
         await page.getByRole("button", { name: "Close" }).click();
-        const script = `quorate() { "$QUORATE" "$@"; }\n${line}`;
-        execFileSync(i % 2 ? "sh" : "bash", ["-c", script], { env: { ...process.env, QUORATE: BINARY }, input: "y\n" });
+        await member.secured?.shell(line, `${member.secured.password}\ny\n`, i % 2 ? "sh" : "bash");
       };
       await run("Delete all…");
       assert.deepEqual(
