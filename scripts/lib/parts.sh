@@ -100,7 +100,8 @@ needs_machines() {
     unshare --map-root-user --net --mount --pid --fork --mount-proc true || skip "user namespaces are not available"
 }
 
-part manual ci shared "runs the tutorial, and the production and Fix pages with TLS and users, as printed"
+# Beside other parts, round trips get so long that doctor rightly reports a slow link.
+part manual ci alone "runs the tutorial, and the production and Fix pages with TLS and users, as printed"
 prepare_manual() { needs_machines; }
 part_manual() { "$ROOT/scripts/lib/manual"; }
 
