@@ -34,9 +34,11 @@ impl RescueOptions {
         let mut lines = rescued.damage;
         if let Some(lost) = &rescued.lost {
             lines.extend(lost.ranges.iter().map(lost_range));
-            lines.extend(lost.ranges.is_empty().then(|| "no key is lost".to_owned()));
+            let has_all_keys = lost.ranges.is_empty() && rescued.missing.is_none();
+            lines.extend(has_all_keys.then(|| "no key is lost".to_owned()));
             lines.extend(lost.notes.iter().chain(&rescued.missing).cloned());
         }
+        lines.extend(rescued.about_users);
         lines.extend(
             rescued
                 .revision

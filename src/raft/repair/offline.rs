@@ -1,7 +1,7 @@
 //! Builds the newest state that stopped members' directories can still give, together.
 
 use super::donor::is_suspect;
-use super::plan::{Copies, furthest};
+use super::plan::{Copies, Route, furthest};
 use super::survey::Survey;
 use crate::apply::applier::state_entries;
 use crate::log::Fact;
@@ -11,7 +11,7 @@ use quorate_base::env::Disk;
 use quorate_base::types::{NodeId, Position};
 use quorate_store::mvcc;
 use quorate_store::state_machine::salvage::Salvaged;
-use quorate_store::state_machine::{Error, StateMachine, StateOptions};
+use quorate_store::state_machine::{Entry, Error, StateMachine, StateOptions};
 use std::io;
 use std::path::Path;
 
@@ -132,27 +132,19 @@ fn catch_up(
     let copies: Copies = (0..)
         .zip(members.iter().map(|it| it.1.holdings()))
         .collect();
-    let route = if state.is_position_lost() {
-        let all = copies
-            .iter()
-            .flat_map(|(place, it)| it.fragments.iter().flatten().map(|span| (*place, *span)));
-        all.filter(|it| it.1.is_intact).collect()
-    } else {
-        furthest(0, state.machine.applied(), &copies)
+    let intact = copies
+        .iter()
+        .flat_map(|(place, it)| it.fragments.iter().flatten().map(|span| (*place, *span)))
+        .filter(|it| it.1.is_intact);
+    let route = match state.is_position_lost() {
+        true => intact.clone().collect(),
+        false => furthest(0, state.machine.applied(), &copies),
     };
-    for (place, mut span) in route {
-        let log = &members[usize::try_from(place).map_err(io::Error::other)?]
-            .1
-            .log;
-        while span.first <= span.last {
-            let entries = state_entries(
-                &state.machine,
-                log.entries(span.start(), span.last)?.into_iter(),
-            )?;
-            span.first += entries.len() as u64;
-            state.apply(&entries).map_err(io::Error::other)?;
-        }
-    }
+    feed(members, route, &mut state, Salvaged::apply)?;
+    let skipped = intact
+        .filter(|it| Some(it.1.start()) > state.machine.applied())
+        .collect();
+    feed(members, skipped, &mut state, Salvaged::note_skipped)?;
     let (machine, reached) = (&state.machine, state.machine.applied());
     let ends = |node: NodeId| {
         members.iter().filter(move |it| it.0 == node).map(|it| {
@@ -193,4 +185,23 @@ fn catch_up(
         is_suspect,
         state,
     })
+}
+
+/// Reads the entries of `route`, and passes them to `take`.
+fn feed(
+    members: &[(NodeId, Survey)],
+    route: Route,
+    state: &mut Salvaged,
+    take: fn(&mut Salvaged, &[Entry]) -> Result<(), Error>,
+) -> io::Result<()> {
+    for (place, mut span) in route {
+        let (_, survey) = &members[usize::try_from(place).map_err(io::Error::other)?];
+        while span.first <= span.last {
+            let logged = survey.log.entries(span.start(), span.last)?;
+            let entries = state_entries(&state.machine, logged.into_iter())?;
+            span.first += entries.len() as u64;
+            take(state, &entries).map_err(io::Error::other)?;
+        }
+    }
+    Ok(())
 }

@@ -19,6 +19,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+const CHECK_USERS: &str = "authentication is on; check the users and roles, because a missing write may have taken rights away";
+
 pub struct Rescue {
     /// `None` if no backup was written, because it would have holes.
     pub revision: Option<Revision>,
@@ -28,6 +30,8 @@ pub struct Rescue {
     pub missing: Option<String>,
     /// The backup's holes.
     pub lost: Option<Lost>,
+    /// What the operator must know about logins and rights.
+    pub about_users: Vec<String>,
 }
 
 /// The backup has etcd's format. A copy of the state is built next to it. Blocks.
@@ -61,10 +65,11 @@ pub fn rescue(
                 format!("; a damaged state may have more, but reading it failed: {error}"),
             ),
             (Err(error), _) => return Err(error).with_context(failed),
-            (Ok(Some(it)), Some(intact)) if it.state.losses.is_some() && !allows_holes => (
-                intact,
-                "; --allow-holes saves a newer state that has lost some rows".to_owned(),
-            ),
+            (Ok(Some(it)), Some(mut intact)) if it.state.losses.is_some() && !allows_holes => {
+                intact.state.has_later_auth |= it.state.has_auth();
+                let hint = "; --allow-holes saves a newer state that has lost some rows";
+                (intact, hint.to_owned())
+            }
             (Ok(Some(it)), _) | (Ok(None), Some(it)) => (it, String::new()),
             (Ok(None), None) => bail!(
                 "no directory has a readable state, or a log that reaches back to the cluster's start ({}); add another \
@@ -74,28 +79,26 @@ pub fn rescue(
         };
         let mut result = Rescue {
             revision: None,
+            about_users: Vec::new(),
             damage,
             missing: mixed.or(missing(&rescued)).or(doubt).map(|it| it + &hint),
             lost: rescued.state.losses.as_ref().map(Lost::of),
         };
-        if let Some(lost) = &mut result.lost {
-            if !allows_holes {
-                return Ok(result);
-            }
-            let file = backup.with_added_extension("root-password");
-            let root = rescued
-                .state
-                .needs_root()
-                .then(|| new_password(&file, env))
-                .transpose()?;
-            lost.notes.extend(root.is_some().then(|| {
-                format!(
-                    "lost: the user root; its new password is in {}",
-                    file.display()
-                )
-            }));
-            rescued.state.finish(root).with_context(failed)?;
+        if result.lost.is_some() && !allows_holes {
+            return Ok(result);
         }
+        if result.missing.is_some() && rescued.state.has_auth() {
+            result.about_users.push(CHECK_USERS.to_owned());
+        }
+        let mut root = None;
+        if rescued.state.needs_root() {
+            let file = backup.with_added_extension("root-password");
+            root = Some(new_password(&file, env)?);
+            let file = file.display();
+            let note = format!("lost: the user root; its new password is in {file}");
+            result.about_users.push(note);
+        }
+        rescued.state.finish(root).with_context(failed)?;
         export(&rescued, disk, &work, backup).with_context(|| format!("cannot write {shown}"))?;
         result.revision = Some(rescued.state.machine.store().revision());
         Ok(result)

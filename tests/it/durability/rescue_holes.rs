@@ -66,7 +66,8 @@ fn rescue(member: &Server, flags: &[&str], code: i32) -> String {
     command
         .args(["snapshot", "rescue"])
         .args(flags)
-        .arg(backup(member))
+        .current_dir(backup(member).parent().unwrap())
+        .arg(backup(member).file_name().unwrap())
         .arg(&member.place.data_dir);
     let output = command.output().unwrap();
     assert_eq!(
@@ -145,4 +146,31 @@ fn lost_users_leave_authentication_on_with_a_new_root_password() {
         restored.text(&["get", "other", &format!("--user=root:{}", password.trim())]),
         "other\nold\n"
     );
+}
+
+#[test]
+fn gap_in_the_log_does_not_turn_authentication_off() {
+    let mut member = Server::started(&FLAGS);
+    member.gets_all_features();
+    for command in [
+        "put secret x",
+        "put later doomed",
+        "user add root:old",
+        "auth enable",
+    ] {
+        let output = member.client().args(command.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    member.kill();
+    flip(&member, Part::Log, "doomed");
+    let text = rescue(&member, &[], 6);
+    assert!(text.contains("check the users"), "{text}");
+    let password =
+        fs::read_to_string(backup(&member).with_added_extension("root-password")).unwrap();
+    let (restored, user) = (
+        restored(&member),
+        format!("--user=root:{}", password.trim()),
+    );
+    restored.fails(&["get", "secret"]);
+    assert_eq!(restored.text(&["get", "secret", &user]), "secret\nx\n");
 }

@@ -126,7 +126,6 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::mvcc::store::cleaned::Deletions;
 
     const MIB: u64 = 1 << 20;

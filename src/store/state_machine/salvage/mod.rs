@@ -7,7 +7,8 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-use super::apply::{Entry, StateMachine};
+use super::apply::{Entry, StateMachine, commands};
+use super::command::Command;
 use super::{Error, StateOptions};
 use crate::auth::{Change, Password, ROOT};
 use crate::mvcc::salvage::{Losses, Remains};
@@ -22,6 +23,8 @@ pub struct Salvaged {
     pub machine: StateMachine,
     /// `None` if no row is lost. Otherwise the history is lost too.
     pub losses: Option<Losses>,
+    /// Whether a write that this state lacks has turned authentication on.
+    pub has_later_auth: bool,
     /// The revision before any entry was applied.
     base: Revision,
     limit: DeleteLimit,
@@ -33,6 +36,7 @@ impl Salvaged {
             base: machine.store().revision(),
             machine,
             losses: None,
+            has_later_auth: false,
             limit: DeleteLimit::Distant,
         }
     }
@@ -61,12 +65,13 @@ impl Salvaged {
         Ok(Some(Self {
             machine,
             losses,
+            has_later_auth: false,
             base,
             limit,
         }))
     }
 
-    /// If so, [`Self::apply`] takes entries in any order, and only looks for one that turns authentication on.
+    /// If so, [`Self::apply`] takes entries in any order, and only looks for those that take rights away.
     pub fn is_position_lost(&self) -> bool {
         self.losses.as_ref().is_some_and(|it| it.is_position_lost)
     }
@@ -123,16 +128,31 @@ impl Salvaged {
         Ok(())
     }
 
-    /// Whether authentication is on, and its root user is lost.
+    /// Takes entries that come after this state, but can't be applied because of a gap.
+    pub fn note_skipped(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        for entry in entries {
+            let mut all = commands(entry)?.into_iter().flatten();
+            self.has_later_auth |= all.any(|it| it.command == Command::ChangeAuth(Change::Enable));
+        }
+        Ok(())
+    }
+
+    /// Whether authentication will be on after [`Self::finish`].
+    pub fn has_auth(&self) -> bool {
+        self.has_later_auth || self.machine.store().auth().is_enabled()
+    }
+
+    /// Whether authentication needs a root user that is lost.
     pub fn needs_root(&self) -> bool {
-        let auth = self.machine.store().auth();
-        self.losses.is_some() && auth.is_enabled() && auth.user(ROOT).is_none()
+        self.has_auth() && self.machine.store().auth().user(ROOT).is_none()
     }
 
     /// Call this last. If rows are lost, it compacts beyond any revision that a watch could resume from, because the
     /// events don't tell what happened. `root` is the password hash for [`Self::needs_root`].
     pub fn finish(&mut self, root: Option<Bytes>) -> Result<(), RequestError> {
-        if self.losses.is_none() {
+        let must_enable = self.has_later_auth && !self.machine.store().auth().is_enabled();
+        let must_grant = must_enable || root.is_some();
+        if self.losses.is_none() && !must_grant {
             return Ok(());
         }
         let mut txn = self.machine.writer.begin();
@@ -141,14 +161,21 @@ impl Salvaged {
                 name: ROOT.into(),
                 password: Password::Hash(hash),
             })?;
+        }
+        if must_grant {
             txn.change_auth(&Change::GrantRole {
                 user: ROOT.into(),
                 role: ROOT.into(),
             })?;
         }
-        let revision = txn.revision() + 2;
-        txn.skip_to(revision);
-        txn.compact(revision)?;
+        if must_enable {
+            txn.change_auth(&Change::Enable)?;
+        }
+        if self.losses.is_some() {
+            let revision = txn.revision() + 2;
+            txn.skip_to(revision);
+            txn.compact(revision)?;
+        }
         txn.commit()?;
         Ok(())
     }

@@ -84,6 +84,23 @@ fn txn_parts<'c>(txn: &'c Txn, outcome: Option<&TxnOutcome>) -> Vec<Part<'c>> {
     parts
 }
 
+/// Whether a state that lacks this change would allow too much.
+fn restricts(change: &Change, auth: &AuthStore) -> bool {
+    match change {
+        Change::Enable => !auth.is_enabled(),
+        Change::DeleteUser { .. }
+        | Change::ChangePassword { .. }
+        | Change::RevokeRole { .. }
+        | Change::DeleteRole { .. }
+        | Change::RevokePermission { .. } => true,
+        Change::Disable
+        | Change::AddUser { .. }
+        | Change::GrantRole { .. }
+        | Change::AddRole { .. }
+        | Change::GrantPermission { .. } => false,
+    }
+}
+
 pub(super) struct Replay<'a> {
     pub(super) txn: WriteTxn<'a>,
     pub(super) losses: &'a mut Losses,
@@ -93,11 +110,14 @@ pub(super) struct Replay<'a> {
 impl Replay<'_> {
     pub(super) fn apply(mut self, entry: &Entry) -> Result<(), state_machine::Error> {
         if self.losses.is_position_lost {
-            let enables = |it: &Wanted| it.command == Command::ChangeAuth(Change::Enable);
-            if !self.txn.auth().is_enabled() && commands(entry)?.iter().flatten().any(enables) {
-                self.lose_auth(&Change::Enable)?;
-                self.txn.commit()?;
+            for wanted in commands(entry)?.into_iter().flatten() {
+                if let Command::ChangeAuth(change) = &wanted.command
+                    && restricts(change, self.txn.auth())
+                {
+                    self.lose_auth(change)?;
+                }
             }
+            self.txn.commit()?;
             return Ok(());
         }
         self.txn.begin_entry(entry.position)?;
