@@ -14,6 +14,7 @@
 //! | [`shell`] | quoting for the commands that we suggest |
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
+//! | [`partial_file`] | a download under its temporary name |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] | the archive in a bucket |
 //! | [`kubectl`] | `kubectl past` |
@@ -50,6 +51,7 @@ mod member;
 mod mirror;
 mod options;
 mod outcome;
+mod partial_file;
 mod past;
 mod print;
 mod repl;

@@ -1,6 +1,9 @@
 //! Handles Ctrl-C and SIGTERM, for commands that must clean up before they exit.
 
 use super::outcome::Failure;
+use quorate_base::env::process::ignores_signal;
+use std::future::poll_fn;
+use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 pub(super) struct Signals {
@@ -33,4 +36,24 @@ impl Signals {
         }
         self.came = true;
     }
+}
+
+/// Catches the signals that would end this process, and returns a future for the first. Ignored signals stay ignored.
+pub(super) fn fatal_signal() -> Result<impl Future<Output = ()>, Failure> {
+    let kinds = [
+        SignalKind::hangup(),
+        SignalKind::interrupt(),
+        SignalKind::terminate(),
+    ];
+    let fatal = kinds
+        .into_iter()
+        .filter(|it| !ignores_signal(it.as_raw_value()));
+    let caught: Result<Vec<Signal>, _> = fatal.map(signal).collect();
+    let mut caught = caught.map_err(|error| Failure::error(error.to_string()))?;
+    Ok(poll_fn(move |context| {
+        match caught.iter_mut().any(|it| it.poll_recv(context).is_ready()) {
+            true => Poll::Ready(()),
+            false => Poll::Pending,
+        }
+    }))
 }

@@ -3,19 +3,20 @@
 use super::go;
 use super::options::{SnapshotCommand, SnapshotFormat};
 use super::outcome::{Done, Failure};
+use super::partial_file::{Partial, part};
 use super::session::{Session, input};
-use super::signal::Signals;
+use super::signal::fatal_signal;
 use super::terminal::own_name;
 use super::usage::elsewhere;
 use bytes::Bytes;
 use quorate_base::env::output::Output;
-use quorate_base::env::{Disk, DiskFile, Worker};
+use quorate_base::env::{DiskFile, Worker};
 use quorate_base::sha256::Sha256;
 use quorate_store::backup::begins_as_ours;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 /// A backup ends with the SHA-256 of all preceding bytes.
@@ -84,10 +85,10 @@ async fn save_to(session: &Session, path: &Path, format: SnapshotFormat) -> Resu
         None => {
             // This asks for a missing password while Ctrl-C can still end the prompt.
             session.client_of_all(&session.global.endpoints)?;
-            let mut signals = Signals::listen()?;
+            let signal = fatal_signal()?;
             tokio::select! {
                 fetched = fetch(session, path, format) => fetched?,
-                () = signals.next() => return Err(Failure::interrupted("interrupted")),
+                () = signal => return Err(Failure::interrupted("interrupted")),
             }
         }
     }
@@ -119,41 +120,21 @@ pub(super) async fn fetch(
     format: SnapshotFormat,
 ) -> Result<(), Failure> {
     let worker = session.env.threads.worker("snapshot").map_err(failed)?;
-    let partial = Partial {
-        disk: Arc::clone(&session.env.disk),
-        path: part(path),
-    };
-    let (disk, part) = (Arc::clone(&partial.disk), partial.path.clone());
-    let opened = worker.run(move || recreate(disk.as_ref(), &part)).await;
-    let file = opened
-        .map_err(failed)?
-        .map_err(|error| not_opened(&partial.path, &error))?;
+    let created = Partial::create(&session.env, path);
+    let (mut partial, file) = created.map_err(|error| not_opened(&part(path, ""), &error))?;
     write(session, &worker, Sink::File(file), format).await?;
-    let (disk, part, path) = (
-        Arc::clone(&partial.disk),
-        partial.path.clone(),
-        path.to_owned(),
-    );
+    let path = path.to_owned();
     let rename = move || {
-        keep(disk.as_ref(), &part, &path).map_err(|error| {
-            let (from, to, why) = (part.display(), path.display(), go::system_error(&error));
+        partial.keep_as(&path).map_err(|error| {
+            let (from, to, why) = (
+                partial.path.display(),
+                path.display(),
+                go::system_error(&error),
+            );
             Failure::interrupted(format!("could not rename {from} to {to} ({why})"))
         })
     };
     worker.run(rename).await.map_err(failed)?
-}
-
-/// Removes the unfinished file, even if a timeout or a signal cancels the download.
-struct Partial {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
-}
-
-impl Drop for Partial {
-    fn drop(&mut self) {
-        // A finished file no longer has this name.
-        self.disk.remove_file(&self.path).unwrap_or_default();
-    }
 }
 
 enum Sink {
@@ -185,28 +166,6 @@ fn not_opened(path: &Path, error: &io::Error) -> Failure {
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
 fn failed(error: io::Error) -> Failure {
     Failure::interrupted(go::system_error(&error))
-}
-
-/// The temporary name of the file during the download.
-fn part(path: &Path) -> PathBuf {
-    let mut part = path.as_os_str().to_owned();
-    part.push(".part");
-    part.into()
-}
-
-fn recreate(disk: &dyn Disk, part: &Path) -> io::Result<Box<dyn DiskFile>> {
-    if disk.exists(part)? {
-        disk.remove_file(part)?;
-    }
-    disk.create(part)
-}
-
-fn keep(disk: &dyn Disk, part: &Path, path: &Path) -> io::Result<()> {
-    disk.rename(part, path)?;
-    match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => disk.sync_dir(dir),
-        _ => disk.sync_dir(Path::new(".")),
-    }
 }
 
 /// Writes the member's stream to `sink`, verifies its checksum and syncs it.

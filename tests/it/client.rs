@@ -498,6 +498,7 @@ async fn a_canceled_backup_leaves_nothing_behind() {
     let files = || dir.path().read_dir().unwrap().count();
     for (timeout, signal) in [
         ("300ms", None),
+        ("1m", Some(Signal::HUP)),
         ("1m", Some(Signal::INT)),
         ("1m", Some(Signal::TERM)),
     ] {

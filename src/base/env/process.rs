@@ -147,6 +147,14 @@ fn read_stat(stat: &str, machine: &str, ticks: u64, page_bytes: u64) -> Option<P
     })
 }
 
+/// Whether this process ignores the signal with this number, as under `nohup`.
+pub fn ignores_signal(number: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|it| it.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
+    mask.is_some_and(|it| it >> (number - 1) & 1 == 1)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
