@@ -15,7 +15,7 @@ use crate::print::Format;
 use crate::session::Session;
 use crate::shell::word;
 use quorate_base::tls::NOT_VALID_YET;
-use quorate_client::{ClientError, NOT_SERVING};
+use quorate_client::{ClientError, NOT_SERVING, Reason};
 use quorate_server::diagnosis::offline;
 use quorate_server::diagnosis::report::Report;
 use quorate_server::diagnosis::verdict::{Finding, Health, Kind, Severity, Verdict};
@@ -189,6 +189,12 @@ fn endpoint_advice(errors: &[String]) -> String {
     let waiting = errors.iter().filter(|it| it.contains(NOT_SERVING)).count();
     let check = "the address and this command's TLS flags, and that clients can reach a running member there.";
     match waiting {
+        0 if errors
+            .iter()
+            .all(|it| Reason::parse(it) == Reason::WrongPassword) =>
+        {
+            "Check the user's name and password.".to_owned()
+        }
         0 => format!("Check {check}"),
         _ if waiting == errors.len() => READ_REASON.to_owned(),
         _ => format!("{READ_REASON} For the other endpoints, check {check}"),

@@ -23,6 +23,8 @@ pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<A
     if !is_open(&clients) && !is_open(&config.listen_peer) {
         return Vec::new();
     }
+    let checks_peers =
+        config.peer_tls.trusted_ca_file.is_some() || config.peer_tls.client_cert_auth;
     let rules = [
         (
             clients.iter().any(is_plain),
@@ -30,14 +32,15 @@ pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<A
             "Clients can connect without TLS. Use https in --listen-client-urls; `quorate init` makes the certificates.",
         ),
         (
-            config.listen_peer.iter().any(is_plain),
+            config.listen_peer.iter().any(is_plain)
+                || (is_open(&config.listen_peer) && !checks_peers),
             "no-peer-tls",
-            "The peer port has no TLS, so anyone who reaches it can act as a member. Use https and --peer-trusted-ca-file.",
+            "The peer port asks for no certificate, so anyone who reaches it can act as a member. Use https and --peer-trusted-ca-file.",
         ),
         (
             is_open(&clients) && !has_users,
             "no-users",
-            "Users are off, so every client that can connect has full access. See `quorate help auth enable`.",
+            "Users are off, so every client that can connect has full access. Run `quorate user add root`, then `quorate auth enable`.",
         ),
         (
             // Some clients, such as Kubernetes, compact by themselves.
@@ -75,11 +78,12 @@ mod tests {
     #[test]
     fn only_a_reachable_member_is_told_what_it_lacks() {
         let kinds = |client: &str, peer: &str, frame: &Frame, has_users| {
-            let config = Config {
+            let mut config = Config {
                 listen_client: vec!["localhost:2379".to_owned(), client.to_owned()],
                 listen_peer: vec![peer.to_owned()],
                 ..Config::default()
             };
+            config.peer_tls.client_cert_auth = !peer.ends_with(":3");
             let advice = on_setup(&config, frame, has_users).into_iter();
             Vec::from_iter(advice.map(|it| it.kind)).join(" ")
         };
@@ -99,6 +103,8 @@ mod tests {
         let secure = "tls://10.0.0.1:1";
         assert_eq!(kinds(secure, secure, &kept, false), "no-users");
         assert_eq!(kinds(secure, secure, &kept, true), "");
+        let unchecked = "tls://10.0.0.1:3";
+        assert_eq!(kinds(secure, unchecked, &kept, true), "no-peer-tls");
         assert_eq!(kinds("[::1]:1", "10.0.0.1:2", &kept, false), "no-peer-tls");
     }
 }
