@@ -46,7 +46,35 @@ pub struct Options {
     /// Replace the certificates of all members and clients. Their keys and settings don't change
     #[arg(long)]
     pub(crate) renew: bool,
-    /// How long the certificates of members and clients are valid
-    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u16).range(1..=3650))]
+    /// How long the certificates of members and clients are valid, such as 90, 90d or 2y
+    #[arg(long, default_value_t = 730, value_parser = parse_days)]
     pub(crate) days: u16,
+}
+
+fn parse_days(text: &str) -> Result<u16, &'static str> {
+    let units = [("d", 1), ("w", 7), ("y", 365), ("", 1)];
+    let days = units.into_iter().find_map(|(unit, days)| {
+        text.strip_suffix(unit)?
+            .parse::<u16>()
+            .ok()?
+            .checked_mul(days)
+    });
+    days.filter(|it| (1..=3650).contains(it))
+        .ok_or("expected 1 to 3650 days, such as 90, 90d or 2y")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validity_takes_a_unit() {
+        assert_eq!(
+            ["90", "90d", "2y"].map(parse_days),
+            [Ok(90), Ok(90), Ok(730)]
+        );
+        for wrong in ["0", "11y", "999y", "6m", "d"] {
+            assert!(parse_days(wrong).is_err(), "{wrong}");
+        }
+    }
 }
