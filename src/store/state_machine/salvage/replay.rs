@@ -73,10 +73,10 @@ fn txn_parts<'c>(txn: &'c Txn, outcome: Option<&TxnOutcome>) -> Vec<Part<'c>> {
             (Operation::Put(put), _) => parts.push(Part::Put(put)),
             (Operation::DeleteRange(delete), _) => parts.push(Part::Delete(&delete.range)),
             (Operation::Range(query), _) => {
-                parts.extend((query.revision != 0).then_some(Part::OldRead))
+                parts.extend((query.revision != 0).then_some(Part::OldRead));
             }
             (Operation::Txn(txn), Some(OperationResult::Txn(outcome))) => {
-                parts.extend(txn_parts(txn, Some(outcome)))
+                parts.extend(txn_parts(txn, Some(outcome)));
             }
             (Operation::Txn(txn), _) => parts.extend(txn_parts(txn, None)),
         }
