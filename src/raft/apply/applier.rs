@@ -1,6 +1,6 @@
 //! Applies committed entries to the state machine in log order, one batch (a *step*) at a time.
 //!
-//! RocksDB can stall a writer, so the state machine runs on its own [`Worker`]. A stalled store
+//! RocksDB can stall a writer, so the state machine runs on its own worker. A stalled store
 //! then delays responses, but never heartbeats or votes. The exception is a step of only a few
 //! puts, which runs inline on Raft's thread unless the store is reported as slow. On a lightly
 //! loaded cluster, all puts take that path.
