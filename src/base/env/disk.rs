@@ -169,10 +169,5 @@ pub fn write_file_durably(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Res
     let dir = path
         .parent()
         .ok_or_else(|| io::Error::other("the path has no parent directory"))?;
-    // A bare file name has an empty parent.
-    disk.sync_dir(if dir.as_os_str().is_empty() {
-        Path::new(".")
-    } else {
-        dir
-    })
+    disk.sync_dir(dir)
 }
