@@ -197,7 +197,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     Hunt {
-        quick: (27, 5),
+        quick: (33, 5),
         ..hunt(
             "proposed-again-early",
             &[Workload::Register, Workload::Set],
