@@ -88,7 +88,7 @@ pub use peer::reversal::{Reversal, Reversed};
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};
 pub use repair::donor::{Donor, RepairStatus};
-pub use repair::fetch::{others_have_quorum, state_donors};
+pub use repair::fetch::{able_peers, others_have_quorum, state_donors};
 pub use repair::fetched::discard_fetched;
 pub use repair::files::{StateWriter, file_pieces, state_files};
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};

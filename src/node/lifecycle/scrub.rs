@@ -10,8 +10,8 @@ use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::log::SalvagedLog;
 use quorate_raft::{
-    ArchiveSource, Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, state_damage,
-    state_donors,
+    ArchiveSource, Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, able_peers,
+    state_damage, state_donors,
 };
 use quorate_store::storage::StateFile;
 use std::collections::BTreeSet;
@@ -82,17 +82,17 @@ impl Scrubber {
                 continue;
             }
             if state.is_empty() {
-                if !log.is_empty() && self.is_due(Remedy::Known) {
+                if !log.is_empty() && self.is_due(Remedy::Known).await {
                     return log;
                 }
                 continue;
             }
-            if self.is_due(Remedy::Known) {
+            if self.is_due(Remedy::Known).await {
                 if let Some(is_copied) = self.copy_ahead().await {
                     failures = if is_copied { 0 } else { failures + 1 };
                     // Another member may have failed during the copy.
                     let may_stop = failures == 0 || failures >= COPY_FAILURES_MAX;
-                    if may_stop && self.is_due(Remedy::Known) {
+                    if may_stop && self.is_due(Remedy::Known).await {
                         return state;
                     }
                 } else {
@@ -104,7 +104,7 @@ impl Scrubber {
                     } else {
                         Remedy::Untried
                     };
-                    if self.is_due(remedy) {
+                    if self.is_due(remedy).await {
                         return state;
                     }
                 }
@@ -119,18 +119,29 @@ impl Scrubber {
             || self.snapshots.transfers().damage().is_some()
     }
 
-    fn is_due(&self, remedy: Remedy) -> bool {
+    /// A peer that has died can count as connected for five more seconds, so this also asks the peers before it agrees.
+    async fn is_due(&self, remedy: Remedy) -> bool {
         let (me, voters) = (self.links.me().node, self.consensus.status().voters);
-        let liveness = self.consensus.peer_liveness();
-        let others = voters
-            .iter()
-            .filter(|it| **it != me && liveness.has_disk_space(**it));
-        let quorum = Quorum {
-            voters: voters.len(),
-            others: others.count(),
-            is_voter: voters.contains(&me),
+        let is_due_with = |is_able: &dyn Fn(NodeId) -> bool| {
+            let quorum = Quorum {
+                voters: voters.len(),
+                others: voters
+                    .iter()
+                    .filter(|it| **it != me && is_able(**it))
+                    .count(),
+                is_voter: voters.contains(&me),
+            };
+            repair_time::is_due(remedy, self.is_met(), quorum)
         };
-        repair_time::is_due(remedy, self.is_met(), quorum)
+        if !is_due_with(&|it| self.consensus.peer_liveness().has_disk_space(it)) {
+            return false;
+        }
+        // Calls fail until the repair, so don't wait for a silent peer whose answer would change nothing.
+        if remedy == Remedy::Known && self.is_met() {
+            return true;
+        }
+        let able = able_peers(&self.links).await;
+        is_due_with(&|it| able.contains(&it))
     }
 
     /// Returns whether the copy has succeeded, or `None` if no member offers a usable state.
@@ -169,9 +180,11 @@ impl Scrubber {
             sleep(ARCHIVE_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
             let damage = self.status.lock().state_damage.clone();
             if !damage.is_empty()
-                && self.is_due(Remedy::Known)
+                && self.is_due(Remedy::Known).await
                 && self.progress.is_archive_worth_a_stop()
                 && archive(self.links.me(), None).await.is_ok()
+                // Another member may have failed while the archive was read.
+                && self.is_due(Remedy::Known).await
             {
                 return damage;
             }

@@ -57,6 +57,21 @@ pub async fn state_donors(links: &Links, position: Option<Position>) -> BTreeSet
     offers.collect()
 }
 
+/// The other members that answer now, and have disk space for new entries. A member under repair doesn't answer.
+pub async fn able_peers(links: &Links) -> BTreeSet<NodeId> {
+    let calls = links
+        .to_all()
+        .into_iter()
+        .map(|(node, mut peer)| async move {
+            let limit = ASK_TIMEOUT.max(links.election_timeout(node));
+            let hello = ask(limit, peer.control.hello(peer::HelloRequest {}))
+                .await
+                .answer()?;
+            (hello.disk() == peer::hello_response::Disk::HasRoom).then_some(node)
+        });
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
 pub(crate) async fn newest_holding(mut of: Client) -> Option<Position> {
     let answer = of.holdings(peer::HoldingsRequest { term: 0 }).await.ok()?;
     Holdings::from_proto(answer.get_ref()).ends().max()

@@ -408,7 +408,6 @@ async fn scrubber_leaves_a_member_in_the_quorum_until_the_others_can_spare_it() 
     members[0].wait_for_log(REPAIRED);
     members[0].becomes_ready();
     stop(&mut members[2]);
-    members[0].wait_for_log("member is not responding");
     // No read meets a table's properties.
     flip(&members[0], Part::State, "rocksdb.block.based");
     // The diagnosis reports only what has lasted for a few seconds.
