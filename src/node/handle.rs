@@ -16,7 +16,7 @@ use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_raft::{Lane, PeerMeters};
+use quorate_raft::{Lane, PeerTable};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -135,8 +135,8 @@ impl Node {
         }))
     }
 
-    pub fn peer_meters(&self) -> &PeerMeters {
-        self.membership.links.meters()
+    pub fn peer_meters(&self) -> &PeerTable {
+        self.membership.links.peers()
     }
 
     /// Ends watches and the other endless streams, because this member is stopping.

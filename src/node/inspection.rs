@@ -139,7 +139,7 @@ impl Inspector {
         let (me, members) = (replica.identity.member_id, replica.members());
         let is_ally = |node: &_| {
             *node == me
-                || (self.links.liveness().is_responding(*node) && !found.members.contains(node))
+                || (self.links.peers().is_responding(*node) && !found.members.contains(node))
         };
         Some(conflict::explain(
             &found,
@@ -150,7 +150,7 @@ impl Inspector {
 
     fn condition(&self) -> Option<Condition> {
         let heartbeat = self.replica.consensus.timers().heartbeat;
-        let link = |(id, _)| self.links.meters().of(id).link_condition(id, heartbeat);
+        let link = |(id, _)| self.links.peers().of(id).link_condition(id, heartbeat);
         let service = match self.availability.now() {
             Availability::Serving => Service::Serving,
             Availability::Starting | Availability::Stranded => Service::Starting,
@@ -191,9 +191,9 @@ impl Inspector {
     fn observe_others(&self) -> Vec<Observation> {
         let status = self.replica.consensus.status();
         let leader = status.leader.unwrap_or(0);
-        let liveness = self.replica.consensus.peer_liveness();
+        let peers = self.replica.consensus.peers();
         let seen = self.replica.others().into_iter().map(|(id, member)| {
-            let last_probe = self.links.meters().of(id).last_probe();
+            let last_probe = self.links.peers().of(id).last_probe();
             let role = if id == leader {
                 "leader"
             } else if member.votes {
@@ -217,7 +217,7 @@ impl Inspector {
                     term: status.term,
                     last_log,
                     term_ends: last_log.into_iter().collect(),
-                    disk_full: liveness.is_responding(id) && !liveness.has_disk_space(id),
+                    disk_full: peers.is_responding(id) && !peers.has_disk_space(id),
                     ..InspectResponse::default()
                 }),
             }
@@ -277,7 +277,7 @@ impl Inspector {
         let expected = (self.replica.identity.cluster_id, probed.member);
         let Some(response) = &mut answer.response else {
             // Don't wait for the next probe if the other connections have failed too.
-            let is_reachable = self.links.meters().of(probed.member).is_reachable();
+            let is_reachable = self.links.peers().of(probed.member).is_reachable();
             return if is_reachable { probed } else { answer };
         };
         // `Inspect` checks no identities, so any process at the member's address answers it.

@@ -77,10 +77,9 @@ pub use peer::link_times::LinkTimes;
 pub use peer::links::{
     Client, Lane, Links, PeerLinks, RelayChannel, anonymous_client, was_never_sent,
 };
-pub use peer::liveness::PeerLiveness;
 pub use peer::locator::{Location, Locator};
 pub use peer::members::MembershipHandler;
-pub use peer::meters::{PeerMeter, PeerMeters};
+pub use peer::meters::{PeerMeter, PeerTable};
 pub use peer::padding::padded;
 pub use peer::prober::probe;
 pub use peer::reply_rule::ReplyRule;

@@ -141,7 +141,7 @@ impl AvailabilityWatch {
     /// Returns once this member no longer sends calls to `peer`, and that peer has stopped responding. Calls that are still
     /// waiting there would otherwise wait for as long as it is paused.
     pub async fn abandons(&self, peer: NodeId) {
-        let meter = self.to_leader.relays.meters().of(peer);
+        let meter = self.to_leader.relays.peers().of(peer);
         loop {
             sleep(self.replica.consensus.timers().election / 2).await;
             let route = self.detour().or(self.replica.raft_status().leader);

@@ -56,7 +56,7 @@ impl AvailabilityWatch {
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let report_age = health.report_age_max(self.election());
         let led = consensus.peers_with_leader(report_age);
-        let meters = self.to_leader.batches.meters();
+        let meters = self.to_leader.batches.peers();
         let voters = status.voters.iter().copied();
         let candidates = voters.filter(|node| *node != me && health.seeks_detour());
         self.detours.set_candidates(candidates.collect());

@@ -286,17 +286,16 @@ impl Streaks {
 impl Others {
     fn of(node: &Node) -> Self {
         let status = node.replica.consensus.status();
-        let liveness = node.replica.consensus.peer_liveness();
+        let peers = node.replica.consensus.peers();
         let me = node.replica.identity.member_id;
         let others = || status.voters.iter().filter(|voter| **voter != me);
         let hangs = |voter| node.replica.consensus.write_delay_of(voter) > Some(HUNG_AFTER);
-        let is_offline =
-            |voter: &&NodeId| liveness.connected_for(**voter).is_none() || hangs(**voter);
+        let is_offline = |voter: &&NodeId| peers.connected_for(**voter).is_none() || hangs(**voter);
         Self {
             is_voter: status.voters.contains(&me),
             voters: status.voters.len(),
             with_space: others()
-                .filter(|voter| liveness.has_disk_space(**voter) && !hangs(**voter))
+                .filter(|voter| peers.has_disk_space(**voter) && !hangs(**voter))
                 .count(),
             offline: others().filter(is_offline).count(),
         }

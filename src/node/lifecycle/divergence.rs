@@ -104,8 +104,7 @@ impl Scrubber {
     /// Whether the other voters that respond are a majority.
     fn can_be_outvoted(&self) -> bool {
         let (me, voters) = (self.links.me().node, self.members().1);
-        let responds =
-            |it: &&NodeId| **it != me && self.consensus.peer_liveness().is_responding(**it);
+        let responds = |it: &&NodeId| **it != me && self.consensus.peers().is_responding(**it);
         voters.iter().filter(responds).count() > voters.len() / 2
     }
 

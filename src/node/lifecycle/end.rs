@@ -167,7 +167,7 @@ async fn answer_forwarded(consensus: &Consensus, links: &Links) {
     let mut quiet_checks = 0;
     while quiet_checks < 2 && Instant::now() < until {
         sleep(QUIET).await;
-        quiet_checks = if links.meters().forwarded.value() == 0 {
+        quiet_checks = if links.peers().forwarded.value() == 0 {
             quiet_checks + 1
         } else {
             0

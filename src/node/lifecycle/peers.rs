@@ -65,7 +65,7 @@ impl Peers {
             self.pins.clone(),
             locator.clone(),
             snapshots.clone(),
-            self.links.meters().clone(),
+            self.links.peers().clone(),
             env.threads.worker("inspect")?,
             halt,
         );

@@ -133,7 +133,7 @@ impl Scrubber {
             };
             repair_time::is_due(remedy, self.is_met(), quorum)
         };
-        if !is_due_with(&|it| self.consensus.peer_liveness().has_disk_space(it)) {
+        if !is_due_with(&|it| self.consensus.peers().has_disk_space(it)) {
             return false;
         }
         // Calls fail until the repair, so don't wait for a silent peer whose answer would change nothing.

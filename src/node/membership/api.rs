@@ -51,8 +51,8 @@ impl Membership {
 
     /// Whether this member has had contact with `member` in the last few seconds.
     pub fn is_connected(&self, member: NodeId) -> bool {
-        let liveness = self.replica.consensus.peer_liveness();
-        liveness.connected_for(member).is_some()
+        let peers = self.replica.consensus.peers();
+        peers.connected_for(member).is_some()
     }
 
     /// The peer that takes relayed calls, and the connection to it: the leader, or a detour. Waits if an election is in progress,

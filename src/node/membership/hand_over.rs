@@ -2,7 +2,7 @@
 
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
-use quorate_raft::{Consensus, LeaderHint, PeerLiveness, Role, Status};
+use quorate_raft::{Consensus, LeaderHint, PeerTable, Role, Status};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,7 +30,7 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
         // successor gets half of the time to catch up.
         let is_caught_up = |node| status.matched.get(&node).copied().flatten() >= committed;
         let is_eligible = |node| is_caught_up(node) || Instant::now() + time_limit / 2 < until;
-        let Some(to) = successor(&status, consensus.peer_liveness(), is_eligible) else {
+        let Some(to) = successor(&status, consensus.peers(), is_eligible) else {
             return;
         };
         if !asked && !is_caught_up(to) {
@@ -54,7 +54,7 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
 /// are preferred.
 pub(crate) fn successor(
     status: &Status,
-    liveness: &PeerLiveness,
+    peers: &PeerTable,
     is_eligible: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     status
@@ -65,8 +65,8 @@ pub(crate) fn successor(
         })
         .filter(|(node, _)| is_eligible(**node))
         .max_by_key(|(node, at)| {
-            let answers = liveness.is_responding(**node);
-            (answers && liveness.has_disk_space(**node), answers, **at)
+            let answers = peers.is_responding(**node);
+            (answers && peers.has_disk_space(**node), answers, **at)
         })
         .map(|(node, _)| *node)
 }

@@ -181,13 +181,13 @@ pub(super) async fn admit(
     let holder = members
         .iter()
         .find(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url)));
-    let liveness = leader.consensus.peer_liveness();
+    let peers = leader.consensus.peers();
     let holder = holder.map(|member| Holder {
         id: member.id,
         incarnation: pins.known(member.id),
         silence: pods.silence_of(
             member.id,
-            member.id == leader.me || liveness.connected_for(member.id).is_some(),
+            member.id == leader.me || peers.connected_for(member.id).is_some(),
         ),
     });
     let change = async |change| outcome(&leader.execute(change, false, deadline).await);

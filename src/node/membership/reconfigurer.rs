@@ -104,7 +104,7 @@ impl Reconfigurer {
         judge(&Situation {
             members: &self.consensus.members(),
             me: self.me,
-            connected_for: &|node| self.consensus.peer_liveness().connected_for(node),
+            connected_for: &|node| self.consensus.peers().connected_for(node),
             is_ready: &|node| is_ready(&status, node),
         })
     }
@@ -157,7 +157,7 @@ impl Reconfigurer {
             let matched = status.matched.get(&node).copied().flatten();
             let lacks = matched.map(|at| last.saturating_sub(at.index));
             roster.claim(node).is_some()
-                && self.consensus.peer_liveness().is_responding(node)
+                && self.consensus.peers().is_responding(node)
                 && lacks.is_some_and(|entries| entries <= CAUGHT_UP_ENTRIES)
         };
         let mut waiting = status

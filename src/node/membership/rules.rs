@@ -2,7 +2,7 @@
 //!
 //! The checks of `--strict-reconfig-check` come first: a change must not cost the cluster its quorum. The checks that
 //! the change is valid at all follow. A member counts as *started* once it has published its name. It counts as
-//! *connected* from its first response until its connection is lost ([`quorate_raft::PeerLiveness`]), including the
+//! *connected* from its first response until its connection is lost ([`quorate_raft::PeerTable`]), including the
 //! time before the leader was elected.
 
 use quorate_base::types::NodeId;

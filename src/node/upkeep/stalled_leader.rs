@@ -71,7 +71,7 @@ impl StalledLeader {
         let pause = consensus.election_duration() * 4;
         let is_better = |node| better.contains(&node);
         if self.last_handover.is_none_or(|at| at.elapsed() > pause)
-            && let Some(successor) = successor(status, consensus.peer_liveness(), is_better)
+            && let Some(successor) = successor(status, consensus.peers(), is_better)
         {
             tracing::warn!(
                 successor = %HexId(successor),
@@ -113,7 +113,7 @@ impl StalledLeader {
             false => self.unreachable + passed,
         };
         let is_well = |node, stall: Duration, test: &dyn Fn(&MemberReport) -> bool| {
-            let answers = || consensus.peer_liveness().is_responding(node);
+            let answers = || consensus.peers().is_responding(node);
             let unreported = || answers().then_some(stall > UNREPORTED_STALL);
             voters.reports.get(&node).map(test).or_else(unreported)
         };

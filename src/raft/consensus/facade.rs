@@ -22,7 +22,7 @@ use crate::failure::{FirstFailure, Stopped};
 use crate::log::SegmentedLog;
 use crate::peer::identity::Pins;
 use crate::peer::links::Links;
-use crate::peer::liveness::PeerLiveness;
+use crate::peer::meters::PeerTable;
 use crate::peer::network_factory::{PeerNetworks, StreamResets};
 use crate::snapshot::refresh::Refresher;
 use crate::type_config::{
@@ -228,9 +228,9 @@ impl Consensus {
         &self.inner.election
     }
 
-    /// How long the other members have been responding.
-    pub fn peer_liveness(&self) -> &PeerLiveness {
-        self.inner.links.liveness()
+    /// What this member knows about each peer.
+    pub fn peers(&self) -> &PeerTable {
+        self.inner.links.peers()
     }
 
     /// Notified when a peer's message indicates that this process may no longer be a member of the cluster.

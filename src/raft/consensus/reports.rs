@@ -19,7 +19,7 @@ impl Consensus {
         let write_delay = self.log().write_delay();
         MemberReport {
             unreachable: peers
-                .filter(|node| !links.meters().of(*node).is_reachable())
+                .filter(|node| !links.peers().of(*node).is_reachable())
                 .collect(),
             write_delay_ms: u32::try_from(write_delay.as_millis()).unwrap_or(u32::MAX),
             applied: *self.applied().borrow(),
@@ -30,12 +30,12 @@ impl Consensus {
     /// The report of a follower that is currently responding to heartbeats. Released versions send no reports.
     pub fn current_report(&self, node: NodeId) -> Option<MemberReport> {
         let links = self.links();
-        links.meters().of(node).report(links.election_timeout(node))
+        links.peers().of(node).report(links.election_timeout(node))
     }
 
     /// The log write delay that another member recently reported. It keeps growing while its disk hangs.
     pub fn write_delay_of(&self, node: NodeId) -> Option<Duration> {
-        let report = self.links().meters().of(node).report(REPORT_LIFETIME)?;
+        let report = self.links().peers().of(node).report(REPORT_LIFETIME)?;
         Some(Duration::from_millis(report.write_delay_ms.into()))
     }
 
@@ -44,7 +44,7 @@ impl Consensus {
         if within.is_zero() {
             return Vec::new();
         }
-        let meters = self.links().meters().all().into_iter();
+        let meters = self.links().peers().all().into_iter();
         let reports =
             meters.filter_map(|(node, it)| Some((node, it.report(within.min(REPORT_LIFETIME))?)));
         reports.filter(|(_, report)| report.has_leader).collect()

@@ -10,8 +10,7 @@ use super::histories::Histories;
 use super::identity::{IdentityHeaders, Pins, SelfIdentity};
 use super::link_health::{LinkHealth, LinkState};
 use super::link_times::LinkTimes;
-use super::liveness::PeerLiveness;
-use super::meters::PeerMeters;
+use super::meters::PeerTable;
 use super::reversal::Reversal;
 use super::watchdog::Watchdog;
 use crate::consensus::log_store::READ_BYTES_MAX;
@@ -136,11 +135,10 @@ struct Inner {
     network: Arc<dyn Network>,
     addresses: AddressBook,
     times: LinkTimes,
-    meters: PeerMeters,
-    liveness: PeerLiveness,
+    peers: PeerTable,
     reversal: Reversal,
     histories: Histories,
-    /// Whether `liveness` is notified when a peer closes one of these connections. One such connection per peer is
+    /// Whether a peer counts as gone when it closes one of these connections. One such connection per peer is
     /// enough.
     are_watched: bool,
     /// The effective membership, which can be newer than the member details that a caller passes in.
@@ -164,8 +162,7 @@ impl Links {
                 network,
                 addresses,
                 times,
-                meters: PeerMeters::default(),
-                liveness: PeerLiveness::new(times.keep_alive_interval),
+                peers: PeerTable::new(times.keep_alive_interval),
                 reversal: Reversal::default(),
                 histories: Histories::default(),
                 are_watched: true,
@@ -176,14 +173,9 @@ impl Links {
         }
     }
 
-    /// Measurements of all connections, including those of [`Self::separate`].
-    pub fn meters(&self) -> &PeerMeters {
-        &self.inner.meters
-    }
-
-    /// Which peers are responding.
-    pub fn liveness(&self) -> &PeerLiveness {
-        &self.inner.liveness
+    /// What is known about each peer, also from the connections of [`Self::separate`].
+    pub fn peers(&self) -> &PeerTable {
+        &self.inner.peers
     }
 
     pub fn reversal(&self) -> &Reversal {
@@ -232,7 +224,7 @@ impl Links {
 
     /// The election timeout, extended for the round trip to this peer.
     pub(crate) fn election_timeout(&self, node: NodeId) -> Duration {
-        let round_trip = self.meters().of(node).round_trip();
+        let round_trip = self.peers().of(node).round_trip();
         self.inner.times.election_timeout(round_trip)
     }
 
@@ -318,8 +310,7 @@ impl Links {
                 network: inner.network.clone(),
                 addresses: inner.addresses.clone(),
                 times: inner.times,
-                meters: inner.meters.clone(),
-                liveness: inner.liveness.clone(),
+                peers: inner.peers.clone(),
                 reversal: inner.reversal.clone(),
                 histories: inner.histories.clone(),
                 are_watched: false,
@@ -368,7 +359,7 @@ impl Links {
 
     fn connect(&self, node: NodeId, addresses: Vec<String>, times: LinkTimes) -> PeerLinks {
         let inner = &self.inner;
-        let meter = inner.meters.of(node);
+        let meter = inner.peers.of(node);
         let network = inner.network.clone();
         let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic)
             .or_reversed(self.reversed_network(node));
@@ -377,7 +368,6 @@ impl Links {
             let (meter, health) = (meter.clone(), health[lane as usize].clone());
             let is_watched = self.is_main(lane);
             let carries_clients_writes = !inner.are_watched && lane != Lane::Control;
-            let peer = is_watched.then(|| (inner.liveness.clone(), node));
             let endpoint = endpoint(windows)
                 .http2_keep_alive_interval(times.keep_alive_interval)
                 .keep_alive_timeout(LinkTimes::PING_TIMEOUT);
@@ -388,7 +378,7 @@ impl Links {
                     meter.clone(),
                     health.clone(),
                     carries_clients_writes,
-                    peer.clone(),
+                    is_watched,
                 )
             });
             InterceptedService::new(channel, IdentityHeaders::new(inner.pins.clone(), node))

@@ -244,7 +244,7 @@ impl Locator {
     ) -> Result<mpsc::Receiver<peer::PulseResponse>, Status> {
         let probed = self.peers.lock().get(&node).and_then(|it| it.probed);
         if probed.is_some_and(|it| it != process)
-            && self.links.liveness().connected_for(node).is_some()
+            && self.links.peers().connected_for(node).is_some()
         {
             return Err(undecided());
         }
@@ -284,7 +284,7 @@ impl Locator {
     /// Whether a member that has moved is still there. A follower hears from it only once per probe, so this tolerates
     /// a few late responses.
     fn is_connected_at_new_address(&self, node: NodeId) -> bool {
-        self.links.moved_urls(node).is_some() && self.links.liveness().connected_for(node).is_some()
+        self.links.moved_urls(node).is_some() && self.links.peers().connected_for(node).is_some()
     }
 
     fn move_timeout(&self) -> Duration {
@@ -359,7 +359,7 @@ impl Locator {
                 return Err(undecided());
             }
         }
-        if has_moved && self.links.liveness().is_responding(node) {
+        if has_moved && self.links.peers().is_responding(node) {
             // Our existing connection still works, so the old address was only slow.
             return Err(undecided());
         }
@@ -415,7 +415,7 @@ impl Locator {
         let is_closed = is_reversed()
             && self.find(node, urls, self.move_timeout()).await.is_none()
             && is_reversed();
-        if self.links.meters().of(node).note_port(is_closed) {
+        if self.links.peers().of(node).note_port(is_closed) {
             reached("connections-reversed");
             tracing::warn!(peer = %HexId(node), "cannot reach a member's peer port; using connections that it opens");
         }
@@ -443,10 +443,10 @@ impl Locator {
     async fn search(&self, listed: &[Urls]) {
         loop {
             sleep(SEARCH_INTERVAL).await;
-            let (others, liveness) = (self.others(), self.links.liveness());
+            let (others, peers) = (self.others(), self.links.peers());
             self.peers.lock().retain(|node, _| others.contains(node));
             let (present, silent): (Vec<_>, Vec<_>) = others.into_iter().partition(|node| {
-                liveness.is_responding(*node) && self.reversal().connected_to(*node).is_none()
+                peers.is_responding(*node) && self.reversal().connected_to(*node).is_none()
             });
             if silent.is_empty() {
                 continue;
@@ -501,7 +501,7 @@ impl Locator {
             && match self.reversal().connected_to(node) {
                 Some(process) => process == found.process,
                 None => {
-                    !self.links.liveness().is_responding(node)
+                    !self.links.peers().is_responding(node)
                         && !self.is_connected_at_new_address(node)
                 }
             };

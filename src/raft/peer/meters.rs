@@ -1,17 +1,15 @@
-//! Measurements for each peer, across all its connections.
+//! The table of peers. Each has its metrics and its [state](super::state), across all its connections.
 
-use super::link_health::{LinkHealth, LinkState};
-use super::probe_history::ProbeHistory;
-use super::round_trip::RoundTrip;
+use super::state::{LastProbe, PeerState};
 use crate::snapshot::transfer_meter::TransferMeter;
 use parking_lot::Mutex;
 use quorate_base::env::Traffic;
 use quorate_base::telemetry::metrics::{Buckets, Counter, Durations, Gauge};
 use quorate_base::types::NodeId;
-use quorate_proto::peer::{LinkCondition, MemberReport, Position};
+use quorate_proto::peer::hello_response::Disk;
+use quorate_proto::peer::{HelloResponse, LinkCondition, MemberReport};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,27 +30,11 @@ pub struct PeerMeter {
     pub heartbeat_failures: Counter,
     pub snapshots_sent: TransferMeter,
     pub snapshots_received: TransferMeter,
-    is_active: AtomicBool,
-    last_probe: Mutex<Option<LastProbe>>,
-    probes: Mutex<ProbeHistory>,
-    round_trip: Mutex<RoundTrip>,
-    /// The peer's last report, and when it arrived.
-    report: Mutex<Option<(MemberReport, Instant)>>,
-    /// The connections that are kept open.
-    kept: Mutex<Vec<Weak<LinkHealth>>>,
-}
-
-/// The result of the last probe of a peer.
-#[derive(Clone, Copy, Debug)]
-pub struct LastProbe {
-    /// `None` if the peer did not respond to the last probe.
-    pub round_trip: Option<Duration>,
-    /// The position of the peer's last log entry. Quorate's first release doesn't report it.
-    pub last_log: Option<Position>,
+    pub(super) state: Mutex<PeerState>,
 }
 
 impl PeerMeter {
-    fn new() -> Self {
+    fn new(gap: Duration) -> Self {
         Self {
             traffic: Arc::default(),
             round_trips: Durations::new(ROUND_TRIP_BUCKETS),
@@ -60,118 +42,121 @@ impl PeerMeter {
             heartbeat_failures: Counter::new(),
             snapshots_sent: TransferMeter::default(),
             snapshots_received: TransferMeter::default(),
-            is_active: AtomicBool::new(false),
-            last_probe: Mutex::default(),
-            probes: Mutex::default(),
-            round_trip: Mutex::default(),
-            report: Mutex::default(),
-            kept: Mutex::default(),
+            state: Mutex::new(PeerState::new(gap)),
         }
     }
 
     /// The round-trip estimate that timeouts are based on.
     pub fn round_trip(&self) -> Duration {
-        self.round_trip.lock().estimate(Instant::now())
-    }
-
-    pub(super) fn record_round_trip(&self, sample: Duration) {
-        self.round_trip.lock().record(sample, Instant::now());
+        self.state.lock().round_trip.estimate(Instant::now())
     }
 
     pub(crate) fn report(&self, age_max: Duration) -> Option<MemberReport> {
-        let last = self.report.lock();
-        let (report, arrived) = last.as_ref()?;
-        (arrived.elapsed() <= age_max).then(|| report.clone())
-    }
-
-    pub(super) fn record_report(&self, report: Option<MemberReport>) {
-        *self.report.lock() = report.map(|report| (report, Instant::now()));
-    }
-
-    /// From now on this connection counts for [`Self::is_reachable`].
-    pub(super) fn include(&self, connection: &Arc<LinkHealth>) {
-        let mut kept = self.kept.lock();
-        kept.retain(|health| health.strong_count() > 0);
-        kept.push(Arc::downgrade(connection));
+        self.state.lock().report(age_max, Instant::now())
     }
 
     /// Whether all connections that are kept open work.
     pub fn is_reachable(&self) -> bool {
-        let kept = self.kept.lock();
-        let mut kept = kept.iter().filter_map(Weak::upgrade);
-        kept.all(|health| health.get() == LinkState::Working)
+        self.state.lock().is_reachable()
     }
 
     /// Whether the peer responded to the last probe.
     pub fn is_active(&self) -> bool {
-        self.is_active.load(Ordering::Relaxed)
+        self.last_probe().is_some_and(|it| it.round_trip.is_some())
     }
 
     /// `None` until the peer's first response.
     pub fn last_probe(&self) -> Option<LastProbe> {
-        *self.last_probe.lock()
+        self.state.lock().last_probe
     }
 
-    /// Records a response to a probe.
-    pub(super) fn answered(&self, round_trip: Duration, last_log: Option<Position>) {
-        self.record_probe(match self.is_reachable() {
-            true => Ok(round_trip),
-            false => Err("only some of the connections work"),
-        });
-        self.round_trips.observe(round_trip);
-        self.record_round_trip(round_trip);
-        self.is_active.store(true, Ordering::Relaxed);
-        *self.last_probe.lock() = Some(LastProbe {
-            round_trip: Some(round_trip),
-            last_log,
-        });
-    }
-
-    fn record_probe(&self, outcome: Result<Duration, &str>) {
-        let received = self.traffic.received();
-        self.probes.lock().record(outcome, received, Instant::now());
+    pub(super) fn record_probe(&self, answer: &Result<HelloResponse, String>, took: Duration) {
+        let (mut state, received) = (self.state.lock(), self.traffic.received());
+        match answer {
+            Ok(answer) => {
+                self.round_trips.observe(took);
+                state.probe_answered(answer, took, received, Instant::now());
+            }
+            Err(why) => {
+                self.send_failures.increment();
+                state.probe_failed(why, received, Instant::now());
+            }
+        }
     }
 
     /// Records whether only reversed connections reach the peer. Returns true if that has just begun.
     pub(super) fn note_port(&self, is_closed: bool) -> bool {
-        self.probes.lock().note_port(is_closed, Instant::now())
+        self.state
+            .lock()
+            .probes
+            .note_port(is_closed, Instant::now())
     }
 
     /// What is wrong with the link to `peer`, if anything.
     pub fn link_condition(&self, peer: NodeId, heartbeat: Duration) -> Option<LinkCondition> {
-        let mut condition = self.probes.lock().condition(heartbeat, Instant::now());
+        let state = self.state.lock();
+        let mut condition = state.probes.condition(heartbeat, Instant::now());
         // A connection notices a failure before the next probe does.
-        if !self.is_reachable() {
+        if !state.is_reachable() {
             condition.failing_ms.get_or_insert(0);
         }
         (condition != LinkCondition::default()).then_some(LinkCondition { peer, ..condition })
     }
-
-    pub(super) fn was_silent(&self, why: &str) {
-        self.record_probe(Err(why));
-        self.send_failures.increment();
-        self.is_active.store(false, Ordering::Relaxed);
-        if let Some(last_probe) = &mut *self.last_probe.lock() {
-            last_probe.round_trip = None;
-        }
-    }
 }
 
-/// The meters for every peer that this member has ever connected to. Cheap to clone.
+/// Every peer that this member has ever connected to. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct PeerMeters {
+pub struct PeerTable {
     known: Arc<Mutex<BTreeMap<NodeId, Arc<PeerMeter>>>>,
+    /// The silence after which a peer counts as not responding.
+    gap: Duration,
     /// Batches that peers have forwarded to this member and that still await a response.
     pub forwarded: Arc<Gauge>,
 }
 
-impl PeerMeters {
+impl PeerTable {
+    pub(super) fn new(gap: Duration) -> Self {
+        Self {
+            gap,
+            ..Self::default()
+        }
+    }
+
     pub fn of(&self, node: NodeId) -> Arc<PeerMeter> {
         let mut known = self.known.lock();
         let meter = known
             .entry(node)
-            .or_insert_with(|| Arc::new(PeerMeter::new()));
+            .or_insert_with(|| Arc::new(PeerMeter::new(self.gap)));
         meter.clone()
+    }
+
+    /// Unlike [`Self::of`], this doesn't add an unknown ID to the metrics.
+    fn read<T: Default>(&self, node: NodeId, read: fn(&PeerState, Instant) -> T) -> T {
+        let known = self.known.lock();
+        known
+            .get(&node)
+            .map_or_else(T::default, |it| read(&it.state.lock(), Instant::now()))
+    }
+
+    pub fn is_responding(&self, node: NodeId) -> bool {
+        self.read(node, PeerState::is_responding)
+    }
+
+    /// How long a peer has been connected; `None` if it is not.
+    pub fn connected_for(&self, node: NodeId) -> Option<Duration> {
+        self.read(node, PeerState::connected_for)
+    }
+
+    /// Whether a peer is connected and has disk space for new entries.
+    pub fn has_disk_space(&self, node: NodeId) -> bool {
+        self.read(node, |it, now| {
+            it.connected_for(now).is_some() && it.disk() == Some(Disk::HasRoom)
+        })
+    }
+
+    /// Whether a peer is on standby: it accepts no entries because its disk is full.
+    pub(super) fn is_on_standby(&self, node: NodeId) -> bool {
+        self.read(node, |it, _| it.disk() == Some(Disk::StandsBy))
     }
 
     /// Sorted by ID.

@@ -18,7 +18,8 @@
 //! [`address_book`] knows where to dial, [`dialler`] dials, and [`locator`] finds members that have moved.
 //! [`reversal`] gets connections from peers that can't be dialed.
 //! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
-//! [`meters`], [`liveness`], [`prober`], [`probe_history`] and [`round_trip`] measure, and [`link_times`] derives the timeouts.
+//! [`state`] is the record of one peer, and [`meters`] is the table of all. [`prober`], [`probe_history`] and [`round_trip`] measure,
+//! and [`link_times`] derives the timeouts.
 
 pub(super) mod address_book;
 pub(super) mod append;
@@ -32,7 +33,6 @@ mod levels;
 mod link_health;
 pub(super) mod link_times;
 pub(super) mod links;
-pub(super) mod liveness;
 pub(super) mod locator;
 pub(super) mod members;
 pub(super) mod meters;
@@ -46,5 +46,6 @@ pub(super) mod reply_rule;
 pub(super) mod reversal;
 mod round_trip;
 pub(super) mod service;
+mod state;
 pub(super) mod survey;
 mod watchdog;

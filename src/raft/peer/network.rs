@@ -158,7 +158,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let links = self
             .links()
             .map_err(|error| StreamingError::Unreachable(Unreachable::from_string(error)))?;
-        if self.links.liveness().is_on_standby(self.node) {
+        if self.links.peers().is_on_standby(self.node) {
             let full = Unreachable::from_string("the member has no disk space for a snapshot");
             return Err(StreamingError::Unreachable(full));
         }

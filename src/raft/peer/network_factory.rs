@@ -62,7 +62,7 @@ impl PeerNetworks {
             node: target,
             member: member.clone(),
             links: self.links.clone(),
-            meter: self.links.meters().of(target),
+            meter: self.links.peers().of(target),
             election: self.election.clone(),
             applied: self.applied.clone(),
             heartbeat,

@@ -1,5 +1,5 @@
 //! Periodically calls every other member, on leaders and followers alike. The probes measure the round trip, update
-//! [`super::liveness`], and log when a member stops or resumes responding.
+//! [`super::state`], and log when a member stops or resumes responding.
 
 use super::links::Links;
 use super::locator::Locator;
@@ -40,9 +40,8 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             if node == links.me().node || !awaited.insert(node) {
                 continue;
             }
-            let meter = links.meters().of(node);
+            let meter = links.peers().of(node);
             let peer = links.to(node, member);
-            let liveness = links.liveness().clone();
             let (consensus, locator) = (consensus.clone(), locator.clone());
             probes.spawn(async move {
                 let answer = async {
@@ -58,14 +57,9 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
                     seen.into_result()
                 };
                 let (answer, round_trip) = timed(answer).await;
-                match &answer {
-                    Ok(answer) => {
-                        meter.answered(round_trip, answer.last_log);
-                        meter.record_report(answer.report.clone());
-                        liveness.record_hello(node, answer);
-                        locator.record_probe(node, answer);
-                    }
-                    Err(why) => meter.was_silent(why),
+                meter.record_probe(&answer, round_trip);
+                if let Ok(answer) = &answer {
+                    locator.record_probe(node, answer);
                 }
                 (node, answer.err(), round_trip)
             });

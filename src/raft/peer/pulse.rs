@@ -97,7 +97,7 @@ impl Links {
             kept.retain(|node, (links, _)| peers.get(node).is_some_and(|now| now.is(links)));
             for (node, links) in peers {
                 kept.entry(node).or_insert_with(|| {
-                    let meter = self.meters().of(node);
+                    let meter = self.peers().of(node);
                     let keep = |lane: &Lane| {
                         let reversal = self.is_main(*lane).then(|| self.reversal().clone());
                         keep_open(links.clone(), *lane, meter.clone(), reversal)
@@ -118,7 +118,7 @@ async fn keep_open(
     reversal: Option<Reversal>,
 ) {
     let offers_reversal = reversal.is_some();
-    meter.include(links.health(lane));
+    meter.state.lock().include(links.health(lane));
     let mut client = links.client(lane);
     loop {
         let (begun, received) = (Instant::now(), meter.traffic.received());

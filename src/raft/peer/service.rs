@@ -11,7 +11,7 @@ use super::inspect::InspectSource;
 use super::links::PEER_MESSAGE_BYTES_MAX;
 use super::locator::Locator;
 use super::members::{self, MembershipHandler};
-use super::meters::PeerMeters;
+use super::meters::PeerTable;
 use super::pulse;
 use crate::Member;
 use crate::consensus::facade::Consensus;
@@ -36,6 +36,7 @@ use quorate_proto::peer::peer_server::{Peer, PeerServer};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
@@ -73,7 +74,7 @@ struct Shared {
     stored_end: OnceLock<Position>,
     receiver: SnapshotReceiver,
     donor: Donor,
-    meters: PeerMeters,
+    meters: PeerTable,
     forwards: Semaphore,
     /// The queue to the task that proposes batches.
     forward_calls: OnceLock<mpsc::Sender<ForwardCall>>,
@@ -92,7 +93,7 @@ impl PeerService {
         pins: Pins,
         locator: Locator,
         snapshots: Snapshots,
-        meters: PeerMeters,
+        meters: PeerTable,
         inspector: Worker,
         fatal: mpsc::Sender<FatalError>,
     ) -> Self {
@@ -386,7 +387,11 @@ impl Peer for PeerService {
             consensus.election().note_leader_applied(report.applied);
             if let Some(millis) = report.round_trip_ms {
                 let meter = self.shared.meters.of(caller.node);
-                meter.record_round_trip(Duration::from_millis(millis.into()));
+                meter
+                    .state
+                    .lock()
+                    .round_trip
+                    .record(Duration::from_millis(millis.into()), Instant::now());
             }
         }
         let answer = heartbeat::answer(consensus, request, purpose).await?;

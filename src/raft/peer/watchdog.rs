@@ -6,11 +6,9 @@
 
 use super::link_health::{LinkHealth, LinkState};
 use super::link_times::LinkTimes;
-use super::liveness::PeerLiveness;
 use super::meters::PeerMeter;
 use crate::stopwatch::LATENESS_MAX;
 use quorate_base::mark::reached;
-use quorate_base::types::NodeId;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,8 +30,8 @@ pub(super) struct Watchdog<S> {
     waits_for_paused_peer: bool,
     /// The bytes from the peer on all connections at the last check, and for how many checks in a row they have grown.
     peer_traffic: (u64, u32),
-    /// Notified if the peer closes the connection. A timeout at this end doesn't prove that the peer is gone.
-    liveness: Option<(PeerLiveness, NodeId)>,
+    /// Whether the peer counts as gone if it closes this connection. A timeout at this end proves no such thing.
+    is_main: bool,
     last_read: Instant,
     /// Not reset by reads, which are far more frequent than its checks.
     timer: Pin<Box<Sleep>>,
@@ -46,7 +44,7 @@ impl<S> Watchdog<S> {
         meter: Arc<PeerMeter>,
         health: Arc<LinkHealth>,
         waits_for_paused_peer: bool,
-        liveness: Option<(PeerLiveness, NodeId)>,
+        is_main: bool,
     ) -> Self {
         Self {
             stream,
@@ -54,7 +52,7 @@ impl<S> Watchdog<S> {
             meter,
             health,
             waits_for_paused_peer,
-            liveness,
+            is_main,
             peer_traffic: (0, 0),
             last_read: Instant::now(),
             timer: Box::pin(sleep(times.keep_alive_interval)),
@@ -120,8 +118,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watchdog<S> {
             self.health.set(LinkState::Working);
         } else if read.is_err() || buffer.remaining() > 0 {
             self.health.set(LinkState::Down);
-            if let Some((liveness, node)) = self.liveness.take() {
-                liveness.hung_up(node);
+            if std::mem::take(&mut self.is_main) {
+                self.meter.state.lock().hung_up();
             }
         }
         Poll::Ready(read)
@@ -161,7 +159,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watchdog<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::peer::meters::PeerMeters;
+    use crate::peer::meters::PeerTable;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
     use tokio::time::{advance, timeout};
 
@@ -172,9 +170,9 @@ mod tests {
     fn connection() -> (Watchdog<DuplexStream>, DuplexStream) {
         let (near, far) = tokio::io::duplex(64);
         let times = LinkTimes::from_election_timeout(ms(300));
-        let meter = PeerMeters::default().of(2);
+        let meter = PeerTable::default().of(2);
         (
-            Watchdog::new(near, times, meter, Arc::default(), false, None),
+            Watchdog::new(near, times, meter, Arc::default(), false, false),
             far,
         )
     }
@@ -200,24 +198,29 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_connection_that_the_peer_closes_counts_as_a_disconnect() {
-        let liveness = PeerLiveness::new(Duration::ZERO);
-        liveness.answered(2);
+        let peers = PeerTable::default();
+        peers.of(2).state.lock().answered(Instant::now());
         let (mut timed_out, _far) = connection();
-        timed_out.liveness = Some((liveness.clone(), 2));
+        (timed_out.meter, timed_out.is_main) = (peers.of(2), true);
         assert!(!stays_open(&mut timed_out, ms(2000)).await);
         drop(timed_out);
-        assert!(liveness.connected_for(2).is_some());
+        assert!(peers.connected_for(2).is_some());
         let (mut closed, far) = connection();
-        closed.liveness = Some((liveness.clone(), 2));
+        (closed.meter, closed.is_main) = (peers.of(2), true);
         drop(far);
         assert!(!stays_open(&mut closed, ms(1)).await);
-        assert_eq!(liveness.connected_for(2), None);
+        assert_eq!(peers.connected_for(2), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn watchdog_waits_longer_for_a_peer_with_a_long_round_trip() {
         let (mut near, _far) = connection();
-        (0..4).for_each(|_| near.meter.record_round_trip(ms(400)));
+        (0..4).for_each(|_| {
+            near.meter
+                .state
+                .lock()
+                .measured(ms(400), None, Instant::now())
+        });
         assert!(stays_open(&mut near, ms(5000)).await);
         assert!(!stays_open(&mut near, ms(1000)).await);
     }

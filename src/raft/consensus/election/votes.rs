@@ -30,7 +30,7 @@ impl Consensus {
             return Some(response);
         }
         let (me, candidate) = (self.links().me().node, request.vote.leader_id.voted_for);
-        let round_trip = self.links().meters().of(candidate).round_trip();
+        let round_trip = self.links().peers().of(candidate).round_trip();
         let (mut timer, now) = (self.election().timer.lock(), Instant::now());
         if timer.is_saving_vote() {
             return None;

@@ -22,6 +22,7 @@ use quorate_proto::peer;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 
@@ -83,8 +84,10 @@ impl PeerNetwork {
         let response = response.map_err(unreachable)?.map_err(unreachable)?;
         let mut response = response.into_inner();
         self.round_trip = Some(round_trip);
-        self.meter.record_round_trip(round_trip);
-        self.meter.record_report(response.report.take());
+        let (state, now) = (&self.meter.state, Instant::now());
+        state
+            .lock()
+            .measured(round_trip, response.report.take(), now);
         let answer = wire::answer_from_proto(&response).map_err(unreachable)?;
         if is_first && matches!(answer, Err(AppendError::Conflict { .. })) {
             return Err(unreachable(
@@ -93,7 +96,7 @@ impl PeerNetwork {
         }
         let checked = self.acknowledged.answered(&vote, &answer);
         checked.map_err(unreachable)?;
-        self.links.liveness().answered(self.node);
+        state.lock().answered(now);
         Ok(answer)
     }
 
@@ -106,7 +109,7 @@ impl PeerNetwork {
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
-        if self.links.liveness().is_on_standby(self.node) {
+        if self.links.peers().is_on_standby(self.node) {
             return Err(unreachable(format!(
                 "member {:x} is out of disk space",
                 self.node

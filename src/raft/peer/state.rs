@@ -1,0 +1,168 @@
+//! The one record of what this member knows about a peer. Heartbeats, probes and connections write to it. No I/O.
+//!
+//! | a peer is | if |
+//! |---|---|
+//! | responding | it has answered a heartbeat or a probe within about a second |
+//! | connected | it has answered within five seconds, and hasn't closed its connection since |
+//! | reachable | all connections that are kept open to it work |
+//!
+//! Every member probes all others every second ([`super::prober`]), so a new leader knows as much as its predecessor
+//! did. A short silence doesn't count as a disconnect, because the peer might just be paused or busy.
+
+use super::link_health::{LinkHealth, LinkState};
+use super::probe_history::ProbeHistory;
+use super::round_trip::RoundTrip;
+use quorate_proto::peer::hello_response::Disk;
+use quorate_proto::peer::{HelloResponse, MemberReport, Position};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A longer silence counts as a lost connection, as in etcd (`DefaultConnReadTimeout`).
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(super) struct PeerState {
+    /// A peer that is silent for longer counts as not responding. Long enough for a loaded machine to miss several
+    /// heartbeats.
+    gap: Duration,
+    contact: Option<Contact>,
+    /// The peer's last report, and when it arrived.
+    report: Option<(MemberReport, Instant)>,
+    kept_open: Vec<Weak<LinkHealth>>,
+    pub(super) last_probe: Option<LastProbe>,
+    pub(super) probes: ProbeHistory,
+    pub(super) round_trip: RoundTrip,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Contact {
+    since: Instant,
+    last: Instant,
+    /// The disk state that the peer last reported. The first release never reports a full disk.
+    disk: Disk,
+}
+
+/// The result of the last probe of a peer.
+#[derive(Clone, Copy, Debug)]
+pub struct LastProbe {
+    /// `None` if the peer did not respond to the last probe.
+    pub round_trip: Option<Duration>,
+    /// The position of the peer's last log entry. Quorate's first release doesn't report it.
+    pub last_log: Option<Position>,
+}
+
+impl PeerState {
+    pub(super) fn new(gap: Duration) -> Self {
+        Self {
+            gap: gap.max(Duration::from_secs(1)),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn answered(&mut self, now: Instant) {
+        self.contact = Some(Contact {
+            since: now - self.connected_for(now).unwrap_or_default(),
+            last: now,
+            disk: self.disk().unwrap_or(Disk::HasRoom),
+        });
+    }
+
+    pub(super) fn hung_up(&mut self) {
+        self.contact = None;
+    }
+
+    /// Records the time and the report of a response.
+    pub(super) fn measured(
+        &mut self,
+        round_trip: Duration,
+        report: Option<MemberReport>,
+        now: Instant,
+    ) {
+        self.round_trip.record(round_trip, now);
+        self.report = report.map(|it| (it, now));
+    }
+
+    /// `received` counts the bytes from the peer so far, on all connections.
+    pub(super) fn probe_answered(
+        &mut self,
+        answer: &HelloResponse,
+        round_trip: Duration,
+        received: u64,
+        now: Instant,
+    ) {
+        let outcome = self
+            .is_reachable()
+            .then_some(round_trip)
+            .ok_or("only some of the connections work");
+        self.probes.record(outcome, received, now);
+        self.last_probe = Some(LastProbe {
+            round_trip: Some(round_trip),
+            last_log: answer.last_log,
+        });
+        self.measured(round_trip, answer.report.clone(), now);
+        self.answered(now);
+        if let Some(contact) = &mut self.contact {
+            contact.disk = answer.disk();
+        }
+    }
+
+    pub(super) fn probe_failed(&mut self, why: &str, received: u64, now: Instant) {
+        self.probes.record(Err(why), received, now);
+        if let Some(last_probe) = &mut self.last_probe {
+            last_probe.round_trip = None;
+        }
+    }
+
+    /// From now on this connection counts for [`Self::is_reachable`].
+    pub(super) fn include(&mut self, connection: &Arc<LinkHealth>) {
+        self.kept_open.retain(|health| health.strong_count() > 0);
+        self.kept_open.push(Arc::downgrade(connection));
+    }
+
+    pub(super) fn is_responding(&self, now: Instant) -> bool {
+        self.contact.is_some_and(|it| now - it.last <= self.gap)
+    }
+
+    pub(super) fn connected_for(&self, now: Instant) -> Option<Duration> {
+        let contact = self.contact?;
+        (now - contact.last <= SILENCE_MAX.max(self.gap)).then(|| now - contact.since)
+    }
+
+    pub(super) fn is_reachable(&self) -> bool {
+        let mut kept = self.kept_open.iter().filter_map(Weak::upgrade);
+        kept.all(|health| health.get() == LinkState::Working)
+    }
+
+    pub(super) fn disk(&self) -> Option<Disk> {
+        self.contact.map(|it| it.disk)
+    }
+
+    pub(super) fn report(&self, age_max: Duration, now: Instant) -> Option<MemberReport> {
+        let (report, arrived) = self.report.as_ref()?;
+        (now - *arrived <= age_max).then(|| report.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_silence_counts_as_a_disconnect_but_a_pause_does_not() {
+        let mut state = PeerState::new(Duration::from_millis(600));
+        let begun = Instant::now();
+        let at = |tenths: u32| begun + Duration::from_millis(100) * tenths;
+        let seconds = |tenths: u32| Some(Duration::from_millis(100) * tenths);
+        assert_eq!(state.connected_for(at(0)), None);
+        (0..60).for_each(|tenths| state.answered(at(tenths)));
+        assert_eq!(state.connected_for(at(60)), seconds(60));
+        // The peer was paused for 4.9 s.
+        assert_eq!(state.connected_for(at(108)), seconds(108));
+        state.answered(at(108));
+        assert_eq!(state.connected_for(at(109)), seconds(109));
+        assert_eq!(state.connected_for(at(159)), None);
+        state.answered(at(159));
+        assert_eq!(state.connected_for(at(159)), seconds(0));
+    }
+}
