@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
 //! | [`deployment`] | what differs between pods and members that are run by hand |
-//! | [`fair_queue`] [`pacing`] | equal shares by user, address and connection; slowing a flood down |
+//! | [`pacing`] | slowing a flood down |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
 //! | [`availability`] | whether this member can serve its clients, and the refusal if not |
@@ -46,7 +46,6 @@ mod barrier;
 mod conflict;
 mod deployment;
 mod error;
-mod fair_queue;
 mod handle;
 mod inspection;
 mod leases;

@@ -8,6 +8,7 @@
 
 mod allowance;
 mod budget;
+pub mod fair_lock;
 mod pools;
 #[cfg(test)]
 mod tests;

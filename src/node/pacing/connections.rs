@@ -1,6 +1,6 @@
 //! Tells quiet connections from busy ones, and notices when a quiet one is delayed.
 
-use crate::fair_queue::QUANTUM;
+use quorate_base::fair_queue::QUANTUM;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;

@@ -3,7 +3,7 @@
 use super::batch::IfCutOff;
 use super::command_size::is_urgent;
 use crate::NodeError;
-use crate::fair_queue::{FairQueue, Flow, PROTECTED};
+use quorate_base::fair_queue::{FairQueue, Flow, PROTECTED};
 use quorate_store::state_machine::{Caller, Command, Reply};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;

@@ -2,9 +2,9 @@
 
 use super::backlog::{Backlog, Proposal};
 use super::batch::Batch;
-use crate::fair_queue::{FairQueue, QUANTUM};
 use crate::pacing::Pacing;
 use parking_lot::Mutex;
+use quorate_base::fair_queue::{FairQueue, QUANTUM};
 use quorate_raft::{FORWARDS_MAX, ForwardCall};
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -1,14 +1,14 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
 use super::delete_space::DeleteSpace;
-use super::fair_lock::FairLock;
 use super::queue::{LIST_COST, ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
-use crate::fair_queue::flow;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Disk, Threads, Worker};
+use quorate_base::fair_queue::flow;
+use quorate_base::memory::fair_lock::FairLock;
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;

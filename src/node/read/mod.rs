@@ -9,7 +9,7 @@
 //! | [`ranges`] | ranges and read-only transactions |
 //! | [`read_cost`] | which reads are short |
 //! | [`queue`] | long reads wait for the readers' thread |
-//! | [`turn`] [`fair_lock`] | large reads wait for memory, and clients take turns |
+//! | [`turn`] | large reads wait for memory, and clients take turns |
 //! | [`reply_size`] | so do writes that return large values |
 //! | [`write_size`] | writes that can never fit are rejected |
 //! | [`delete_space`] | deletes share the last free space of a full disk |
@@ -21,7 +21,6 @@
 mod api;
 mod backup;
 mod delete_space;
-mod fair_lock;
 mod hashing;
 mod insight;
 mod queue;

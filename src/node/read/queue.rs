@@ -8,11 +8,11 @@
 //! A flood of lists can also take the processors from a quiet client's writes. The thread then rests between its lists.
 
 use crate::NodeError;
-use crate::fair_queue::{FairQueue, Flow, QUANTUM};
 use crate::pacing::Pacing;
 use parking_lot::{Condvar, Mutex};
 use quorate_base::env::Worker;
 use quorate_base::env::threads::time_waited_for_cpu;
+use quorate_base::fair_queue::{FairQueue, Flow, QUANTUM};
 use quorate_base::telemetry::metrics::Counter;
 use std::collections::BTreeMap;
 use std::pin::pin;

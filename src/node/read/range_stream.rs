@@ -3,7 +3,7 @@
 use super::api::{Reads, read_error};
 use super::queue::PAGE_COST;
 use crate::NodeError;
-use crate::fair_queue::{Flow, flow};
+use quorate_base::fair_queue::{Flow, flow};
 use quorate_base::memory::{Pool, Reservation};
 use quorate_base::types::{KeyRange, RangeQuery, Revision};
 use quorate_store::mvcc::{HeldView, Piece, Pieces, RequestError, Store};

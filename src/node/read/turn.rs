@@ -7,7 +7,7 @@
 use super::api::Reads;
 use super::queue::{LIST_COST, Wait};
 use crate::NodeError;
-use crate::fair_queue::flow;
+use quorate_base::fair_queue::flow;
 use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
 use quorate_store::mvcc::{RequestError, Store};
 use std::sync::Arc;

@@ -8,20 +8,20 @@ use std::collections::{BTreeMap, VecDeque};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The cost that a flow can spend in one turn.
-pub(super) const QUANTUM: usize = 32 << 10;
+pub const QUANTUM: usize = 32 << 10;
 /// The flow whose items are never shed.
-pub(super) const PROTECTED: u64 = u64::MAX;
+pub const PROTECTED: u64 = u64::MAX;
 
 /// A user, an address and a connection.
-pub(super) type Flow = [u64; 3];
+pub type Flow = [u64; 3];
 
-pub(super) fn flow(user: &str, remote: &str) -> Flow {
+pub fn flow(user: &str, remote: &str) -> Flow {
     let address = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
     // The shift keeps clients out of the protected flow.
     [user, address, remote].map(|it| xxh3_64(it.as_bytes()) >> 1)
 }
 
-pub(super) struct FairQueue<T> {
+pub struct FairQueue<T> {
     /// Only the innermost flows have items, each with its cost.
     items: VecDeque<(usize, T)>,
     /// Each is in one of the two rounds, and none is empty.
@@ -52,27 +52,31 @@ impl<T> Default for FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    pub(super) fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.len
     }
 
-    pub(super) fn cost(&self) -> usize {
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    pub fn cost(&self) -> usize {
         self.cost
     }
 
     /// Whether the flow at `path` has any items.
-    pub(super) fn contains(&self, path: &[u64]) -> bool {
+    pub fn contains(&self, path: &[u64]) -> bool {
         path.iter()
             .try_fold(self, |queue, id| queue.flows.get(id))
             .is_some()
     }
 
-    pub(super) fn has_several_in_each_flow(&self) -> bool {
+    pub fn has_several_in_each_flow(&self) -> bool {
         self.len > 1 && self.flows.values().all(Self::has_several_in_each_flow)
     }
 
     /// `path` names the flow, outermost first. No path can be the start of a longer one.
-    pub(super) fn push(&mut self, path: &[u64], cost: usize, item: T) {
+    pub fn push(&mut self, path: &[u64], cost: usize, item: T) {
         (self.cost, self.len) = (self.cost + cost, self.len + 1);
         let Some((id, inner)) = path.split_first() else {
             return self.items.push_back((cost, item));
@@ -91,11 +95,11 @@ impl<T> FairQueue<T> {
     }
 
     /// Takes the next item and its cost, unless that exceeds `cost_max`.
-    pub(super) fn pop(&mut self, cost_max: usize) -> Option<(usize, T)> {
+    pub fn pop(&mut self, cost_max: usize) -> Option<(usize, T)> {
         self.pop_if(&|cost, _| cost <= cost_max)
     }
 
-    pub(super) fn pop_if(&mut self, fits: &impl Fn(usize, &T) -> bool) -> Option<(usize, T)> {
+    pub fn pop_if(&mut self, fits: &impl Fn(usize, &T) -> bool) -> Option<(usize, T)> {
         let (cost, item) = match self.items.front() {
             Some((cost, item)) if !fits(*cost, item) => return None,
             Some(_) => self.items.pop_front()?,
@@ -143,7 +147,7 @@ impl<T> FairQueue<T> {
     }
 
     /// Adds a cost that was unknown when the item was queued. Only flows that still have items pay it.
-    pub(super) fn charge(&mut self, path: &[u64], cost: usize) {
+    pub fn charge(&mut self, path: &[u64], cost: usize) {
         if let Some((id, inner)) = path.split_first()
             && let Some(flow) = self.flows.get_mut(id)
         {
@@ -153,12 +157,12 @@ impl<T> FairQueue<T> {
     }
 
     /// The `size` without the protected flow.
-    pub(super) fn sheddable(&self, size: fn(&Self) -> usize) -> usize {
+    pub fn sheddable(&self, size: fn(&Self) -> usize) -> usize {
         size(self) - self.flows.get(&PROTECTED).map_or(0, size)
     }
 
     /// Takes the newest item of a flow that has at least an even share by `size`. Prefers the flow at `path`.
-    pub(super) fn shed(&mut self, path: &[u64], size: fn(&Self) -> usize) -> Option<(usize, T)> {
+    pub fn shed(&mut self, path: &[u64], size: fn(&Self) -> usize) -> Option<(usize, T)> {
         let (cost, item) = match path.split_first() {
             None => self.items.pop_back()?,
             Some((preferred, inner)) => {
