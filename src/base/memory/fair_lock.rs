@@ -1,25 +1,25 @@
 //! A lock that clients get in the order of a [`FairQueue`].
 
-use crate::fair_queue::{FairQueue, Flow};
+use crate::fair_queue::FairQueue;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// More than the reads that can wait, because canceled ones stay queued until their turn.
+/// More than the calls that can wait, because canceled ones stay queued until their turn.
 const WAITERS_MAX: usize = 32_768;
 
 /// `None` while the lock is free.
 type Waiters = Arc<Mutex<Option<FairQueue<oneshot::Sender<Turn>>>>>;
 
 #[derive(Default)]
-pub struct FairLock(Waiters);
+pub(super) struct FairLock(Waiters);
 
 /// Passes the lock on when it is dropped, even if its waiter never received it.
-pub struct Turn(Option<Waiters>);
+pub(super) struct Turn(Option<Waiters>);
 
 impl FairLock {
     /// The lock only orders its callers and protects no data, so a caller goes ahead if the queue is full.
-    pub async fn lock(&self, flow: Flow, cost: usize) -> Turn {
+    pub(super) async fn lock(&self, flow: impl AsRef<[u64]>, cost: usize) -> Turn {
         let (sender, turn) = oneshot::channel();
         {
             let mut state = self.0.lock();
@@ -30,7 +30,7 @@ impl FairLock {
             if waiters.len() >= WAITERS_MAX {
                 return Turn(None);
             }
-            waiters.push(&flow, cost, sender);
+            waiters.push(flow.as_ref(), cost, sender);
         }
         turn.await.unwrap_or_else(|_| Turn(None))
     }

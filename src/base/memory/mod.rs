@@ -8,11 +8,11 @@
 
 mod allowance;
 mod budget;
-pub mod fair_lock;
+mod fair_lock;
 mod pools;
 #[cfg(test)]
 mod tests;
 
 pub use allowance::Allowance;
 pub use budget::{Budget, Pool, SMALL_BYTES, WAITING_REQUESTS_MAX};
-pub use pools::{Level, Memory, Reservation};
+pub use pools::{Level, Memory, Place, Reservation, Waiter};

@@ -1,12 +1,34 @@
 //! Counts the memory of messages in flight, and makes large ones wait their turn.
+//!
+//! Each pool has one waiting line, in which clients get equal shares. So nobody waits behind hundreds of calls of one
+//! stalled client.
 
+use super::fair_lock::{FairLock, Turn};
 use super::{Budget, Pool, SMALL_BYTES};
+use crate::fair_queue::{Flow, QUANTUM};
 use crate::mark::reached;
 use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Notify, watch};
+
+/// All lists count the same in their line, because a list's size is unknown until it is first.
+const LIST_COST: usize = 2 * QUANTUM;
+
+/// The client whose share a wait counts toward. Those with the default value go in their order of arrival.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Waiter {
+    pub flow: Flow,
+    /// Tells apart the connections that have the same address, as on a Unix socket.
+    pub connection: u64,
+}
+
+/// The first place in a pool's line. The next waiter gets it when this is dropped.
+pub struct Place {
+    pool: Pool,
+    _turn: Turn,
+}
 
 pub struct Memory {
     /// `usize::MAX` if there is none.
@@ -25,8 +47,8 @@ struct State {
     /// The part of that in messages which are too small to wait.
     small: AtomicUsize,
     waiting: Gauge,
-    /// Held by the first waiter. The lock is fair, so it orders the others.
-    turn: Mutex<()>,
+    /// Held by the first waiter.
+    line: FairLock,
     freed: Notify,
 }
 
@@ -89,8 +111,31 @@ impl Memory {
         }
     }
 
+    /// Waits for the first place among the lists, without knowing how much memory this one needs.
+    pub async fn first_list(&self, waiter: Waiter) -> Place {
+        let _waiting = self.count_waiter(Pool::Lists);
+        self.first_place(Pool::Lists, waiter, 0).await
+    }
+
+    async fn first_place(&self, pool: Pool, waiter: Waiter, bytes: usize) -> Place {
+        let [user, address, remote] = waiter.flow;
+        let cost = if pool == Pool::Lists {
+            LIST_COST
+        } else {
+            bytes
+        };
+        let turn = self
+            .state(pool)
+            .line
+            .lock([user, address, remote, waiter.connection], cost);
+        Place {
+            pool,
+            _turn: turn.await,
+        }
+    }
+
     /// Counts a waiter until the result is dropped. Meanwhile, newcomers can't take memory from the pool.
-    pub fn count_waiter(&self, pool: Pool) -> GaugeGuard<'_> {
+    fn count_waiter(&self, pool: Pool) -> GaugeGuard<'_> {
         let waiting = self.state(pool).waiting.raised();
         self.became_short.notify_waiters();
         waiting
@@ -174,6 +219,11 @@ impl Reservation {
 
     /// Gives up what it holds, so that waiters can't block each other, and waits its turn for `bytes`. Cancel-safe.
     pub async fn wait_for(&mut self, bytes: usize) {
+        self.wait_as(Waiter::default(), None, bytes).await;
+    }
+
+    /// Like [`Self::wait_for`], on behalf of a client. A caller that holds a `place` must pass it, or it would wait for itself.
+    pub async fn wait_as(&mut self, waiter: Waiter, place: Option<&Place>, bytes: usize) {
         self.resize(0);
         self.has_waited = false;
         if !self.try_resize(bytes) {
@@ -183,7 +233,10 @@ impl Reservation {
             'queues: loop {
                 let pool = self.pool_for(bytes);
                 let _waiting = memory.count_waiter(pool);
-                let _turn = memory.state(pool).turn.lock().await;
+                let _place = match place {
+                    Some(place) if place.pool == pool => None,
+                    _ => Some(memory.first_place(pool, waiter, bytes).await),
+                };
                 while pool == self.pool_for(bytes) {
                     if self.resize_within(bytes, memory.capacity(pool)) {
                         break 'queues;

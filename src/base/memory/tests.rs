@@ -49,6 +49,51 @@ fn lists_wait_in_order_while_smaller_responses_pass() {
 }
 
 #[test]
+fn call_overtakes_the_backlog_of_another_connection_from_the_same_address() {
+    let memory = memory();
+    let held = holding(&memory, 40 * MIB).unwrap();
+    let served = parking_lot::Mutex::new(Vec::new());
+    let call = async |connection| {
+        let waiter = Waiter {
+            connection,
+            ..Waiter::default()
+        };
+        memory
+            .reserve(Pool::Responses)
+            .wait_as(waiter, None, 60 * MIB)
+            .await;
+        served.lock().push(connection);
+    };
+    let mut calls = Vec::from_iter([1; 20].into_iter().chain([2]).map(|it| Box::pin(call(it))));
+    calls.retain_mut(|it| it.now_or_never().is_none());
+    drop(held);
+    for _ in 0..calls.len() {
+        calls.retain_mut(|it| it.now_or_never().is_none());
+    }
+    assert!(calls.is_empty());
+    assert!(served.lock()[..3].contains(&2));
+}
+
+#[test]
+fn list_keeps_its_place_while_it_is_measured() {
+    let (memory, waiter) = (memory(), Waiter::default());
+    let held = holding(&memory, 40 * MIB).unwrap();
+    let place = memory.first_list(waiter).now_or_never().unwrap();
+    let [mut list, mut later] = [(); 2].map(|()| memory.reserve(Pool::Responses));
+    let mut later = Box::pin(later.wait_for(60 * MIB));
+    assert!((&mut later).now_or_never().is_none());
+    drop(held);
+    assert!((&mut later).now_or_never().is_none());
+    assert!(
+        list.wait_as(waiter, Some(&place), 60 * MIB)
+            .now_or_never()
+            .is_some()
+    );
+    drop((list, place));
+    assert!(later.now_or_never().is_some());
+}
+
+#[test]
 fn canceled_wait_blocks_nobody() {
     let memory = memory();
     let _held = holding(&memory, 40 * MIB).unwrap();

@@ -8,7 +8,6 @@ use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Disk, Threads, Worker};
 use quorate_base::fair_queue::flow;
-use quorate_base::memory::fair_lock::FairLock;
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
@@ -24,10 +23,6 @@ pub struct Reads {
     pub(crate) own_reader: Worker,
     /// The thread that reads for watchers, so that they and lists don't wait for each other.
     pub(crate) watch_reader: Worker,
-    /// Held by the list that is next in line for memory.
-    pub(super) next_list: FairLock,
-    /// The same for smaller responses.
-    pub(super) next_response: FairLock,
 }
 
 impl Reads {
@@ -46,8 +41,6 @@ impl Reads {
             ),
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,
-            next_list: FairLock::default(),
-            next_response: FairLock::default(),
         })
     }
 

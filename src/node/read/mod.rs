@@ -37,7 +37,7 @@ pub use delete_space::SpaceClaim;
 pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;
-pub use turn::{ClientQueues, ReadLimits};
+pub use turn::ReadLimits;
 pub use write_size::WriteSize;
 
 pub(super) use api::unreadable;

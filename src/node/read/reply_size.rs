@@ -52,11 +52,7 @@ impl Reads {
     ) -> Result<Reservation, NodeError> {
         let _slot = self.replica.meters.long_read()?;
         let mut reservation = self.replica.memory.reserve(Pool::Responses);
-        let bytes = bytes * limits.copies;
-        let turn = async {
-            let _first = limits.first_of_client(reservation.pool_for(bytes)).await;
-            reservation.wait_for(bytes).await;
-        };
+        let turn = reservation.wait_as(limits.waiter(), None, bytes * limits.copies);
         match limits.client_deadline {
             Some(deadline) => timeout_at(deadline, turn).await?,
             None => turn.await,

@@ -8,11 +8,10 @@ use super::api::Reads;
 use super::queue::{LIST_COST, Wait};
 use crate::NodeError;
 use quorate_base::fair_queue::flow;
-use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
+use quorate_base::memory::{Allowance, Budget, Pool, Reservation, Waiter};
 use quorate_store::mvcc::{RequestError, Store};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 /// Without a memory limit, waiting only flattens peaks, and must not make a read fail. So a read goes ahead after this
@@ -20,14 +19,6 @@ use tokio::time::{Instant, timeout_at};
 const UNLIMITED_WAIT_MAX: Duration = Duration::from_secs(10);
 /// An election may have used up most of the request's timeout. The rest is too short to tell a busy queue from a stuck one.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
-
-/// A connection's calls wait here, so that only one of each kind is in the member's queue. Otherwise everybody would wait
-/// for hundreds of calls of one stalled client.
-#[derive(Debug, Default)]
-pub struct ClientQueues {
-    responses: Mutex<()>,
-    lists: Mutex<()>,
-}
 
 /// How long a read may take, and what its response costs.
 #[derive(Clone, Copy, Debug)]
@@ -37,20 +28,19 @@ pub struct ReadLimits<'c> {
     pub client_deadline: Option<Instant>,
     /// How many copies of the result will exist before it is sent.
     pub copies: usize,
-    pub queues: Option<&'c ClientQueues>,
-    /// The user and the connection whose share the read counts toward. Either can be empty.
+    /// The user and the address whose share the read counts toward. Either can be empty.
     pub user: &'c str,
     pub remote: &'c str,
+    /// The number of the connection.
+    pub connection: u64,
 }
 
-impl<'c> ReadLimits<'c> {
-    /// Waits until this is its connection's first call that needs memory from `pool`.
-    pub(super) async fn first_of_client(self, pool: Pool) -> Option<MutexGuard<'c, ()>> {
-        let queue = match pool {
-            Pool::Lists => &self.queues?.lists,
-            _ => &self.queues?.responses,
-        };
-        Some(queue.lock().await)
+impl ReadLimits<'_> {
+    pub(super) fn waiter(self) -> Waiter {
+        Waiter {
+            flow: flow(self.user, self.remote),
+            connection: self.connection,
+        }
     }
 
     /// When the wait for memory ends.
@@ -79,7 +69,7 @@ impl<'c> ReadLimits<'c> {
             deadline,
             client_deadline: Some(deadline),
             copies: 1,
-            queues: None,
+            connection: 0,
             user: "",
             remote: "",
         }
@@ -104,7 +94,7 @@ impl Reads {
         let (memory, read) = (&self.replica.memory, Arc::new(read));
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
-        let patience = limits.patience(memory.budget());
+        let (patience, waiter) = (limits.patience(memory.budget()), limits.waiter());
         let wait = Wait {
             cost,
             ..limits.wait()
@@ -137,17 +127,8 @@ impl Reads {
             reservation = memory.reserve(Pool::Responses);
             let turn = async {
                 match bytes {
-                    Some(bytes) if is_next => reservation.wait_for(bytes).await,
-                    Some(bytes) => {
-                        let _first = limits.first_of_client(Pool::Responses).await;
-                        let _next = self.next_response.lock(wait.flow, bytes).await;
-                        reservation.wait_for(bytes).await;
-                    }
-                    None => {
-                        let _waiting = memory.count_waiter(Pool::Lists);
-                        let _first = limits.first_of_client(Pool::Lists).await;
-                        place = Some(self.next_list.lock(wait.flow, LIST_COST).await);
-                    }
+                    Some(bytes) => reservation.wait_as(waiter, place.as_ref(), bytes).await,
+                    None => place = Some(memory.first_list(waiter).await),
                 }
             };
             match (patience, memory.budget().limit) {

@@ -201,7 +201,7 @@ impl Call {
             deadline: self.deadline.at,
             client_deadline: self.info.client_deadline,
             copies: copies + usize::from(memory.is_for_gateway) * GATEWAY_COPIES,
-            queues: Some(&self.service.inner.queues),
+            connection: self.service.inner.connection,
             user: self.caller.name().unwrap_or(""),
             remote: self.remote().unwrap_or(""),
         }

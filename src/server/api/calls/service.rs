@@ -14,9 +14,10 @@ use quorate_base::config::Config;
 use quorate_base::memory::Budget;
 use quorate_base::memory::Pool;
 use quorate_base::telemetry::audit::AuditLog;
-use quorate_node::{ClientQueues, Node};
+use quorate_node::Node;
 use quorate_store::auth::ROOT;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -88,7 +89,9 @@ pub(super) struct Inner {
     pub(super) writers: Arc<Writers>,
     /// Only this client's connection takes the lock, so it is never contended.
     pub(super) own_counters: Mutex<OwnCounters>,
-    pub(super) queues: ClientQueues,
+    /// This connection's number.
+    pub(super) connection: u64,
+    next_connection: Arc<AtomicU64>,
     pub(super) refused: Mutex<RefusedCalls>,
 }
 
@@ -112,7 +115,8 @@ impl EtcdService {
                 audit,
                 writers: Arc::new(Writers::new(Instant::now())),
                 own_counters: Mutex::default(),
-                queues: ClientQueues::default(),
+                connection: 0,
+                next_connection: Arc::new(AtomicU64::new(1)),
                 refused: Mutex::default(),
             }),
         }
@@ -156,6 +160,7 @@ impl EtcdService {
             meters,
             audit,
             writers,
+            next_connection,
             ..
         } = &*self.inner;
         let inner = Inner {
@@ -169,7 +174,8 @@ impl EtcdService {
             audit: audit.clone(),
             writers: writers.clone(),
             own_counters: Mutex::default(),
-            queues: ClientQueues::default(),
+            connection: next_connection.fetch_add(1, Ordering::Relaxed),
+            next_connection: next_connection.clone(),
             refused: Mutex::default(),
         };
         Self {
