@@ -88,8 +88,8 @@ pub use meters::NodeMeters;
 pub use propose::Writes;
 pub use queues::QueueLevel;
 pub use read::{
-    Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level, MassDeletions,
-    PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads, SpaceClaim, WriteSize,
+    Admission, Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level,
+    MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads, SpaceClaim,
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times, write_times};

@@ -10,7 +10,8 @@
 //! | [`read_cost`] | which reads are short |
 //! | [`queue`] | long reads wait for the readers' thread |
 //! | [`turn`] | large reads wait for memory, and clients take turns |
-//! | [`reply_size`] | so do writes that return large values |
+//! | [`admission`] | what a write needs before it is proposed |
+//! | [`reply_size`] | writes that return large values wait for memory |
 //! | [`write_size`] | writes that can never fit are rejected |
 //! | [`delete_space`] | deletes share the last free space of a full disk |
 //! | [`range_stream`] | a range that is sent while it is read |
@@ -18,6 +19,7 @@
 //! | [`insight`] | the key tree, its history and its size, for browsing |
 //! | [`backup`] | [`Backups`]: the whole state as one file |
 
+mod admission;
 mod api;
 mod backup;
 mod delete_space;
@@ -31,6 +33,7 @@ mod reply_size;
 mod turn;
 mod write_size;
 
+pub use admission::Admission;
 pub use api::Reads;
 pub use backup::{Backup, BackupFailure, BackupFormat, Backups};
 pub use delete_space::SpaceClaim;
@@ -38,6 +41,5 @@ pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;
 pub use turn::ReadLimits;
-pub use write_size::WriteSize;
 
 pub(super) use api::unreadable;

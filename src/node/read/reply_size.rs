@@ -21,7 +21,7 @@ const SAMPLE_RANGES: usize = 4;
 impl Reads {
     /// The expected size of the pairs that `command` returns, or `None` if it needs no reservation. `measured` is exact
     /// for a command with many pairs, and 0 for the others.
-    pub fn large_reply_bytes(
+    pub(super) fn large_reply_bytes(
         &self,
         caller: &Caller,
         command: &Command,
@@ -45,7 +45,7 @@ impl Reads {
         (bytes > SMALL_BYTES).then_some(bytes)
     }
 
-    pub async fn reserve_reply(
+    pub(super) async fn reserve_reply(
         &self,
         bytes: usize,
         limits: ReadLimits<'_>,

@@ -19,10 +19,10 @@ const WAIT_BEHIND_DELETE: Duration = Duration::from_secs(120);
 
 /// What a write that has passed [`Reads::check_write_size`] needs.
 #[derive(Default)]
-pub struct WriteSize {
-    pub disk_space: Option<SpaceClaim>,
+pub(super) struct WriteSize {
+    pub(super) disk_space: Option<SpaceClaim>,
     /// The size of the pairs that it reads. It is 0 without a memory limit.
-    pub held_bytes: usize,
+    pub(super) held_bytes: usize,
 }
 
 impl Reads {
@@ -44,7 +44,7 @@ impl Reads {
     }
 
     /// Whether the command needs [`Self::check_write_size`]. Small ones must not queue behind lists.
-    pub fn may_be_too_large(&self, command: &Command, budget: Budget) -> bool {
+    pub(super) fn may_be_too_large(&self, command: &Command, budget: Budget) -> bool {
         if self.is_disk_low() && footprint::may_delete(command) {
             return true;
         }
@@ -60,7 +60,7 @@ impl Reads {
         self.replica.consensus.disk_space() == DiskSpace::LowButNeeded
     }
 
-    pub async fn check_write_size(
+    pub(super) async fn check_write_size(
         &self,
         caller: &Caller,
         command: &Command,

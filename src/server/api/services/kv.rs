@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::{
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use quorate_store::state_machine::{Command, Outcome};
+use tokio::time::Instant;
 use tonic::Status;
 
 pub(in crate::api) async fn range(
@@ -165,33 +166,27 @@ pub(in crate::api) async fn propose(
         call.count_write();
     }
     let node = call.node();
-    let mut deadline = call.deadline;
-    let (mut disk_space, mut measured, budget) = (None, 0, call.reply_budget());
-    if node.reads.may_be_too_large(&command, budget) {
-        let check =
-            node.reads
-                .check_write_size(&call.caller, &command, budget, call.read_limits(1));
-        let size = Box::pin(check)
-            .await
-            .map_err(|error| status::failed(error, deadline))?;
-        (disk_space, measured) = (size.disk_space, size.held_bytes);
-        deadline = call.renewed_deadline();
+    let admitted = node.reads.admit_write(
+        &call.caller,
+        &command,
+        call.reply_budget(),
+        call.read_limits(1),
+    );
+    let admission = admitted.await.map_err(|error| {
+        // A wait for memory outlasts the server's timeout, and ends at the client's deadline.
+        let mut deadline = call.deadline;
+        deadline.is_clients |= call
+            .info
+            .client_deadline
+            .is_some_and(|it| it <= Instant::now());
+        status::failed(error, deadline)
+    })?;
+    if let Some(reservation) = admission.reply_memory {
+        call.info.memory.keep(reservation);
     }
-    if let Some(bytes) = node
-        .reads
-        .large_reply_bytes(&call.caller, &command, measured)
-    {
-        // Boxed, so that it doesn't enlarge the future of every put.
-        let reserved = Box::pin(node.reads.reserve_reply(bytes, call.read_limits(1))).await;
-        call.info
-            .memory
-            .keep(reserved.map_err(|error| status::failed(error, deadline))?);
-        // The wait counts only against the client's deadline.
-        deadline = call.renewed_deadline();
-    }
-    if let Some(extra) = node.reads.deletion_time(&command) {
-        deadline = call.extended_deadline(extra);
-    }
+    let deadline = admission
+        .extra_time
+        .map_or(call.deadline, |extra| call.extended_deadline(extra));
     let proposed = node
         .writes
         .propose_from(
@@ -201,7 +196,7 @@ pub(in crate::api) async fn propose(
             deadline.at,
         )
         .await;
-    drop(disk_space);
+    drop(admission.disk_space);
     node.replica.meters.writes.observe(call.info.elapsed());
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match reply.result.map_err(status::refused)? {
