@@ -2,7 +2,7 @@
 
 use super::call::Call;
 use super::refusal::FIXED_DELAY;
-use super::route::{Options, Route, route};
+use super::route::{Options, Route, Situation, route};
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::status::{self, Library};
 use http::HeaderMap;
@@ -58,7 +58,7 @@ impl Call {
             gives_up: gives_up(headers) || is_only_login(self.rpc.path, headers),
             ..Options::default()
         };
-        if route(status::reason(failure), options) != Route::Hold {
+        if route(Situation::Failed(status::reason(failure)), options) != Route::Hold {
             return false;
         }
         // The next attempt reserves its own.

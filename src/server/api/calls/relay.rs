@@ -8,7 +8,7 @@
 //! callers. Even serializable reads and backups come from the leader. For a call that only this member can answer, the
 //! leader confirms the caller first.
 
-use super::route::{Options, Route, route};
+use super::route::{Options, Route, Situation, route};
 use super::rpc::{Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::encoded::Encoded;
@@ -83,7 +83,7 @@ impl EtcdService {
             asks_for_leader: headers.contains_key("quorate-relay"),
             ..Options::default()
         };
-        route(status::reason(rejected), options) == Route::Relay
+        route(Situation::Failed(status::reason(rejected)), options) == Route::Relay
     }
 
     pub(super) fn has_detour(&self) -> bool {

@@ -1,9 +1,22 @@
-//! Decides what becomes of a call that this member has not served. No I/O.
+//! Decides whether a call is served, relayed, held or refused. No I/O.
 
 use quorate_client::Reason;
 
+/// A stream is routed before it runs, by this member's condition. A unary call runs first, and is routed if it fails.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Situation {
+    Normal,
+    /// This member applies entries too slowly.
+    Lagging,
+    /// This member's state is too stale even to authorize a caller.
+    Frozen,
+    Failed(Reason),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
+    /// Run it on this member.
+    Serve,
     /// Pass it to the leader, or to a peer that can reach the leader.
     Relay,
     /// Run it again once this member can serve.
@@ -23,34 +36,59 @@ pub(super) struct Options {
     pub(super) asks_for_leader: bool,
     /// The client would pass a rejection on to its application.
     pub(super) gives_up: bool,
+    /// The stream must stay on this member for as long as that can authorize it.
+    pub(super) stays_here: bool,
+    pub(super) needs_login: bool,
 }
 
 /// Only calls that had no effect are relayed or held, so running them again is as safe as a client's retry.
-pub(super) fn route(reason: Reason, options: Options) -> Route {
-    match reason {
-        Reason::NotLeader if options.asks_for_leader => Route::Relay,
-        Reason::Stale if options.can_relay => Route::Relay,
-        Reason::NotServing if options.can_relay && options.has_detour => Route::Relay,
-        Reason::Stale | Reason::NotServing if options.gives_up => Route::Hold,
-        _ => Route::Refuse,
+pub(super) fn route(situation: Situation, options: Options) -> Route {
+    use Situation::{Failed, Frozen, Lagging, Normal};
+    let can_leave = options.can_relay && !options.stays_here;
+    match situation {
+        Normal if can_leave && options.has_detour => Route::Relay,
+        Lagging if can_leave => Route::Relay,
+        Frozen if options.can_relay => Route::Relay,
+        Frozen if options.needs_login => Route::Refuse,
+        Normal | Lagging | Frozen => Route::Serve,
+        Failed(Reason::NotLeader) if options.asks_for_leader => Route::Relay,
+        Failed(Reason::Stale) if options.can_relay => Route::Relay,
+        Failed(Reason::NotServing) if options.can_relay && options.has_detour => Route::Relay,
+        Failed(Reason::Stale | Reason::NotServing) if options.gives_up => Route::Hold,
+        Failed(_) => Route::Refuse,
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use Situation::{Failed, Frozen, Lagging};
 
     const ANYTHING: Options = Options {
         can_relay: true,
         has_detour: true,
         asks_for_leader: true,
         gives_up: true,
+        stays_here: true,
+        needs_login: true,
     };
+
+    #[test]
+    fn frozen_member_never_serves_a_stream_that_needs_a_login() {
+        let local = Options {
+            can_relay: false,
+            ..ANYTHING
+        };
+        assert_eq!(route(Lagging, ANYTHING), Route::Serve);
+        assert_eq!(route(Frozen, ANYTHING), Route::Relay);
+        assert_eq!(route(Frozen, local), Route::Refuse);
+        assert_eq!(route(Frozen, Options::default()), Route::Serve);
+    }
 
     #[test]
     fn call_that_may_have_been_executed_never_runs_again() {
         for reason in [Reason::ConnectionLost, Reason::Other] {
-            assert_eq!(route(reason, ANYTHING), Route::Refuse);
+            assert_eq!(route(Failed(reason), ANYTHING), Route::Refuse);
         }
     }
 
@@ -60,9 +98,12 @@ mod tests {
             has_detour: false,
             ..ANYTHING
         };
-        assert_eq!(route(Reason::NotServing, ANYTHING), Route::Relay);
-        assert_eq!(route(Reason::NotServing, direct), Route::Hold);
-        assert_eq!(route(Reason::Stale, direct), Route::Relay);
-        assert_eq!(route(Reason::Stale, Options::default()), Route::Refuse);
+        assert_eq!(route(Failed(Reason::NotServing), ANYTHING), Route::Relay);
+        assert_eq!(route(Failed(Reason::NotServing), direct), Route::Hold);
+        assert_eq!(route(Failed(Reason::Stale), direct), Route::Relay);
+        assert_eq!(
+            route(Failed(Reason::Stale), Options::default()),
+            Route::Refuse
+        );
     }
 }

@@ -6,6 +6,7 @@ use super::hold::gives_up;
 use super::refusal::FIXED_DELAY;
 use super::relay;
 use super::request_log::RequestInfo;
+use super::route::{Options, Route, Situation, route};
 use super::rpc::{Kind, Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::deadline::Deadline;
@@ -15,6 +16,7 @@ use crate::api::messages::credentials;
 use crate::api::messages::status::{self, Library};
 use bytes::Bytes;
 use futures_util::future::Either;
+use http::HeaderMap;
 use http::{Request, Response};
 use http_body::Body;
 use quorate_base::memory::Pool;
@@ -114,9 +116,9 @@ impl EtcdService {
         let metered = self.inner.meters.begin(path);
         let (head, body) = request.into_parts();
         let limits = self.inner.limits;
-        let (can_relay, is_frozen) = (relay::is_possible(path, &head.headers), self.is_frozen());
         let metadata = Metadata::read(&head.headers).and_then(|metadata| {
-            if is_frozen && !can_relay && rpc.rule != Rule::Anybody {
+            let route = self.route_stream(rpc, &head.headers, metadata);
+            if route == Route::Refuse {
                 return Err(self.not_relayed());
             }
             let without_leader_check = Metadata {
@@ -124,10 +126,10 @@ impl EtcdService {
                 ..metadata
             };
             self.admit(rpc.learner, without_leader_check)
-                .map(|()| metadata)
+                .map(|()| (metadata, route == Route::Relay))
         });
-        let metadata = match metadata {
-            Ok(metadata) => metadata,
+        let (metadata, is_relayed) = match metadata {
+            Ok(admitted) => admitted,
             Err(status) => {
                 metered.end(status.code());
                 return framing::refuse(&status);
@@ -143,7 +145,7 @@ impl EtcdService {
             info: Arc::new(RequestInfo::new(path, begun, &Bytes::new())),
             caller: Caller::Nobody,
             credentials: Some(Arc::new(shown)),
-            headers_for_holding: (!metadata.require_leader && gives_up(&head.headers))
+            headers_for_holding: can_be_held(&head.headers, metadata)
                 .then(|| Arc::new(head.headers.clone())),
             record: AuditEntry::default(),
             wants_own_format: head.headers.contains_key(OWN_FORMAT),
@@ -153,8 +155,6 @@ impl EtcdService {
         let is_backup = path == relay::SNAPSHOT;
         let deadline = call.deadline;
         let stopped = status::failed(NodeError::Stopped, deadline);
-        // A backup over the admin socket always comes from this member.
-        let is_relayed = can_relay && (is_frozen || (!is_backup && call.is_better_relayed()));
         // If events stop reaching this member, the stream can end with an error. The client then opens a new stream,
         // which is either relayed or goes to another member.
         let needs_entries = !is_relayed && !relay::is_local(path);
@@ -204,16 +204,28 @@ impl EtcdService {
             _ => body,
         }
     }
+
+    fn route_stream(&self, rpc: &Rpc, headers: &HeaderMap, metadata: Metadata) -> Route {
+        let situation = match self.inner.node.availability.now() {
+            _ if self.is_frozen() => Situation::Frozen,
+            Availability::Relaying => Situation::Lagging,
+            _ => Situation::Normal,
+        };
+        // These renewals are relayed one by one, so that their stream outlasts the peer that answers them.
+        let relays_messages = rpc.names().1 == "LeaseKeepAlive" && can_be_held(headers, metadata);
+        let options = Options {
+            can_relay: relay::is_possible(rpc.path, headers),
+            has_detour: self.has_detour(),
+            stays_here: relays_messages || rpc.path == relay::SNAPSHOT,
+            needs_login: rpc.rule != Rule::Anybody,
+            ..Options::default()
+        };
+        route(situation, options)
+    }
 }
 
-impl Call {
-    fn is_better_relayed(&self) -> bool {
-        // These renewals are relayed one by one, so that their stream outlasts the peer that answers them.
-        let relays_messages = self.must_stay_open() && self.rpc.names().1 == "LeaseKeepAlive";
-        !relays_messages
-            && (self.node().availability.now() == Availability::Relaying
-                || self.service.has_detour())
-    }
+fn can_be_held(headers: &HeaderMap, metadata: Metadata) -> bool {
+    !metadata.require_leader && gives_up(headers)
 }
 
 /// Returns when the client's timeout expires, or never if there is none.
