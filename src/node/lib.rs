@@ -11,6 +11,7 @@
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
 //! | [`deployment`] | what differs between pods and members that are run by hand |
 //! | [`pacing`] | slowing a flood down |
+//! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
 //! | [`availability`] | whether this member can serve its clients, and the refusal if not |
@@ -45,6 +46,7 @@ mod background;
 mod barrier;
 mod conflict;
 mod deployment;
+mod disk_budget;
 mod error;
 mod handle;
 mod inspection;
@@ -71,6 +73,7 @@ pub use availability::{Availability, AvailabilityWatch};
 pub use background::{BackgroundTasks, wait_for_room};
 pub use conflict::conflict_text;
 pub use deployment::Deployment;
+pub use disk_budget::delete_space::SpaceClaim;
 pub use error::NodeError;
 pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
@@ -89,7 +92,7 @@ pub use propose::Writes;
 pub use queues::QueueLevel;
 pub use read::{
     Admission, Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level,
-    MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads, SpaceClaim,
+    MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads,
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times, write_times};

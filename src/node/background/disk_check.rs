@@ -1,7 +1,8 @@
-//! Measures the disk, and does what the [rules](super::disk_reserve) say.
+//! Measures the disk, and does what the [rules](crate::disk_budget::disk_reserve) say.
 
-use super::disk_reserve::{BallastStep, DiskFacts, Load, Reserve, Space, reserve};
-use crate::upkeep::{Ballast, Compactor};
+use crate::disk_budget::ballast::Ballast;
+use crate::disk_budget::disk_reserve::{BallastStep, DiskFacts, Load, Reserve, Space, reserve};
+use crate::upkeep::Compactor;
 use quorate_base::env::Disk;
 use quorate_store::mvcc::Store;
 use quorate_store::storage::Headroom;

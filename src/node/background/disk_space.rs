@@ -14,7 +14,7 @@
 
 use super::disk_alarm::DiskAlarm;
 use super::disk_check::DiskCheck;
-use super::disk_reserve::{Load, Space};
+use crate::disk_budget::disk_reserve::{Load, Space};
 use crate::membership::hand_over;
 use crate::{Node, NodeError};
 use quorate_base::env::Worker;

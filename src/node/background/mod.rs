@@ -5,7 +5,7 @@
 //! | [`auto_compaction`] | the leader compacts, by time or by number of revisions |
 //! | [`undo_retention`] | the leader decides how much history is retained for undo |
 //! | [`undo_space`] | the leader drops some of it when space is short |
-//! | [`disk_reserve`] [`disk_check`] | how much disk space must stay free: the rules, and the I/O around them |
+//! | [`disk_check`] | measures the disk and the files on it |
 //! | [`disk_space`] | a member goes on standby, or raises an alarm, before its disk is full |
 //! | [`disk_alarm`] | the member remembers that alarm, so that it can clear it again |
 //! | [`corrupt_check`] | the leader compares the members' data |
@@ -16,7 +16,6 @@ mod auto_compaction;
 mod corrupt_check;
 mod disk_alarm;
 mod disk_check;
-mod disk_reserve;
 mod disk_space;
 mod memory_limit;
 mod tasks;

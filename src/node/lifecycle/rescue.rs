@@ -5,7 +5,7 @@
 use super::damage::{self, Damaged};
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
-use crate::upkeep::Ballast;
+use crate::disk_budget::ballast::Ballast;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
 use quorate_base::mark::reached;

@@ -18,9 +18,10 @@ use super::{
     new_address, own_history, rescue,
 };
 use crate::Deployment;
+use crate::disk_budget::ballast::Ballast;
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
-use crate::upkeep::{Ballast, Compactor, Housekeeping, LogLimits, raise_when_supported};
+use crate::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_supported};
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener, Worker, allocator};

@@ -3,10 +3,10 @@
 //! A write can neither wait nor be refused once it is in the log, so it gets its memory and its disk space here. An
 //! ordinary put needs neither, and passes without waiting.
 
-use super::SpaceClaim;
 use super::api::Reads;
 use super::turn::ReadLimits;
 use crate::NodeError;
+use crate::disk_budget::delete_space::SpaceClaim;
 use quorate_base::memory::{Budget, Reservation};
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
-use super::delete_space::DeleteSpace;
 use super::queue::{LIST_COST, ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
+use crate::disk_budget::delete_space::DeleteSpace;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Disk, Threads, Worker};

@@ -13,7 +13,6 @@
 //! | [`admission`] | what a write needs before it is proposed |
 //! | [`reply_size`] | writes that return large values wait for memory |
 //! | [`write_size`] | writes that can never fit are rejected |
-//! | [`delete_space`] | deletes share the last free space of a full disk |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
 //! | [`insight`] | the key tree, its history and its size, for browsing |
@@ -22,7 +21,6 @@
 mod admission;
 mod api;
 mod backup;
-mod delete_space;
 mod hashing;
 mod insight;
 mod queue;
@@ -36,7 +34,6 @@ mod write_size;
 pub use admission::Admission;
 pub use api::Reads;
 pub use backup::{Backup, BackupFailure, BackupFormat, Backups};
-pub use delete_space::SpaceClaim;
 pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;

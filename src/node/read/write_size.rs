@@ -1,10 +1,10 @@
 //! Rejects a write whose reply can't fit in this member's memory, or whose copies don't fit on its disk, before it is proposed.
 
-use super::SpaceClaim;
 use super::api::Reads;
-use super::delete_space::{Shortage, wait_for_room};
 use super::turn::ReadLimits;
 use crate::NodeError;
+use crate::disk_budget::delete_space::SpaceClaim;
+use crate::disk_budget::delete_space::{Shortage, wait_for_room};
 use quorate_base::memory::Budget;
 use quorate_raft::DiskSpace;
 use quorate_store::state_machine::{Caller, Command, footprint, verdict};

@@ -1,7 +1,7 @@
 //! Maintains the state's files: frees the space of compacted revisions, and merges small files. This is invisible to
 //! readers, and each member does it independently.
 
-use super::ballast::Ballast;
+use crate::disk_budget::ballast::Ballast;
 use anyhow::Context;
 use quorate_base::env::Worker;
 use quorate_base::env::disk::free_bytes_min;

@@ -6,17 +6,14 @@
 //! | [`log_purge`] | how much of the log is kept, and for which followers |
 //! | [`stalled_leader`] | a leader whose disk hangs gives up leadership |
 //! | [`feature_level`] | the leader enables the features that all members support |
-//! | [`ballast`] | holds disk space back for a start or a compaction |
 //! | [`compactor`] | frees the space of compacted revisions |
 
-mod ballast;
 mod compactor;
 mod feature_level;
 mod housekeeping;
 mod log_purge;
 mod stalled_leader;
 
-pub(super) use ballast::Ballast;
 pub use compactor::Compactor;
 pub(super) use feature_level::raise_when_supported;
 pub(super) use housekeeping::Housekeeping;

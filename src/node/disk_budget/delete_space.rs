@@ -19,7 +19,7 @@ const MARGIN_BYTES: u64 = 16 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A delete's copies don't fit.
-pub(super) struct Shortage {
+pub(crate) struct Shortage {
     room: u64,
     /// RocksDB is rewriting files, so there may soon be more room.
     is_compacting: bool,
@@ -29,7 +29,7 @@ pub(super) struct Shortage {
 ///
 /// The space returns only some time after the rewrite, when the snapshot is replaced. The wait ends halfway to the
 /// `deadline`, so that the client gets advice instead of a timeout.
-pub(super) async fn wait_for_room<T, F>(
+pub(crate) async fn wait_for_room<T, F>(
     deadline: Instant,
     attempt: impl Fn() -> F,
 ) -> Result<T, NodeError>
@@ -75,7 +75,7 @@ impl Drop for SpaceClaim {
 }
 
 impl DeleteSpace {
-    pub(super) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
         Arc::new(Self {
             disk,
             claimed: AtomicU64::new(0),
@@ -89,7 +89,7 @@ impl DeleteSpace {
     }
 
     /// Blocks. The outer error comes from reading the store.
-    pub(super) fn claim(
+    pub(crate) fn claim(
         self: Arc<Self>,
         store: &Store,
         view: &ReadView<'_>,

@@ -20,66 +20,66 @@ const BALLAST_KEPT_BYTES: u64 = 8 << 20;
 const STEADY_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct Space {
-    pub(super) free: u64,
+pub(crate) struct Space {
+    pub(crate) free: u64,
     /// The disk counts as full if it has fewer free bytes than this.
-    pub(super) wanted: u64,
+    pub(crate) wanted: u64,
     /// How many bytes of missed entries still fit, even if they use up most of the reserve.
-    pub(super) backlog_room: u64,
+    pub(crate) backlog_room: u64,
     /// The free space, plus the member's own files.
-    pub(super) usable: u64,
+    pub(crate) usable: u64,
     /// No other program is filling the disk right now.
-    pub(super) is_steady: bool,
+    pub(crate) is_steady: bool,
 }
 
 /// What a member holds outside its state, in bytes.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Load {
+pub(crate) struct Load {
     /// Commands that aren't in the log yet.
-    pub(super) queued: u64,
+    pub(crate) queued: u64,
     /// Log entries that aren't applied yet.
-    pub(super) unapplied: u64,
+    pub(crate) unapplied: u64,
     /// What deletes in flight are going to copy.
-    pub(super) claimed: u64,
-    pub(super) log: u64,
+    pub(crate) claimed: u64,
+    pub(crate) log: u64,
     /// The member has no room for entries that it missed, and nothing may commit without it.
-    pub(super) blocks_quorum: bool,
+    pub(crate) blocks_quorum: bool,
 }
 
 #[derive(Clone, Copy, Default)]
-pub(super) struct DiskFacts {
-    pub(super) capacity: u64,
-    pub(super) free: u64,
-    pub(super) ballast: u64,
-    pub(super) state: Headroom,
-    pub(super) load: Load,
+pub(crate) struct DiskFacts {
+    pub(crate) capacity: u64,
+    pub(crate) free: u64,
+    pub(crate) ballast: u64,
+    pub(crate) state: Headroom,
+    pub(crate) load: Load,
     /// How much of a snapshot has been copied so far, or `None` if snapshots use hard links.
-    pub(super) copied: Option<u64>,
+    pub(crate) copied: Option<u64>,
     /// The free space that the leader's snapshot needs. Without it, this member is of no use to a quorum.
-    pub(super) for_snapshot: u64,
+    pub(crate) for_snapshot: u64,
     /// The output of a running compaction, and inputs that a snapshot still links to.
-    pub(super) temporary: u64,
+    pub(crate) temporary: u64,
     /// [`Space::usable`] at the previous check.
-    pub(super) usable_before: Option<u64>,
+    pub(crate) usable_before: Option<u64>,
 }
 
-pub(super) struct Reserve {
-    pub(super) space: Space,
-    pub(super) can_build_snapshot: bool,
-    pub(super) pauses_compactions: bool,
+pub(crate) struct Reserve {
+    pub(crate) space: Space,
+    pub(crate) can_build_snapshot: bool,
+    pub(crate) pauses_compactions: bool,
     /// Whether temporary files matter, so that they are worth counting and removing.
-    pub(super) is_tight: bool,
-    pub(super) ballast: BallastStep,
+    pub(crate) is_tight: bool,
+    pub(crate) ballast: BallastStep,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum BallastStep {
+pub(crate) enum BallastStep {
     Keep { spare: u64 },
     SpendOnFlush(u64),
     SpendOnBacklog(u64),
 }
 
-pub(super) fn reserve(facts: &DiskFacts) -> Reserve {
+pub(crate) fn reserve(facts: &DiskFacts) -> Reserve {
     let DiskFacts {
         free,
         ballast,
