@@ -6,6 +6,7 @@
 //! | [`config`] | flags, variables and configuration files |
 //! | [`mod@env`] | the network, disk, clock, randomness and threads, as values that the simulation replaces |
 //! | [`memory`] | a member's memory budget, and the reservations against it |
+//! | [`disk_space`] | how much free space each kind of work needs |
 //! | [`fair_queue`] | a queue that gives equal shares by user, address and connection |
 //! | [`connections`] | the limit on client connections, and who holds them |
 //! | [`telemetry`] | logs and metrics |
@@ -21,6 +22,7 @@ pub mod canary;
 pub mod commit;
 pub mod config;
 pub mod connections;
+pub mod disk_space;
 pub mod env;
 pub mod fair_queue;
 pub mod json_error;

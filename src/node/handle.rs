@@ -62,11 +62,8 @@ impl Node {
         });
         // Batches, read rounds and all other calls to peers each get their own connections.
         let [batch_links, round_links, links] = [(); 3].map(|()| running.links.separate());
-        let (barrier, rounds) = Barrier::new(
-            consensus.clone(),
-            round_links.clone(),
-            replica.meters.clone(),
-        );
+        let meters = replica.meters.clone();
+        let (barrier, rounds) = Barrier::new(consensus.clone(), round_links.clone(), meters);
         let to_leader = LeaderLinks {
             batches: batch_links.clone(),
             rounds: round_links.clone(),
@@ -74,7 +71,8 @@ impl Node {
         };
         let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier, to_leader);
         let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
-        let reads = Arc::new(Reads::new(&availability, &*env.threads, env.disk.clone())?);
+        let space = running.compactor.disk_budget.clone();
+        let reads = Arc::new(Reads::new(&availability, &*env.threads, space)?);
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
         // Start the background tasks of those components.

@@ -1,7 +1,6 @@
 //! Measures the disk, and does what the [rules](crate::disk_budget::disk_reserve) say.
 
-use crate::disk_budget::ballast::Ballast;
-use crate::disk_budget::disk_reserve::{BallastStep, DiskFacts, Load, Reserve, Space, reserve};
+use crate::disk_budget::disk_reserve::{DiskFacts, Load, Space, reserve};
 use crate::upkeep::Compactor;
 use quorate_base::env::Disk;
 use quorate_store::mvcc::Store;
@@ -30,11 +29,11 @@ impl DiskCheck {
         before: Option<Space>,
     ) -> io::Result<Space> {
         let snapshots = &self.compactor.snapshots;
-        let ballast = Ballast::new(self.disk.clone(), &self.data_dir);
+        let budget = &self.compactor.disk_budget;
         let mut facts = DiskFacts {
             capacity: self.disk.capacity_bytes(&self.data_dir)?,
             free: self.disk.free_bytes(&self.data_dir)?,
-            ballast: ballast.bytes(),
+            ballast: budget.ballast_bytes(),
             state: self.state(store)?,
             load,
             copied: snapshots
@@ -45,7 +44,8 @@ impl DiskCheck {
             usable_before: before.map(|it| it.usable),
         };
         let plan = reserve(&facts);
-        self.carry_out(&plan, &facts, store, &ballast)?;
+        snapshots.set_has_room(plan.can_build_snapshot);
+        budget.carry_out(&plan, &facts, store)?;
         if plan.is_tight {
             facts.temporary = self
                 .table_bytes("", Some(store.dir()))
@@ -70,46 +70,6 @@ impl DiskCheck {
             state.compaction = state.compaction.next_multiple_of(SIZE_STEP);
         }
         Ok(state)
-    }
-
-    fn carry_out(
-        &self,
-        plan: &Reserve,
-        facts: &DiskFacts,
-        store: &Store,
-        ballast: &Ballast,
-    ) -> io::Result<()> {
-        let DiskFacts { free, state, .. } = *facts;
-        self.compactor
-            .snapshots
-            .set_has_room(plan.can_build_snapshot);
-        match store.pause_compactions(plan.pauses_compactions) {
-            Ok(true) if plan.pauses_compactions => {
-                tracing::info!(free, "RocksDB's compactions are waiting for disk space");
-            }
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot pause or resume RocksDB's compactions"),
-        }
-        match plan.ballast {
-            BallastStep::SpendOnFlush(bytes) => {
-                tracing::info!(
-                    free,
-                    "using the ballast file's space to flush recent writes"
-                );
-                ballast.shrink_by(bytes)?;
-                store.flush().map_err(io::Error::other)?;
-            }
-            BallastStep::SpendOnBacklog(bytes) => {
-                tracing::info!(free, "using the ballast file's space to catch up");
-                ballast.shrink_by(bytes)?;
-            }
-            BallastStep::Keep { spare } => {
-                if let Err(error) = ballast.keep(state.tables + state.flushes, spare) {
-                    tracing::debug!(%error, "cannot create the ballast file");
-                }
-            }
-        }
-        Ok(())
     }
 
     /// The size of the tables of `state`, and of the snapshots whose names start with `prefix`. Hard links have the same

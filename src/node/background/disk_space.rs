@@ -66,13 +66,13 @@ impl DiskWatch {
                 DiskSpace::Standby => 0,
                 DiskSpace::Enough | DiskSpace::LowButNeeded => consensus.log().bytes_after(applied),
             };
-            let deletes = node.reads.delete_space.clone();
+            let budget = node.compactor.disk_budget.clone();
             let log = consensus.log().stats().bytes_kept;
             let blocks_quorum = consensus.disk_space() == DiskSpace::LowButNeeded
                 && consensus.refuses_entries()
                 && Others::of(node).offline > 0;
             let check = move || {
-                let claimed = deletes.claimed();
+                let claimed = budget.claimed();
                 reserve.check(
                     &store,
                     Load {

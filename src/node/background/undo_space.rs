@@ -16,8 +16,6 @@ const TICK: Duration = Duration::from_secs(1);
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// A search that finds no cut may have read all events, so the next one waits this many times as long as it took.
 const SEARCH_PAUSES: u32 = 10;
-/// Dropping a value frees up to two copies, and the room for compacting them.
-const GAIN_PER_BYTE_MAX: u64 = 4;
 
 pub(super) struct UndoSpace {
     pub(super) worker: Worker,
@@ -34,7 +32,7 @@ impl UndoSpace {
             sleep(TICK).await;
             alarmed_since = has_alarm(node).then(|| alarmed_since.unwrap_or_else(Instant::now));
             if alarmed_since.is_some_and(|it| it.elapsed() > DISK_PATIENCE / 2) {
-                self.spend_ballast(node).await;
+                self.protect_history(node).await;
             }
             let past = node.replica.store().past();
             log_drop(node, std::mem::replace(&mut logged, past), past);
@@ -52,18 +50,14 @@ impl UndoSpace {
         }
     }
 
-    /// The ballast goes before any history does, because it grows back. It stays if the history is too small to be at risk.
-    async fn spend_ballast(&self, node: &Node) {
+    async fn protect_history(&self, node: &Node) {
         let missing = node.replica.meters.missing_bytes.value();
         let retained = node.replica.store().head().retained_bytes();
-        if missing > 0 && retained.saturating_mul(GAIN_PER_BYTE_MAX) >= missing {
-            let ballast = node.compactor.ballast.clone();
-            // This fails if the file is already gone.
-            self.worker
-                .run(move || ballast.shrink_by(missing).ok())
-                .await
-                .ok();
-        }
+        let budget = node.compactor.disk_budget.clone();
+        self.worker
+            .run(move || budget.protect_history(missing, retained))
+            .await
+            .ok();
     }
 
     async fn relieve(

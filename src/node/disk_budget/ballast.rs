@@ -13,20 +13,19 @@ const BYTES_MIN: u64 = 4 << 20;
 /// Enough for two flushes of full memtables: the one that failed, and the rows that arrived during it.
 const BYTES_MAX: u64 = 128 << 20;
 
-#[derive(Clone)]
-pub(crate) struct Ballast {
+pub(super) struct Ballast {
     disk: Arc<dyn Disk>,
     path: PathBuf,
 }
 
 impl Ballast {
-    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         let path = data_dir.join("member/ballast");
         Self { disk, path }
     }
 
     /// Grows the file along with the state, if that takes less than half of the `spare` bytes.
-    pub(crate) fn keep(&self, state_bytes: u64, spare: u64) -> io::Result<()> {
+    pub(super) fn keep(&self, state_bytes: u64, spare: u64) -> io::Result<()> {
         let bytes = (2 * state_bytes)
             .clamp(BYTES_MIN, BYTES_MAX)
             .next_power_of_two();
@@ -49,16 +48,16 @@ impl Ballast {
         }
     }
 
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.disk.bytes_freed_with(&self.path).unwrap_or(0)
     }
 
-    pub(crate) fn shrink_by(&self, bytes: u64) -> io::Result<()> {
+    pub(super) fn shrink_by(&self, bytes: u64) -> io::Result<()> {
         let file = self.disk.open(&self.path)?;
         file.set_len(file.len()?.saturating_sub(bytes))
     }
 
-    pub(crate) fn release_if_full(&self) {
+    pub(super) fn release_if_full(&self) {
         let release = || {
             if self.disk.exists(&self.path)?
                 && self.disk.free_bytes(&self.path)?

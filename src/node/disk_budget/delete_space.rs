@@ -1,13 +1,11 @@
 //! Shares the last free space of a full disk between deletes, which must copy the compacted values that they remove.
 
+use super::budget::DiskBudget;
 use crate::NodeError;
-use parking_lot::Mutex;
-use quorate_base::env::Disk;
-use quorate_base::types::Revision;
 use quorate_store::mvcc::{ReadView, RequestError, Store};
 use quorate_store::state_machine::{Command, footprint};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -55,16 +53,9 @@ where
     }
 }
 
-pub(crate) struct DeleteSpace {
-    disk: Arc<dyn Disk>,
-    claimed: AtomicU64,
-    /// A compacted revision, and how much of the overdraft has been used since.
-    overdrawn: Mutex<(Revision, u64)>,
-}
-
 /// Disk space for one delete. Keep it until the delete is applied.
 pub struct SpaceClaim {
-    space: Arc<DeleteSpace>,
+    space: Arc<DiskBudget>,
     bytes: u64,
 }
 
@@ -74,22 +65,14 @@ impl Drop for SpaceClaim {
     }
 }
 
-impl DeleteSpace {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
-        Arc::new(Self {
-            disk,
-            claimed: AtomicU64::new(0),
-            overdrawn: Mutex::default(),
-        })
-    }
-
+impl DiskBudget {
     /// The bytes that deletes in flight are going to write.
     pub(crate) fn claimed(&self) -> u64 {
         self.claimed.load(Ordering::Acquire)
     }
 
     /// Blocks. The outer error comes from reading the store.
-    pub(crate) fn claim(
+    pub(crate) fn claim_for_delete(
         self: Arc<Self>,
         store: &Store,
         view: &ReadView<'_>,

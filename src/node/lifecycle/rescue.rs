@@ -5,7 +5,7 @@
 use super::damage::{self, Damaged};
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
-use crate::disk_budget::ballast::Ballast;
+use crate::disk_budget::DiskBudget;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
 use quorate_base::mark::reached;
@@ -71,7 +71,7 @@ fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {
         .transpose()
         .context("cannot lock the directory again")?;
     if let Some(dir) = watch.member_dir.parent() {
-        Ballast::new(watch.disk.clone(), dir).release_if_full();
+        DiskBudget::new(watch.disk.clone(), dir).make_room();
     }
     let (lost_before, lost_segment) = (data_dir.identity.lost.clone(), log.check_files().err());
     // Without its last segment, a log looks intact but shorter. A start from that must not vote.

@@ -18,7 +18,7 @@ use super::{
     new_address, own_history, rescue,
 };
 use crate::Deployment;
-use crate::disk_budget::ballast::Ballast;
+use crate::disk_budget::DiskBudget;
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
 use crate::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_supported};
@@ -167,7 +167,7 @@ fn open_directory(
     env: &Env,
     start_mode: &StartMode,
 ) -> anyhow::Result<(DataDir, Peers)> {
-    Ballast::new(env.disk.clone(), &config.data_dir).release_if_full();
+    DiskBudget::new(env.disk.clone(), &config.data_dir).make_room();
     let (cluster, node) = start_mode.identity();
     let data_dir = DataDir::open(
         &config.data_dir,
@@ -645,12 +645,15 @@ impl OpenMember {
         tasks.spawn(consensus.clone().sign_terms());
         tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
-        let ballast = Ballast::new(self.env.disk.clone(), &self.config.data_dir);
+        let disk_budget = Arc::new(DiskBudget::new(
+            self.env.disk.clone(),
+            &self.config.data_dir,
+        ));
         let compactor = Compactor::new(
             consensus.store().clone(),
             snapshots.clone(),
             worker,
-            ballast,
+            disk_budget,
         );
         tasks.spawn(compactor.clone().run());
         Ok(compactor)

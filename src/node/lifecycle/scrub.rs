@@ -4,7 +4,7 @@ use super::damage::Journal;
 use super::data_dir::DataDir;
 use super::progress::Progress;
 use super::repair_time::{self, Quorum, Remedy};
-use quorate_base::env::disk::free_bytes_min;
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Disk, Worker};
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
@@ -161,9 +161,9 @@ impl Scrubber {
     pub(super) async fn donors(&self) -> BTreeSet<NodeId> {
         let (disk, store) = (self.disk.clone(), self.consensus.store().load_full());
         let fits = move || {
-            let needed = store.sizes().map_or(0, |it| it.on_disk) + 2 * free_bytes_min(0);
+            let bytes = store.sizes().map_or(0, |it| it.on_disk);
             disk.free_bytes(store.dir())
-                .is_ok_and(|free| free >= needed)
+                .is_ok_and(|free| Purpose::BackgroundRepair.fits(bytes, free))
         };
         match self.worker.run(fits).await {
             Ok(true) => state_donors(&self.links, self.consensus.log().state().purged).await,

@@ -4,6 +4,7 @@ use super::damage::{Damaged, Journal};
 use super::data_dir::DataDir;
 use super::{file_system, open_files};
 use anyhow::{Context, bail};
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Env, process};
 use quorate_base::knob::Knob;
 use quorate_base::mark::reached;
@@ -87,7 +88,8 @@ pub(super) fn state_dir(
         usize::try_from(Knob::StepBytes.or(options.step_bytes as u64)).unwrap_or(usize::MAX);
     // The disk's monitor resumes them once it knows that they fit.
     let free = env.disk.free_bytes(&data_dir.member_dir);
-    options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);
+    options.engine.starts_paused =
+        free.is_ok_and(|free| !Purpose::Rewrite.fits(COMPACTION_BYTES_MAX, free));
     if options.engine.starts_paused {
         reached("start-with-compactions-paused");
     }

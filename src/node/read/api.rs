@@ -3,10 +3,10 @@
 use super::queue::{LIST_COST, ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
-use crate::disk_budget::delete_space::DeleteSpace;
+use crate::disk_budget::DiskBudget;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::{Disk, Threads, Worker};
+use quorate_base::env::{Threads, Worker};
 use quorate_base::fair_queue::flow;
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 pub struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) availability: Arc<AvailabilityWatch>,
-    pub(crate) delete_space: Arc<DeleteSpace>,
+    pub(super) disk_budget: Arc<DiskBudget>,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
     /// The thread that reads leases and tokens, which must not wait behind lists.
@@ -29,12 +29,12 @@ impl Reads {
     pub(crate) fn new(
         availability: &Arc<AvailabilityWatch>,
         threads: &dyn Threads,
-        disk: Arc<dyn Disk>,
+        disk_budget: Arc<DiskBudget>,
     ) -> std::io::Result<Self> {
         Ok(Self {
             replica: availability.replica.clone(),
             availability: availability.clone(),
-            delete_space: DeleteSpace::new(disk),
+            disk_budget,
             queue: ReadQueue::new(
                 threads.worker("readers")?,
                 availability.replica.pacing.clone(),

@@ -82,7 +82,7 @@ impl Reads {
         budget: Budget,
         limits: ReadLimits<'_>,
     ) -> Result<Result<WriteSize, Shortage>, NodeError> {
-        let space = self.is_disk_low().then(|| self.delete_space.clone());
+        let space = self.is_disk_low().then(|| self.disk_budget.clone());
         let (store, caller, command) = (self.replica.store(), caller.clone(), command.clone());
         let measure = move || {
             let view = store.view()?;
@@ -98,7 +98,7 @@ impl Reads {
                 held_bytes = bytes;
             }
             let claim = match space {
-                Some(space) => space.claim(&store, &view, &command)?.map(Some),
+                Some(space) => space.claim_for_delete(&store, &view, &command)?.map(Some),
                 None => Ok(None),
             };
             Ok(Ok(claim.map(|disk_space| WriteSize {

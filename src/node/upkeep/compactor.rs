@@ -1,10 +1,10 @@
 //! Maintains the state's files: frees the space of compacted revisions, and merges small files. This is invisible to
 //! readers, and each member does it independently.
 
-use crate::disk_budget::ballast::Ballast;
+use crate::disk_budget::DiskBudget;
 use anyhow::Context;
+use quorate_base::disk_space::rewrite_room;
 use quorate_base::env::Worker;
-use quorate_base::env::disk::free_bytes_min;
 use quorate_base::mark::reached;
 use quorate_raft::{SharedStore, Snapshots};
 use quorate_store::mvcc::Store;
@@ -27,7 +27,7 @@ pub struct Compactor {
     store: SharedStore,
     pub(crate) snapshots: Snapshots,
     worker: Worker,
-    pub(crate) ballast: Ballast,
+    pub(crate) disk_budget: Arc<DiskBudget>,
     requests: Arc<Requests>,
 }
 
@@ -50,13 +50,13 @@ impl Compactor {
         store: SharedStore,
         snapshots: Snapshots,
         worker: Worker,
-        ballast: Ballast,
+        disk_budget: Arc<DiskBudget>,
     ) -> Self {
         Self {
             store,
             snapshots,
             worker,
-            ballast,
+            disk_budget,
             requests: Arc::default(),
         }
     }
@@ -72,11 +72,11 @@ impl Compactor {
             let is_urgent =
                 self.requests.is_space_short.swap(false, Ordering::AcqRel) || defragments;
             let mut is_due = is_urgent || reclaimed.elapsed() >= RECLAIM_INTERVAL;
-            let (now, ballast) = (self.store.load_full(), self.ballast.clone());
+            let (now, disk_budget) = (self.store.load_full(), self.disk_budget.clone());
             let before = std::mem::replace(&mut compacted, bounds(&now));
             let remove = move || {
                 if defragments || compacted != before {
-                    ballast.release_if_full();
+                    disk_budget.make_room();
                 }
                 now.remove_compacted()
             };
@@ -166,12 +166,10 @@ impl Compactor {
 
 /// How many bytes a rewrite may keep.
 fn room(snapshots: &Snapshots) -> io::Result<u64> {
-    let free = snapshots.disk().free_bytes(snapshots.dir())?;
-    let reserve = free_bytes_min(free);
-    // Stay out of the reserve, unless the disk is so full that only a rewrite can help.
-    let usable = free.saturating_sub(reserve).max(free.min(reserve));
-    // A row moves down one level at a time, so two new copies of it can exist at once.
-    Ok(usable / 2)
+    snapshots
+        .disk()
+        .free_bytes(snapshots.dir())
+        .map(rewrite_room)
 }
 
 fn defragment(store: &Store, room: u64) -> anyhow::Result<()> {

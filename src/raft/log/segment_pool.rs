@@ -19,6 +19,7 @@ use super::segment::{
     is_leftover, parse_segment_name, segment_name, spare_name,
 };
 use parking_lot::{Condvar, Mutex, RwLock};
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Disk, DiskFile};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -290,7 +291,8 @@ impl SegmentPool {
     /// Whether a full-size segment would take space that the state needs. The writer then creates small ones.
     fn is_space_short(&self) -> bool {
         let free = self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
-        self.segment_bytes > SMALL_SEGMENT_BYTES && free < 4 * self.segment_bytes
+        self.segment_bytes > SMALL_SEGMENT_BYTES
+            && !Purpose::LogSegment.fits(self.segment_bytes, free)
     }
 
     /// Whether the error is tolerable. A full disk doesn't stop a log that still has space in its

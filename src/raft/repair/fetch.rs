@@ -8,8 +8,8 @@ use crate::peer::links::{Client, Links};
 use crate::peer::survey::{Rejection, Seen, ask};
 use crate::snapshot::snapshots::Snapshots;
 use futures_util::future::join_all;
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::Disk;
-use quorate_base::env::disk::free_bytes_min;
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use std::collections::BTreeSet;
@@ -145,11 +145,7 @@ async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> io::Result<
 /// Creates `dir`, and checks that the copy fits. Blocks.
 fn prepare(disk: &dyn Disk, dir: &Path, total_bytes: u64) -> io::Result<()> {
     disk.create_dir_all(dir)?;
-    let needed = total_bytes.saturating_add(free_bytes_min(0));
-    match needed
-        .saturating_sub(disk.free_bytes(dir)?)
-        .div_ceil(1_000_000)
-    {
+    match Purpose::Repair.missing_megabytes(total_bytes, disk.free_bytes(dir)?) {
         0 => Ok(()),
         megabytes => Err(io::Error::new(
             io::ErrorKind::StorageFull,

@@ -8,8 +8,8 @@
 
 use super::file::{DATA, SnapshotFile};
 use super::resources::Resources;
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::Disk;
-use quorate_base::env::disk::free_bytes_min;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -44,11 +44,12 @@ pub(super) fn delete(
             removed => removed,
         };
     }
-    let reserve = free_bytes_min(resources.disk.capacity_bytes(dir)?);
+    let capacity = resources.disk.capacity_bytes(dir)?;
     let deletion = Deletion {
         dir: set_aside(resources.disk.as_ref(), dir)?,
         resources: resources.clone(),
-        free_bytes_needed: bytes.saturating_add(4 * reserve),
+        purpose: Purpose::SlowDeletion { capacity },
+        bytes,
     };
     resources.runtime.spawn(async move {
         if let Err(error) = deletion.run(files).await {
@@ -74,9 +75,8 @@ fn set_aside(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
 struct Deletion {
     resources: Resources,
     dir: PathBuf,
-    /// If the disk has less free space than this, deletion doesn't pause, because the next snapshot may need as much
-    /// space as the one being deleted.
-    free_bytes_needed: u64,
+    purpose: Purpose,
+    bytes: u64,
 }
 
 impl Deletion {
@@ -102,7 +102,7 @@ impl Deletion {
     async fn has_disk_space(&self) -> io::Result<bool> {
         let dir = self.dir.clone();
         let free = self.on_disk(move |disk| disk.free_bytes(&dir)).await?;
-        Ok(free >= self.free_bytes_needed)
+        Ok(self.purpose.fits(self.bytes, free))
     }
 
     async fn on_disk<T: Send + 'static>(

@@ -14,7 +14,7 @@ use crate::fatal::FatalError;
 use crate::type_config::Vote;
 use crate::wire::{self, WireError};
 use parking_lot::Mutex as SyncMutex;
-use quorate_base::env::disk::free_bytes_min;
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Disk, Stream, Traffic};
 use quorate_base::mark::reached;
 use quorate_base::types::Position;
@@ -359,13 +359,12 @@ pub(super) fn prepare(
         .map(|((file, _), held)| file.bytes - held);
     let missing = missing.fold(0, u64::saturating_add);
     let free = disk.free_bytes(&data)?;
-    let reserve = free_bytes_min(free);
     // The installed state gets a snapshot of its own.
     let copy = files
         .iter()
         .filter(|_| snapshots.are_copied())
         .map(|(file, _)| file.bytes);
-    let wanted = copy.fold(missing.saturating_add(reserve), u64::saturating_add);
+    let wanted = Purpose::Snapshot.wanted(copy.fold(missing, u64::saturating_add), free);
     // A refusal removes the partial files, so the next attempt needs room for those too.
     let afresh = wanted.saturating_add(held.iter().sum());
     snapshots.set_free_bytes_wanted((free < wanted).then_some(afresh));

@@ -4,8 +4,8 @@ use super::rebuild_reporting;
 use crate::start::Start;
 use anyhow::{Context, bail, ensure};
 use quorate_base::config::{Archive, ArchiveSettings};
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::Env;
-use quorate_base::env::disk::free_bytes_min;
 use quorate_node::Progress;
 use quorate_raft::{ArchiveSource, SelfIdentity};
 use quorate_store::archive::{Bucket, Goal, Keys, descent};
@@ -79,13 +79,9 @@ impl Source {
             .await?
             .context("its base is gone")?;
         // The download and the unpacked files exist side by side.
-        let needed = base
-            .bytes
-            .saturating_mul(2)
-            .saturating_add(free_bytes_min(0));
-        let lacking = needed
-            .saturating_sub(self.env.disk.free_bytes(&self.data_dir)?)
-            .div_ceil(1_000_000);
+        let bytes = base.bytes.saturating_mul(2);
+        let free = self.env.disk.free_bytes(&self.data_dir)?;
+        let lacking = Purpose::Repair.missing_megabytes(bytes, free);
         ensure!(lacking == 0, "its state doesn't fit; free up {lacking} MB");
         let Some(dir) = dir else { return Ok(()) };
         let report = |progress| {

@@ -9,6 +9,7 @@ use crate::mvcc::Error;
 use crate::storage::engine::FileRange;
 use crate::storage::options::FILE_BYTES;
 use crate::storage::{Family, Sieve, keys};
+use quorate_base::disk_space::Purpose;
 use std::ops::Range;
 
 /// Rewrites shrink files, so this many small neighbors are merged even if nothing in them is dead.
@@ -122,7 +123,7 @@ impl Store {
         let free = self.engine.free_bytes();
         let files = self.event_files(floor)?.into_iter();
         Ok(files
-            .filter(|it| it.is_worth_rewriting() && 2 * it.kept <= free)
+            .filter(|it| it.is_worth_rewriting() && Purpose::Rewrite.fits(it.kept, free))
             .map(|it| it.dead)
             .sum())
     }

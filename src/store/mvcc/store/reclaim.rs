@@ -8,6 +8,7 @@ use super::cleaned::DEAD_BYTES_MIN;
 use super::row::read_history;
 use crate::mvcc::Error;
 use crate::storage::{Bounds, Family, Headroom, Scan};
+use quorate_base::disk_space::Purpose;
 use quorate_base::types::{KeyRange, RangeEnd, Revision};
 
 impl Store {
@@ -54,8 +55,7 @@ impl Store {
         }
         let files = self.engine.file_bytes(Family::History)?;
         let kept = u64::try_from(u128::from(files) * needed / all.max(1)).unwrap_or(files);
-        // A row moves down one level at a time, so two new copies of it can exist at once.
-        Ok(if 2 * kept <= self.engine.free_bytes() {
+        Ok(if Purpose::Rewrite.fits(kept, self.engine.free_bytes()) {
             files - kept
         } else {
             0

@@ -1,0 +1,90 @@
+//! Spends the ballast and pauses compactions. Every method blocks.
+
+use super::ballast::Ballast;
+use super::disk_reserve::{BallastStep, DiskFacts, Reserve};
+use parking_lot::Mutex;
+use quorate_base::env::Disk;
+use quorate_base::types::Revision;
+use quorate_store::mvcc::Store;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+/// Dropping a value frees up to two copies, and the room for compacting them.
+const GAIN_PER_BYTE_MAX: u64 = 4;
+
+pub(crate) struct DiskBudget {
+    pub(super) disk: Arc<dyn Disk>,
+    ballast: Ballast,
+    /// The bytes that deletes in flight are going to write.
+    pub(super) claimed: AtomicU64,
+    /// A compacted revision, and how much deletes have overdrawn since.
+    pub(super) overdrawn: Mutex<(Revision, u64)>,
+}
+
+impl DiskBudget {
+    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+        Self {
+            ballast: Ballast::new(disk.clone(), data_dir),
+            disk,
+            claimed: AtomicU64::new(0),
+            overdrawn: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn ballast_bytes(&self) -> u64 {
+        self.ballast.bytes()
+    }
+
+    /// Gives the ballast to work that must succeed on a full disk: a start, a compaction, or saving deleted files.
+    pub(crate) fn make_room(&self) {
+        self.ballast.release_if_full();
+    }
+
+    /// The ballast goes before any undo history does, because it grows back. It stays if the `retained` history is too
+    /// small to cover the `missing` bytes, because the history is then kept anyway.
+    pub(crate) fn protect_history(&self, missing: u64, retained: u64) {
+        if missing > 0 && retained.saturating_mul(GAIN_PER_BYTE_MAX) >= missing {
+            // This fails if the file is already gone.
+            self.ballast.shrink_by(missing).ok();
+        }
+    }
+
+    /// Pauses or resumes compactions, and spends or refills the ballast.
+    pub(crate) fn carry_out(
+        &self,
+        plan: &Reserve,
+        facts: &DiskFacts,
+        store: &Store,
+    ) -> io::Result<()> {
+        let DiskFacts { free, state, .. } = *facts;
+        match store.pause_compactions(plan.pauses_compactions) {
+            Ok(true) if plan.pauses_compactions => {
+                tracing::info!(free, "RocksDB's compactions are waiting for disk space");
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "cannot pause or resume RocksDB's compactions"),
+        }
+        match plan.ballast {
+            BallastStep::SpendOnFlush(bytes) => {
+                tracing::info!(
+                    free,
+                    "using the ballast file's space to flush recent writes"
+                );
+                self.ballast.shrink_by(bytes)?;
+                store.flush().map_err(io::Error::other)?;
+            }
+            BallastStep::SpendOnBacklog(bytes) => {
+                tracing::info!(free, "using the ballast file's space to catch up");
+                self.ballast.shrink_by(bytes)?;
+            }
+            BallastStep::Keep { spare } => {
+                if let Err(error) = self.ballast.keep(state.tables + state.flushes, spare) {
+                    tracing::debug!(%error, "cannot create the ballast file");
+                }
+            }
+        }
+        Ok(())
+    }
+}
