@@ -209,7 +209,7 @@ build_release() {
     SHIPPED="$TARGET/$(rust_target)/release/quorate"
 }
 build_lab_release() {
-    build_static --bin quorate-lab --no-default-features
+    build_static --bin quorate-lab
     SHIPPED_LAB="$TARGET/$(rust_target)/release/quorate-lab"
 }
 
@@ -236,7 +236,7 @@ build_static() {
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
         RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        cargo build --release --locked --workspace --target "$(rust_target)" "${whole[@]}" "$@"
+        cargo build --release --locked --workspace --no-default-features --target "$(rust_target)" "${whole[@]}" "$@"
 }
 
 # jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.

@@ -26,7 +26,7 @@
 //! | `settings_file` | reads configuration and certificate files |
 //! | [`threads`] | threads that run blocking jobs in order, and the runtimes |
 //!
-//! | tests and the laboratory | |
+//! | only with the feature `in-memory` | |
 //! |---|---|
 //! | [`network_memory`] | a network inside one process |
 //! | [`disk_memory`] | a disk in memory whose power can be cut |
@@ -40,6 +40,7 @@ mod connection_limit;
 pub mod directory;
 pub mod disk;
 mod disk_direct;
+#[cfg(any(test, feature = "in-memory"))]
 pub mod disk_memory;
 pub mod disk_real;
 pub mod local_members;
@@ -48,6 +49,7 @@ mod lost_file;
 pub mod mirrored_file;
 pub mod network;
 pub mod network_dns;
+#[cfg(any(test, feature = "in-memory"))]
 pub mod network_memory;
 pub mod network_tcp;
 mod network_unix;
