@@ -8,6 +8,7 @@ use quorate_bitnami::{self as container, MemberSettings, Script};
 use quorate_ctl as ctl;
 use quorate_dev as dev;
 use quorate_init as init;
+use quorate_kubectl as kubectl;
 use quorate_node::data_dir::Contents;
 use quorate_server as server;
 use quorate_server::diagnosis::runs::record_failure;
@@ -82,15 +83,15 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         ("etcd", _) => serve(arguments),
         ("entrypoint.sh", Some(_)) => pass_on(&arguments),
         ("etcdutl", _) => ctl::run_etcdutl(&arguments, &Env::real()),
-        ("kubectl-past", _) => ctl::run_past("kubectl past", &arguments, &Env::real()),
-        (_, Some("past")) => ctl::run_past("quorate past", &arguments[1..], &Env::real()),
+        ("kubectl-past", _) => kubectl::run("kubectl past", &arguments, &Env::real()),
+        (_, Some("past")) => kubectl::run("quorate past", &arguments[1..], &Env::real()),
         (_, Some("archive")) => ctl::run_archive(&arguments[1..], &Env::real()),
         (_, Some("data")) => ctl::run_data(&arguments[1..], &Env::real()),
         _ if let Some(words) = ctl::as_data_arguments(&arguments) => {
             ctl::run_data(&words, &Env::real())
         }
         _ if let Some(words) = ctl::with_command_first(&arguments) => start(program, words),
-        ("etcdctl", _) => ctl::run(&arguments, &Env::real()),
+        ("etcdctl", _) => ctl::run(&arguments, &[kubectl::described], &Env::real()),
         (_, Some("serve")) => serve(arguments.split_off(1)),
         (_, Some("init")) => init::main(&arguments[1..]),
         (_, Some("dev")) => dev::run(arguments.split_off(1), &Env::real()),
@@ -117,7 +118,7 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         (name, _) if let Some(script) = Script::by_name(name) => run_script(script, arguments),
         _ if arguments.is_empty() => print(USAGE),
         (_, Some("--version" | "-version" | "version")) => serve(vec!["--version".into()]),
-        _ => ctl::run(&arguments, &Env::real()),
+        _ => ctl::run(&arguments, &[kubectl::described], &Env::real()),
     }
 }
 

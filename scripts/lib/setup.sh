@@ -189,7 +189,7 @@ existing_program() (
     realpath --no-symlinks -- "$path"
 )
 
-OWN_CRATES=(base bitnami client ctl dev node raft server store)
+OWN_CRATES=(base bitnami client ctl dev init kubectl node raft server store)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
 # load. A few optimizations are enough for our own crates, and what did not change since the last time is not compiled again.

@@ -49,7 +49,7 @@ pub fn run(
 ) -> Result<ExitCode, String> {
     let variables = Variables::read(environment)?;
     match script {
-        Script::HealthCheck => Ok(ctl::run(&health_check(&variables), env)),
+        Script::HealthCheck => Ok(ctl::run(&health_check(&variables), &[], env)),
         Script::Snapshot => snapshot(&variables, env),
         // Bitnami's pre-upgrade script removes members that the new release won't have. In Quorate, only
         // `member remove` does that.
@@ -84,13 +84,17 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
             .unwrap_or_default();
     }
     let is_healthy = |endpoint: &String| {
-        ctl::run(&command(&["endpoint", "health"], endpoint, variables), env) == ExitCode::SUCCESS
+        ctl::run(
+            &command(&["endpoint", "health"], endpoint, variables),
+            &[],
+            env,
+        ) == ExitCode::SUCCESS
     };
     let endpoint = endpoints.into_iter().find(is_healthy);
     let endpoint = endpoint.ok_or("no member is healthy")?;
     let shown = path.to_string_lossy();
     let save = ["snapshot", "save", "--format=etcd", &shown];
-    let saved = ctl::run(&command(&save, &endpoint, variables), env);
+    let saved = ctl::run(&command(&save, &endpoint, variables), &[], env);
     if saved != ExitCode::SUCCESS {
         return Ok(saved);
     }

@@ -1,6 +1,6 @@
 //! Go's formats for quoting, durations, sizes and numbers, which etcdctl's output uses.
 
-pub(super) use quorate_base::config::{duration_text as duration, parse_duration};
+pub use quorate_base::config::{duration_text as duration, parse_duration};
 
 use std::ffi::OsString;
 use std::iter::Peekable;
@@ -194,7 +194,7 @@ pub(super) fn parse_hexadecimal(text: &str) -> Result<u64, String> {
 }
 
 /// An operating system error in Go's wording: `no such file or directory`.
-pub(super) fn system_error(error: &std::io::Error) -> String {
+pub fn system_error(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     let mut characters = text.chars();

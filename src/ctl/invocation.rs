@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 /// Opens a session from the global flags, runs `work` in it, and prints the outcome. If connecting fails, prints an
 /// explanation followed by `advice`.
-pub(super) fn in_session(
+pub fn in_session(
     env: &Env,
     global: Global,
     ends_in_separator: bool,

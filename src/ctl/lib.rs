@@ -17,13 +17,20 @@
 //! | [`partial_file`] | a download under its temporary name |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] | the archive in a bucket |
-//! | [`kubectl`] | `kubectl past` |
-//! | [`kubernetes`] | decodes, compares and prints the objects that Kubernetes stores in etcd |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
-pub mod kubernetes;
+// `kubectl past` connects and reports errors as this client does.
+pub mod go;
+pub mod invocation;
+pub mod options;
+pub mod outcome;
+pub mod past;
+pub mod print;
+pub mod session;
+pub mod shell;
+pub mod usage;
 
 mod adopt;
 mod alarm;
@@ -37,10 +44,7 @@ mod doctor;
 mod elect;
 mod endpoint;
 mod exec;
-mod go;
 mod hold;
-mod invocation;
-mod kubectl;
 mod kv;
 mod lease;
 mod lock;
@@ -49,28 +53,21 @@ mod maintenance;
 mod manual;
 mod member;
 mod mirror;
-mod options;
-mod outcome;
 mod partial_file;
-mod past;
-mod print;
 mod repl;
 mod rescue;
 mod restore_revision;
 mod roster;
 mod run;
-mod session;
-mod shell;
 mod signal;
 mod snapshot;
 mod terminal;
 mod txn;
-mod usage;
 mod users;
 mod verify;
 mod watch;
 
 pub use archive::run as run_archive;
 pub use data::{as_data_arguments, run_data, run_etcdutl};
-pub use kubectl::run as run_past;
+pub use manual::OtherCommand;
 pub use run::{run, with_command_first};

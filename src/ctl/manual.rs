@@ -2,30 +2,34 @@
 
 use super::options::Options;
 use super::outcome::Failure;
-use super::{archive, data, kubectl};
+use super::{archive, data};
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use quorate_base::config::{self, QUORATE_VERSION};
 
+/// Describes a command that another crate implements, so that it gets completions and man pages too.
+pub type OtherCommand = fn() -> Command;
+
 /// One clap tree with all commands, including those that have their own parser.
-fn everything() -> Command {
+fn everything(others: &[OtherCommand]) -> Command {
     Options::command()
         .mut_subcommand("serve", |_| config::serve_command())
-        .subcommands([kubectl::described(), archive::described()])
+        .subcommands(others.iter().map(|describe| describe()))
+        .subcommand(archive::described())
         .mut_subcommand("snapshot", data::described)
 }
 
 /// The completion script for the program name `name`.
-pub(super) fn completion(shell: Shell, name: &str) -> Vec<u8> {
+pub(super) fn completion(shell: Shell, name: &str, others: &[OtherCommand]) -> Vec<u8> {
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut everything(), name, &mut script);
+    clap_complete::generate(shell, &mut everything(others), name, &mut script);
     script
 }
 
 /// Renders a man page, such as `quorate`, `quorate-get` or `quorate-lease-grant`. Without a name, lists all pages.
-pub(super) fn page(name: Option<&str>) -> Result<Vec<u8>, Failure> {
-    let mut all = everything().disable_help_subcommand(true);
+pub(super) fn page(name: Option<&str>, others: &[OtherCommand]) -> Result<Vec<u8>, Failure> {
+    let mut all = everything(others).disable_help_subcommand(true);
     all.build();
     let mut pages = Vec::new();
     add_pages(&all, &mut pages);
@@ -66,7 +70,7 @@ mod tests {
     use super::*;
 
     fn text(name: Option<&str>) -> String {
-        String::from_utf8(page(name).unwrap()).unwrap()
+        String::from_utf8(page(name, &[]).unwrap()).unwrap()
     }
 
     #[test]
@@ -86,13 +90,13 @@ mod tests {
             assert!(names.lines().any(|known| known == name), "{names}");
             assert!(text(Some(name)).contains(flag), "{name} without {flag}");
         }
-        assert!(page(Some("quorate-nothing")).is_err());
+        assert!(page(Some("quorate-nothing"), &[]).is_err());
     }
 
     #[test]
     fn completions_use_the_invoked_program_name() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-            let script = String::from_utf8(completion(shell, "etcdctl")).unwrap();
+            let script = String::from_utf8(completion(shell, "etcdctl", &[])).unwrap();
             for word in ["etcdctl", "grant-permission", "initial-cluster-token"] {
                 assert!(script.contains(word), "{shell}: no {word}");
             }

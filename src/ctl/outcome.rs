@@ -7,9 +7,9 @@ use std::process::ExitCode;
 
 /// Why a command failed, with etcdctl's exit codes.
 #[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) text: String,
-    pub(super) code: u8,
+pub struct Failure {
+    pub text: String,
+    pub code: u8,
     /// The endpoint that returned the error, if any.
     pub(super) endpoint: Option<String>,
 }
@@ -24,7 +24,7 @@ impl Failure {
     }
 
     /// The general case: a member returned an error, or none responded.
-    pub(super) fn error(text: impl Into<String>) -> Self {
+    pub fn error(text: impl Into<String>) -> Self {
         Self::new(text, 1)
     }
 
@@ -50,7 +50,7 @@ impl Failure {
         Self::new(text, 4)
     }
 
-    pub(super) fn bad_arguments(text: impl Into<String>) -> Self {
+    pub fn bad_arguments(text: impl Into<String>) -> Self {
         Self::new(text, 128)
     }
 }
@@ -66,7 +66,7 @@ impl From<ClientError> for Failure {
 
 /// A command's output. A command can have output and still fail.
 #[derive(Default)]
-pub(super) struct Done {
+pub struct Done {
     pub(super) stdout: Vec<u8>,
     pub(super) stderr: String,
     pub(super) failure: Option<Failure>,
@@ -80,7 +80,7 @@ impl Done {
         }
     }
 
-    pub(super) fn failed(failure: Failure) -> Self {
+    pub fn failed(failure: Failure) -> Self {
         Self {
             failure: Some(failure),
             ..Self::default()
@@ -88,7 +88,7 @@ impl Done {
     }
 
     /// Prints the output, then the failure.
-    pub(super) fn finish(self) -> ExitCode {
+    pub fn finish(self) -> ExitCode {
         // A reader that has closed the pipe, such as `head`, doesn't make the command fail.
         // Other write errors are reported, but as in etcdctl they don't change the exit code.
         if let Err(unwritten) = write_out(&self.stdout)
@@ -109,7 +109,7 @@ impl Done {
 
 /// Writes to stdout and flushes. Fails if the reader has closed the pipe, which ends commands that would print forever.
 /// On a terminal, control characters are escaped.
-pub(super) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
+pub fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     match terminal::is_stdout() {
         true => write_unescaped(terminal::escaped(bytes).as_bytes()),
         false => write_unescaped(bytes),
@@ -140,6 +140,6 @@ pub(super) fn write_err(text: &str) {
 }
 
 /// Writes a line to stderr.
-pub(super) fn complain(text: &str) {
+pub fn complain(text: &str) {
     write_err(&format!("{text}\n"));
 }

@@ -1,6 +1,7 @@
 //! Dispatch: parse, connect, call, print, exit with etcdctl's code.
 
 use super::invocation::in_session;
+use super::manual::OtherCommand;
 use super::options::{self, Command, EndpointCommand, Options, guide, with_environment};
 use super::outcome::{Done, Failure};
 use super::session::Session;
@@ -17,7 +18,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs one client command to completion. `arguments` exclude the program name.
-pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
+pub fn run(arguments: &[OsString], others: &[OtherCommand], env: &Env) -> ExitCode {
     let words = with_environment(arguments, |name| std::env::var_os(name));
     let separator = words.iter().position(|word| word == "--");
     let ends_in_separator = separator.is_some_and(|at| at + 1 == words.len());
@@ -44,8 +45,9 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
         if matches!(command, Command::Shell) {
             // Commands that are suggested in the shell are run there, so they need no connection flags.
             session.doctor.get_or_init(|| "quorate doctor".to_owned());
-            let execute =
-                async |session: &Session, command| Box::pin(execute(session, command, "")).await;
+            let execute = async |session: &Session, command| {
+                Box::pin(execute(session, command, "", others)).await
+            };
             return Box::pin(repl::run(session, execute)).await;
         }
         // `doctor` reports unreachable members itself, and a hint must not suggest the command that just failed.
@@ -56,7 +58,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
                 .doctor
                 .get_or_init(|| format!("quorate doctor{flags}"));
         }
-        Box::pin(execute(session, command, &flags)).await
+        Box::pin(execute(session, command, &flags, others)).await
     };
     in_session(env, global, ends_in_separator, "", work)
 }
@@ -83,7 +85,12 @@ pub fn with_command_first(arguments: &[OsString]) -> Option<Vec<OsString>> {
 }
 
 /// `flags` are appended to the command that `revert` suggests.
-async fn execute(session: &Session, command: Command, flags: &str) -> Result<Done, Failure> {
+async fn execute(
+    session: &Session,
+    command: Command,
+    flags: &str,
+    others: &[OtherCommand],
+) -> Result<Done, Failure> {
     match command {
         Command::Get(options) => kv::get(session, &options).await,
         Command::Put(options) => kv::put(session, &options).await,
@@ -119,8 +126,10 @@ async fn execute(session: &Session, command: Command, flags: &str) -> Result<Don
         Command::MakeMirror(options) => Box::pin(mirror::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,
         Command::Serve(_) | Command::Data(_) => Err(elsewhere("`serve` and `data`")),
-        Command::Completion { shell } => Ok(Done::text(manual::completion(shell, &own_name()))),
-        Command::Manual { page } => manual::page(page.as_deref()).map(Done::text),
+        Command::Completion { shell } => {
+            Ok(Done::text(manual::completion(shell, &own_name(), others)))
+        }
+        Command::Manual { page } => manual::page(page.as_deref(), others).map(Done::text),
         Command::Options => Ok(Done::text(options::global_help())),
         Command::Version => Ok(Done::text(format!(
             "etcdctl version: {ETCD_VERSION}\nAPI version: {ETCD_API_VERSION}\n\

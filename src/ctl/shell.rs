@@ -20,7 +20,7 @@ const SWITCHES: [&str; 3] = [
 ];
 
 /// Any text as one word.
-pub(crate) fn word(text: &str) -> String {
+pub fn word(text: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:".contains(it);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.to_owned(),
@@ -48,7 +48,7 @@ pub(crate) fn connection_flags(arguments: &[OsString]) -> String {
 }
 
 /// Each of `flags` that is among `arguments`, with its value and after a space. [`SWITCHES`] are repeated too.
-pub(crate) fn repeated_flags(arguments: &[OsString], flags: &[&str]) -> String {
+pub fn repeated_flags(arguments: &[OsString], flags: &[&str]) -> String {
     let words = arguments.iter().map(|it| it.to_string_lossy());
     let mut words = words.take_while(|it| it != "--");
     let mut text = String::new();

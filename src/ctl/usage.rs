@@ -18,7 +18,7 @@ pub(super) fn elsewhere(commands: &str) -> Failure {
 }
 
 /// Prints the help or the error that clap returned instead of options.
-pub(super) fn report(error: &clap::Error) -> ExitCode {
+pub fn report(error: &clap::Error) -> ExitCode {
     outcome(error).finish()
 }
 

@@ -19,7 +19,7 @@ const LAYERS: &[(&str, &[&[&str]])] = &[
         "server",
         &[&["api", "undo", "diagnosis"], &["http", "start"]],
     ),
-    ("ctl", &[&["kubernetes"]]),
+    ("kubectl", &[&["kubernetes"]]),
 ];
 
 /// Names that may only appear in certain directories. `dev` and `init` never run inside a member, so the simulation

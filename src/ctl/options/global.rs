@@ -12,11 +12,11 @@ const ENDPOINT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
-pub(crate) struct Global {
+pub struct Global {
     /// gRPC endpoints
     #[arg(long, global = true, default_value = ENDPOINT)]
     #[arg(value_delimiter = ',')]
-    pub(crate) endpoints: Vec<String>,
+    pub endpoints: Vec<String>,
     /// Set the output format
     #[arg(short = 'w', long, global = true, default_value = "simple")]
     pub(crate) write_out: String,
@@ -29,7 +29,7 @@ pub(crate) struct Global {
     pub(crate) dial_timeout: Duration,
     /// Timeout for short running command (excluding dial timeout; 5s by default)
     #[arg(long, global = true, value_parser = go::parse_duration)]
-    pub(crate) command_timeout: Option<Duration>,
+    pub command_timeout: Option<Duration>,
     /// Largest request to send, in bytes or as a size such as 4MiB (0 means no limit)
     #[arg(long, global = true, default_value = "0", value_parser = parse_size)]
     pub(crate) max_request_bytes: usize,
@@ -46,13 +46,13 @@ pub(crate) struct Global {
     pub(crate) insecure_skip_tls_verify: bool,
     /// Verify certificates of TLS-enabled secure servers using this CA bundle
     #[arg(long, global = true)]
-    pub(crate) cacert: Option<String>,
+    pub cacert: Option<String>,
     /// Identify secure client using this TLS certificate file
     #[arg(long, global = true)]
-    pub(crate) cert: Option<String>,
+    pub cert: Option<String>,
     /// Identify secure client using this TLS key file
     #[arg(long, global = true)]
-    pub(crate) key: Option<String>,
+    pub key: Option<String>,
     /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration, hide = true)]
     pub(crate) keepalive_time: Duration,
@@ -99,7 +99,7 @@ impl Global {
         self.command_timeout.unwrap_or(COMMAND_TIMEOUT)
     }
 
-    pub(crate) fn has_default_endpoint(&self) -> bool {
+    pub fn has_default_endpoint(&self) -> bool {
         self.endpoints == [ENDPOINT]
     }
 
@@ -150,7 +150,7 @@ const VARIABLES: &[&str] = &[
 
 /// Prepends flags from the `ETCDCTL_*` variables to the command line. An explicit flag overrides its variable. As in
 /// etcdctl, an empty variable counts as unset.
-pub(crate) fn with_environment(
+pub fn with_environment(
     arguments: &[OsString],
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Vec<OsString> {

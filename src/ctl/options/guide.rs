@@ -47,7 +47,7 @@ pub(super) fn examples(path: &str) -> Vec<&'static str> {
 }
 
 /// Starts the help of `command` and of all its subcommands with their examples.
-pub(crate) fn with_examples(command: Command, path: &str) -> Command {
+pub fn with_examples(command: Command, path: &str) -> Command {
     let command = command.mut_subcommands(|below| {
         let path = format!("{path} {}", below.get_name());
         with_examples(below, &path)

@@ -10,13 +10,13 @@ mod auth;
 mod cluster;
 mod doctor;
 mod global;
-pub(super) mod guide;
+pub mod guide;
 mod hex_keys;
 mod kv;
 mod lease;
 mod maintenance;
 mod mirror;
-pub(super) mod moment;
+pub mod moment;
 mod past;
 mod surplus;
 #[cfg(test)]
@@ -26,7 +26,7 @@ pub(super) use adopt::Adopt;
 pub(super) use auth::{AuthCommand, Permission, Prompt, RoleCommand, UserAdd, UserCommand};
 pub(super) use cluster::{Cluster, EndpointCommand, MemberCommand};
 pub(super) use doctor::Doctor;
-pub(super) use global::{Global, with_environment};
+pub use global::{Global, with_environment};
 pub(super) use kv::{Compaction, Del, Get, Ls, Operation, Put, Txn};
 pub(super) use lease::{Elect, LeaseCommand, Lock, Watch, WatchLine};
 pub(super) use maintenance::{
@@ -34,7 +34,7 @@ pub(super) use maintenance::{
 };
 
 pub(super) use mirror::MakeMirror;
-pub(super) use moment::Moment;
+pub use moment::Moment;
 pub(super) use past::{Diff, History, PastRange, Revert};
 
 use super::go;

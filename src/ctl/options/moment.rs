@@ -10,13 +10,13 @@ use std::str::FromStr;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub enum Moment {
     Revision(Revision),
     Time(Time),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Time {
+pub enum Time {
     /// Milliseconds before now.
     Ago(u64),
     /// Milliseconds since 1970.
@@ -26,7 +26,7 @@ pub(crate) enum Time {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub enum Reading {
     /// The most recent occurrence of this time of day.
     OfDay(NaiveTime),
     Yesterday(NaiveTime),
@@ -148,12 +148,12 @@ impl Time {
     }
 
     /// Milliseconds since 1970, with local times in this machine's time zone.
-    pub(crate) fn unix_ms(self, now: u64) -> u64 {
+    pub fn unix_ms(self, now: u64) -> u64 {
         self.in_zone(now, &Local).unwrap_or(0)
     }
 
     /// For a time of day without a date, its first occurrence after `now`.
-    pub(crate) fn next_after(self, now: u64) -> Option<u64> {
+    pub fn next_after(self, now: u64) -> Option<u64> {
         let is_of_day = matches!(self, Self::Shown(Reading::OfDay(_), _));
         is_of_day.then(|| self.unix_ms(now).saturating_add(DAY_MS))
     }

@@ -13,12 +13,12 @@ mod json;
 mod remote;
 mod revert;
 mod times;
-pub(super) mod watched;
+pub mod watched;
 
 pub(super) use difference::diff;
 pub(super) use history::history;
 pub(super) use revert::revert;
-pub(crate) use times::Times;
+pub use times::Times;
 
 use super::go;
 use super::kv::range;
@@ -45,7 +45,7 @@ impl PastRange {
 }
 
 /// Whether the server doesn't implement the call, because it is etcd or an older version of Quorate.
-pub(super) fn is_unimplemented(error: &ClientError) -> bool {
+pub fn is_unimplemented(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
 }
 

@@ -16,7 +16,7 @@ const GAP_MS: u64 = 3_000;
 
 /// A member's record of which revision was current at which time.
 #[derive(Default)]
-pub(crate) struct Times {
+pub struct Times {
     notes: Vec<Note>,
     now: u64,
 }
@@ -34,7 +34,7 @@ impl Times {
         Ok(Self::known(client.times().await.map_err(not_known)?))
     }
 
-    pub(crate) fn known(answer: TimesResponse) -> Self {
+    pub fn known(answer: TimesResponse) -> Self {
         Self {
             notes: answer.notes,
             now: answer.unix_ms,
@@ -93,7 +93,7 @@ impl Times {
     }
 
     /// Fails for a time at which the member was down or behind, unless nothing was written meanwhile.
-    pub(crate) fn check_covers(&self, time: u64) -> Result<(), Failure> {
+    pub fn check_covers(&self, time: u64) -> Result<(), Failure> {
         let after = self.notes.partition_point(|note| note.unix_ms <= time);
         let Some(before) = self.notes[..after].last() else {
             return Ok(());

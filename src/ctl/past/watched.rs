@@ -20,7 +20,7 @@ const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(200);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Finds the oldest available revision, after `read` has failed because its revision was compacted.
-pub(crate) async fn oldest_revision(client: &Client, read: &RangeRequest) -> Option<Revision> {
+pub async fn oldest_revision(client: &Client, read: &RangeRequest) -> Option<Revision> {
     let request = WatchCreateRequest {
         key: read.key.clone(),
         start_revision: read.revision,
@@ -68,7 +68,7 @@ pub(super) async fn changes(
 
 /// Calls `visit` for each event of a key range within `revisions`, oldest first. If those revisions have been
 /// compacted, returns the oldest revision that is still available.
-pub(crate) async fn replay(
+pub async fn replay(
     client: &Client,
     (key, range_end): &(Bytes, Bytes),
     revisions: RangeInclusive<Revision>,

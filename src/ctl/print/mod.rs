@@ -17,7 +17,7 @@ pub(super) use render::{Format, render};
 pub(super) use table::draw as draw_table;
 
 /// A number with its noun, such as `1 key` or `20,000 keys`.
-pub(super) fn counted(number: u64, noun: &str) -> String {
+pub fn counted(number: u64, noun: &str) -> String {
     let mut digits = number.to_string();
     for at in (1..digits.len()).rev().skip(2).step_by(3) {
         digits.insert(at, ',');

@@ -27,9 +27,9 @@ use std::time::Duration;
 
 /// Clones share their connections and their login.
 #[derive(Clone)]
-pub(super) struct Session {
-    pub(super) env: Env,
-    pub(super) global: Global,
+pub struct Session {
+    pub env: Env,
+    pub global: Global,
     pub(super) format: Format,
     /// The last word was `--`, and nothing came after it.
     pub(super) ends_in_separator: bool,
@@ -118,7 +118,7 @@ impl Session {
         self.client_with_timeout(endpoints, self.global.timeout())
     }
 
-    pub(super) fn client_with_timeout(
+    pub fn client_with_timeout(
         &self,
         endpoints: &[String],
         timeout: Duration,

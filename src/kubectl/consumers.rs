@@ -6,8 +6,8 @@ use super::plan::{Plan, Stage};
 use super::text::{arguments, printable, shell_word};
 use super::timeline::Timeline;
 use crate::kubernetes::{Location, Object, Selection, managers, manifest, object, resource};
-use crate::outcome::Failure;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

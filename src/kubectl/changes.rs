@@ -8,7 +8,7 @@ use super::text::{arguments, note, table};
 use super::timeline::Timeline;
 use super::{Answer, consumers, patterns};
 use crate::kubernetes::Location;
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 
 pub(super) async fn run(timeline: &Timeline<'_>, options: &Changes) -> Result<Answer, Failure> {
     let period = &options.period;

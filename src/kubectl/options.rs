@@ -4,10 +4,10 @@
 use super::text::nearest;
 use crate::kubernetes::jsonpath::Template;
 use crate::kubernetes::labels::Selector;
-use crate::options::{Global, Moment, guide, with_environment};
-use crate::shell::repeated_flags;
 use clap::error::ContextKind;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use quorate_ctl::options::{Global, Moment, guide, with_environment};
+use quorate_ctl::shell::repeated_flags;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -233,7 +233,7 @@ impl Include {
 }
 
 /// The command without the connection flags, which man pages and completions add themselves.
-pub(crate) fn described() -> clap::Command {
+pub fn described() -> clap::Command {
     let command = Past::augment_args(clap::Command::new("past"));
     let command = command.about(ABOUT).after_help(EXAMPLES);
     command.arg_required_else_help(true)

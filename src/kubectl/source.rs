@@ -4,8 +4,8 @@ use super::file::SnapshotFile;
 use super::history::Versions;
 use super::live::Live;
 use crate::kubernetes::Selection;
-use crate::outcome::Failure;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
 use std::ops::RangeInclusive;
 
 pub(super) struct Source<'s> {

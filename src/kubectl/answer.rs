@@ -1,6 +1,6 @@
 //! What a command returns.
 
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 
 /// A command's output. It is printed even if the command fails because a part of it is missing.
 pub(super) struct Answer {

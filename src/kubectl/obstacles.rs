@@ -7,7 +7,7 @@ use super::timeline::Timeline;
 use crate::kubernetes::difference::{self, Difference, Step};
 use crate::kubernetes::manifest::{self, CLAIMS, VOLUMES};
 use crate::kubernetes::{Location, Object, Selection, resource};
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -3,12 +3,12 @@
 use super::options::Sources;
 use super::text::{note, shell_word};
 use super::unread::Unread;
-use crate::go;
 use crate::kubernetes::encryption::Keys;
-use crate::options::Global;
-use crate::outcome::Failure;
 use quorate_base::config::inside_quotes;
 use quorate_base::env::{Env, settings_file};
+use quorate_ctl::go;
+use quorate_ctl::options::Global;
+use quorate_ctl::outcome::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

@@ -7,7 +7,7 @@ use super::plan::{Plan, Stage};
 use super::text::{arguments, shell_word};
 use super::timeline::Timeline;
 use crate::kubernetes::{Location, Object, Selection, resource};
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 

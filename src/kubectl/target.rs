@@ -9,8 +9,8 @@ use crate::kubernetes::labels::Selector;
 use crate::kubernetes::location::NAMESPACES;
 use crate::kubernetes::stored::Unreadable;
 use crate::kubernetes::{Location, Object, Selection, resource};
-use crate::outcome::Failure;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
 
 /// The objects that the user asked for.
 pub(super) struct Target {

@@ -7,8 +7,8 @@ use super::text::note;
 use super::timeline::Timeline;
 use crate::kubernetes::location::DEFINITIONS;
 use crate::kubernetes::{Location, Object, Selection, definition, manifest, resource};
-use crate::outcome::Failure;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
 use serde_json::Value;
 use std::collections::BTreeMap;
 

@@ -10,8 +10,8 @@ use super::timeline::Timeline;
 use crate::kubernetes::location::NAMESPACES;
 use crate::kubernetes::manifest::{CLAIMS, VOLUMES};
 use crate::kubernetes::{Location, Selection, resource};
-use crate::outcome::Failure;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
 use std::collections::BTreeMap;
 
 pub(super) type Roots = BTreeMap<Location, Revision>;

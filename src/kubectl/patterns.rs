@@ -3,8 +3,8 @@
 use super::change::{Change, Field, What};
 use super::target::Target;
 use super::text::{note, table};
-use crate::go;
 use crate::kubernetes::Location;
+use quorate_ctl::go;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -18,6 +18,10 @@
 //! | [`schedules`] | the runs that a CronJob would catch up on |
 //! | [`helm`] | a release's records and hooks |
 //! | [`text`] | values, tables and commands for a terminal |
+//! | [`kubernetes`] | decodes, compares and prints the objects that Kubernetes stores in etcd |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+pub mod kubernetes;
 
 mod access;
 mod answer;
@@ -54,15 +58,15 @@ mod unpack;
 mod unread;
 mod volumes;
 
-pub(super) use options::described;
+pub use options::described;
 
-use super::invocation::in_session;
-use super::outcome::{Done, Failure, write_out};
-use super::session::Session;
-use super::usage;
 use answer::Answer;
 use options::Command;
 use quorate_base::env::Env;
+use quorate_ctl::invocation::in_session;
+use quorate_ctl::outcome::{Done, Failure, write_out};
+use quorate_ctl::session::Session;
+use quorate_ctl::usage;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use timeline::Timeline;

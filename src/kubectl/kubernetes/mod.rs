@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`location`] [`resource`] | which key holds which object; the names that people type for a kind |
 //! | [`stored`] [`encryption`] | from a stored value to an [`Object`] |
-//! | [`schema`] [`protobuf`] | the table of fields in `src/ctl/kubernetes/fields.txt`; protobuf to JSON with that table |
+//! | [`schema`] [`protobuf`] | the table of fields in `src/kubectl/kubernetes/fields.txt`; protobuf to JSON with that table |
 //! | [`object`] [`yaml`] | an object's metadata; YAML as kubectl prints it |
 //! | [`labels`] [`jsonpath`] | kubectl's label selectors and output templates |
 //! | [`difference`] [`managers`] | which fields changed, and which program changed them |

@@ -10,11 +10,11 @@ use super::renewals::{Renewals, Sample};
 use super::source::{Source, Store};
 use super::text::{note, printable, shell_word};
 use crate::kubernetes::{Location, Selection};
-use crate::options::moment::{Moment, Time};
-use crate::outcome::Failure;
-use crate::past::Times;
-use crate::session::Session;
 use quorate_base::types::Revision;
+use quorate_ctl::options::moment::{Moment, Time};
+use quorate_ctl::outcome::Failure;
+use quorate_ctl::past::Times;
+use quorate_ctl::session::Session;
 use quorate_proto::quorate::TimesResponse;
 use std::fmt::Display;
 

@@ -5,7 +5,7 @@ use super::timeline::Timeline;
 use crate::kubernetes::Selection;
 use crate::kubernetes::location::DEFINITIONS;
 use crate::kubernetes::resource::{self, Resource};
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 
 /// Stands for every type.
 const ALL: &str = "all";

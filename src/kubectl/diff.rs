@@ -9,7 +9,7 @@ use super::timeline::Timeline;
 use super::{Answer, target};
 use crate::kubernetes::difference::{Path, Step};
 use crate::kubernetes::yaml;
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
 use std::collections::BTreeMap;

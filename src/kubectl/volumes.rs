@@ -12,7 +12,7 @@ use super::timeline::Timeline;
 use super::{consumers, owners, roots};
 use crate::kubernetes::manifest::{CLAIMS, VOLUMES};
 use crate::kubernetes::{Location, Object, Selection, resource};
-use crate::outcome::Failure;
+use quorate_ctl::outcome::Failure;
 use std::collections::BTreeSet;
 
 const RETAIN: &str = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}"#;

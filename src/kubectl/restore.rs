@@ -11,8 +11,8 @@ use super::{conflicts, fields, get, manifests, obstacles, owners, schedules, tar
 use crate::kubernetes::location::{DEFINITIONS, NAMESPACES};
 use crate::kubernetes::manifest::{self, CLAIMS};
 use crate::kubernetes::{Location, Object, Selection, resource};
-use crate::outcome::Failure;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Users often delete a namespace's contents before the namespace itself. The report mentions deletions up to this long

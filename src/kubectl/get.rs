@@ -7,9 +7,9 @@ use super::text::{note, printable, table};
 use super::timeline::Timeline;
 use super::{Answer, manifests};
 use crate::kubernetes::{Location, Object, resource, yaml};
-use crate::outcome::Failure;
-use crate::print::counted;
 use quorate_base::types::Revision;
+use quorate_ctl::outcome::Failure;
+use quorate_ctl::print::counted;
 use serde_json::{Value, json};
 
 pub(super) async fn run(timeline: &Timeline<'_>, options: &Get) -> Result<Answer, Failure> {

@@ -3,9 +3,9 @@
 //! etcd records no times. But the Kubernetes control plane renews its Lease objects every two seconds, and each renewal
 //! stores the current time.
 
-use crate::options::moment::Time;
 use chrono::{DateTime, Local};
 use quorate_base::types::Revision;
+use quorate_ctl::options::moment::Time;
 use quorate_proto::quorate::Note;
 
 /// If two time samples are further apart than this, a time between them is known only as a lower bound. Even an API
@@ -123,7 +123,7 @@ pub(super) fn local(unix_ms: u64) -> DateTime<Local> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::options::Moment;
+    use quorate_ctl::options::Moment;
 
     #[test]
     fn a_time_of_day_outside_a_snapshot_belongs_to_the_nearer_day() {
