@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 /// The files that parse the text of a peer, of etcd or of a library.
 const EDGES: &[&str] = &[
     "raft/consensus/stop_reason.rs",
-    "raft/repair/survey.rs",
     "store/storage/checkpoint.rs",
 ];
 

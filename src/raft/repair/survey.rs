@@ -12,6 +12,7 @@ use bytes::Bytes;
 use quorate_base::env::Disk;
 use quorate_base::types::{NodeId, Position};
 use quorate_store::history::{Account, History};
+use quorate_store::mvcc;
 use quorate_store::mvcc::hash::digest::Mark;
 use quorate_store::mvcc::{CheckpointInfo, Store};
 use quorate_store::state_machine::StateOptions;
@@ -172,8 +173,10 @@ impl IntactState {
             Err(error) => {
                 let cause = error.source().unwrap_or(&error).to_string();
                 let is_damage = error.failure().is_some_and(Failure::is_damage);
-                // Every file was just read, so only RocksDB's text can tell a lack of resources from a file that it rejects.
-                match error.is_newer_format() || (!is_damage && cause.starts_with("IO error")) {
+                // Every file was just read, so a failed system call means a lack of resources.
+                let lacks_resources =
+                    matches!(&error, mvcc::Error::Storage(it) if it.is_from_system());
+                match error.is_newer_format() || (!is_damage && lacks_resources) {
                     true => Err(io::Error::other(error)),
                     false => Ok(Err(format!("{} is damaged: {cause}", dir.display()))),
                 }

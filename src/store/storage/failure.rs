@@ -60,6 +60,14 @@ impl Failure {
 }
 
 impl Error {
+    /// Whether a system call has failed, as opposed to RocksDB rejecting what it has read.
+    pub fn is_from_system(&self) -> bool {
+        match self {
+            Self::Engine { source, .. } => source.kind() == ErrorKind::IOError,
+            other => matches!(other, Self::Io { .. }),
+        }
+    }
+
     /// `None` if nothing is wrong with the disk or the files.
     pub fn failure(&self) -> Option<Failure> {
         match self {
