@@ -87,8 +87,11 @@ pub fn rescue(
         if result.lost.is_some() && !allows_holes {
             return Ok(result);
         }
-        if result.missing.is_some() && rescued.state.has_auth() {
-            result.about_users.push(CHECK_USERS.to_owned());
+        if result.missing.is_some() {
+            rescued.state.note_missing_writes();
+            result
+                .about_users
+                .extend(rescued.state.has_auth().then(|| CHECK_USERS.to_owned()));
         }
         let mut root = None;
         if rescued.state.needs_root() {

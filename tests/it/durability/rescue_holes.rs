@@ -174,3 +174,27 @@ fn gap_in_the_log_does_not_turn_authentication_off() {
     restored.fails(&["get", "secret"]);
     assert_eq!(restored.text(&["get", "secret", &user]), "secret\nx\n");
 }
+
+#[test]
+fn missing_write_may_have_turned_authentication_on_once_root_exists() {
+    let mut member = Server::started(&FLAGS);
+    member.gets_all_features();
+    for command in [
+        "user add root:old",
+        "put secret x",
+        "put later doomed",
+        "put last x",
+    ] {
+        member.text(&Vec::from_iter(command.split(' ')));
+    }
+    member.kill();
+    flip(&member, Part::Log, "doomed");
+    let text = rescue(&member, &[], 6);
+    assert!(text.contains("authentication is on"), "{text}");
+    let restored = restored(&member);
+    restored.fails(&["get", "secret"]);
+    assert_eq!(
+        restored.text(&["get", "secret", "--user=root:old"]),
+        "secret\nx\n"
+    );
+}

@@ -23,7 +23,7 @@ pub struct Salvaged {
     pub machine: StateMachine,
     /// `None` if no row is lost. Otherwise the history is lost too.
     pub losses: Option<Losses>,
-    /// Whether a write that this state lacks has turned authentication on.
+    /// Whether a write that this state lacks may have turned authentication on.
     pub has_later_auth: bool,
     /// The revision before any entry was applied.
     base: Revision,
@@ -132,9 +132,19 @@ impl Salvaged {
     pub fn note_skipped(&mut self, entries: &[Entry]) -> Result<(), Error> {
         for entry in entries {
             let mut all = commands(entry)?.into_iter().flatten();
-            self.has_later_auth |= all.any(|it| it.command == Command::ChangeAuth(Change::Enable));
+            self.has_later_auth |= all.any(|it| match &it.command {
+                Command::ChangeAuth(Change::Enable) => true,
+                Command::ChangeAuth(Change::AddUser { name, .. }) if &**name == ROOT => true,
+                // Callers have names only while authentication is on.
+                _ => it.caller.name().is_some(),
+            });
         }
         Ok(())
+    }
+
+    /// Call this if writes are missing. Once the user `root` exists, any of them may have turned authentication on.
+    pub fn note_missing_writes(&mut self) {
+        self.has_later_auth |= self.machine.store().auth().user(ROOT).is_some();
     }
 
     /// Whether authentication will be on after [`Self::finish`].
