@@ -2,34 +2,20 @@
 
 use super::happened;
 use crate::history::recording::Recording;
-use crate::history::timeline::{Sample, Window};
+use crate::history::timeline::Sample;
 use crate::schedule::fault::{Fault, Store, Who};
 
 pub const NO_COPY: &str =
     "no member has an intact state that the damaged members' logs can bring up to date";
 
-/// Whether every member's state was damaged, or that of a majority beyond repair.
-pub fn has_no_copy(recording: &Recording) -> bool {
-    let hits_all = |it: &Window| {
-        matches!(
-            it.fault,
-            Fault::Damage {
-                who: Who::All,
-                what: Store::State,
-                ..
-            }
-        )
-    };
-    happened(recording).any(hits_all) || is_out_of_reach(recording)
-}
-
 /// Whether a majority's states are damaged and unrepaired, and every other member is behind all of their logs.
-fn is_out_of_reach(recording: &Recording) -> bool {
+/// A log that was never purged is a copy too, because it can be applied to an empty state.
+pub fn has_no_copy(recording: &Recording) -> bool {
     let damage = happened(recording).find(|it| {
         matches!(
             it.fault,
             Fault::Damage {
-                who: Who::Majority,
+                who: Who::Majority | Who::All,
                 what: Store::State,
                 ..
             }
@@ -47,20 +33,36 @@ fn is_out_of_reach(recording: &Recording) -> bool {
         .unwrap_or(0);
     let (damaged, intact): (Vec<&Sample>, Vec<&Sample>) = (1..=nodes)
         .filter_map(last)
-        .partition(|it| damage.struck.contains(&it.node));
+        .partition(|it| damage.struck.contains(&it.node) && it.repairs == 0);
     let newest_intact = intact.iter().map(|it| it.last_log.max(it.applied)).max();
-    !damaged.is_empty()
+    let repaired = damage.struck.len() - damaged.len();
+    // Members that have come and gone are in the samples too, so this counts only those that were struck.
+    let is_majority = match damage.fault {
+        Fault::Damage { who: Who::All, .. } => damaged.len() > repaired,
+        _ => !damaged.is_empty() && repaired == 0,
+    };
+    is_majority
         && damaged
             .iter()
-            .all(|it| it.repairs == 0 && Some(it.purged) > newest_intact)
+            .all(|it| it.purged > newest_intact.unwrap_or(0))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::timeline::Window;
     use crate::schedule::fault::Corruption;
 
     fn proves(purged: [u64; 2], repairs: u64) -> bool {
+        proves_for(
+            Who::Majority,
+            vec![1, 2],
+            [purged[0], purged[1], 0],
+            repairs,
+        )
+    }
+
+    fn proves_for(who: Who, struck: Vec<usize>, purged: [u64; 3], repairs: u64) -> bool {
         let sample = |node, purged, repairs| Sample {
             node,
             purged,
@@ -73,7 +75,7 @@ mod tests {
                 step: 0,
                 nemesis: "damage-majority".to_owned(),
                 fault: Fault::Damage {
-                    who: Who::Majority,
+                    who,
                     what: Store::State,
                     how: Corruption::Flip,
                 },
@@ -81,16 +83,24 @@ mod tests {
                 began: 1,
                 ended: 2,
                 leader: None,
-                struck: vec![1, 2],
+                struck,
                 skipped: None,
             }],
             samples: vec![
                 sample(1, purged[0], 0),
                 sample(2, purged[1], repairs),
-                sample(3, 0, 0),
+                sample(3, purged[2], 0),
             ],
             ..Recording::default()
         })
+    }
+
+    #[test]
+    fn damage_to_every_state_is_no_excuse_if_a_log_is_whole_or_a_repaired_member_is_in_reach() {
+        let proves = |purged, repairs| proves_for(Who::All, vec![1, 2, 3], purged, repairs);
+        assert!(proves([50, 50, 50], 0));
+        assert!(!proves([50, 50, 0], 0));
+        assert!(!proves([50, 50, 50], 1));
     }
 
     #[test]
