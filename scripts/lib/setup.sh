@@ -189,16 +189,14 @@ existing_program() (
     realpath --no-symlinks -- "$path"
 )
 
-OWN_CRATES=(base bitnami client ctl dev init kubectl node raft server store)
-
-# The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
-# load. A few optimizations are enough for our own crates, and what did not change since the last time is not compiled again.
-# Arguments go to Cargo, and must then select the programs.
+# The same programs with optimizations, in $OPTIMIZED, for the simulation and for clusters under load. What did not change since
+# the last time is not compiled again. Arguments go to Cargo, and must then select the programs.
 build_optimized() {
     local crate light=()
     setup_build
-    for crate in "${OWN_CRATES[@]}"; do
-        light+=(--config "profile.release.package.quorate-$crate.opt-level=1")
+    # Below level 2, a crate calls other crates' copies of generic functions instead of inlining them.
+    for crate in quorate-{base,client,node,raft,server,store}=2 cluster-tests=2 quorate-dev=1 quorate-{bitnami,ctl,init,kubectl}=0; do
+        light+=(--config "profile.release.package.${crate%=*}.opt-level=${crate#*=}")
     done
     CARGO_INCREMENTAL=1 cargo build --release --locked --workspace --features quorate/canaries "${light[@]}" "${@:---bins}"
 }

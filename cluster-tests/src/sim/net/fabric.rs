@@ -349,7 +349,9 @@ impl State {
     }
 
     fn deliver(&mut self, wakers: &mut Vec<Waker>) {
-        for number in self.busy.clone() {
+        // During a partition, hundreds of pipes wait for their next retransmission.
+        let has_work = |it: &u64| !self.pipes.get(it).is_some_and(|it| it.only_waits(self.now));
+        for number in Vec::from_iter(self.busy.iter().copied().filter(has_work)) {
             self.transmit(number);
             self.deliver_one(number, wakers);
         }

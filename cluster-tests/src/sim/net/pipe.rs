@@ -143,6 +143,13 @@ impl Pipe {
         self.unsent.is_empty() && self.in_flight.is_empty() && self.unacknowledged == 0
     }
 
+    /// Whether nothing can happen before its first piece is due.
+    pub(super) fn only_waits(&self, now: u64) -> bool {
+        self.unsent.is_empty()
+            && !self.lags()
+            && self.in_flight.front().is_some_and(|it| it.due > now)
+    }
+
     /// The next piece, if it is due.
     pub(super) fn due(&self, now: u64) -> Option<&Payload> {
         let piece = self.in_flight.front().filter(|piece| piece.due <= now)?;
