@@ -26,14 +26,15 @@ export async function init(program, places) {
   const pair = (/** @type {string} */ name) => ({ cert: read(`${name}/client.crt`), key: read(`${name}/client.key`) });
   const PATH = `${dirname(program)}:${process.env.PATH}`;
   /**
-   * Runs a line with only the administrator's variables.
+   * Runs a line with only the administrator's variables. Their first endpoint is down.
    * @param {string} line
    * @param {string} input
    */
   function shell(line, input, name = "sh") {
     // A long timeout, because tests share the machine.
     const env = { PATH, ETCDCTL_COMMAND_TIMEOUT: "30s" };
-    const running = run(name, ["-c", `. clients/root/env\n${line}`], { cwd: folder, env });
+    const withDeadEndpoint = "ETCDCTL_ENDPOINTS=https://127.0.0.1:1,$ETCDCTL_ENDPOINTS";
+    const running = run(name, ["-c", `. clients/root/env\n${withDeadEndpoint}\n${line}`], { cwd: folder, env });
     running.child.stdin?.end(input);
     return running;
   }
