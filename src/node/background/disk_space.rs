@@ -31,8 +31,6 @@ const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 /// The alarm isn't raised for offline members until they have been offline this long, however little space is left.
 /// This is needed because all other members appear to be offline just after a start.
 const ABSENCE_MAX: Duration = Duration::from_secs(10);
-/// A member whose log writes take this long is as useless to a quorum as an offline one.
-const HUNG_AFTER: Duration = Duration::from_secs(3);
 /// How long a majority must have space before the alarm is cleared. A member that has just started reports enough space
 /// until it has checked its disk.
 const RECOVERY_MIN: Duration = Duration::from_secs(3);
@@ -289,7 +287,7 @@ impl Others {
         let peers = node.replica.consensus.peers();
         let me = node.replica.identity.member_id;
         let others = || status.voters.iter().filter(|voter| **voter != me);
-        let hangs = |voter| node.replica.consensus.write_delay_of(voter) > Some(HUNG_AFTER);
+        let hangs = |voter| node.replica.consensus.has_hung_disk(voter);
         let is_offline = |voter: &&NodeId| peers.connected_for(**voter).is_none() || hangs(**voter);
         Self {
             is_voter: status.voters.contains(&me),

@@ -107,6 +107,10 @@ impl Scrubber {
                     if self.is_due(remedy).await {
                         return state;
                     }
+                    if remedy == Remedy::Known {
+                        // Only the quorum stands in the way, so the next turn must find this remedy again.
+                        examined.clear();
+                    }
                 }
             }
             sleep(DONOR_CHECK_INTERVAL).await;
@@ -119,29 +123,35 @@ impl Scrubber {
             || self.snapshots.transfers().damage().is_some()
     }
 
-    /// A peer that has died can count as connected for five more seconds, so this also asks the peers before it agrees.
+    /// Whether this member should stop for its repair now.
     async fn is_due(&self, remedy: Remedy) -> bool {
         let (me, voters) = (self.links.me().node, self.consensus.status().voters);
-        let is_due_with = |is_able: &dyn Fn(NodeId) -> bool| {
+        let others = voters
+            .iter()
+            .copied()
+            .filter(|it| *it != me && !self.consensus.has_hung_disk(*it));
+        let is_due_with = |able: &BTreeSet<NodeId>| {
             let quorum = Quorum {
                 voters: voters.len(),
-                others: voters
-                    .iter()
-                    .filter(|it| **it != me && is_able(**it))
-                    .count(),
+                others: able.len(),
                 is_voter: voters.contains(&me),
             };
             repair_time::is_due(remedy, self.is_met(), quorum)
         };
-        if !is_due_with(&|it| self.consensus.peers().has_disk_space(it)) {
+        let others = BTreeSet::from_iter(others);
+        let mut expected = others.clone();
+        expected.retain(|it| self.consensus.peers().has_disk_space(*it));
+        if !is_due_with(&expected) {
             return false;
         }
-        // Calls fail until the repair, so don't wait for a silent peer whose answer would change nothing.
+        // Calls are failing until the repair, so it starts whatever the peers would answer.
         if remedy == Remedy::Known && self.is_met() {
             return true;
         }
-        let able = able_peers(&self.links).await;
-        is_due_with(&|it| able.contains(&it))
+        // A dead peer can count as connected for five more seconds, so ask the peers now. If one is unexpectedly silent,
+        // decide in a later turn, when it is clear whether that peer is gone.
+        let able = &able_peers(&self.links).await & &others;
+        able.is_superset(&expected) && is_due_with(&able)
     }
 
     /// Returns whether the copy has succeeded, or `None` if no member offers a usable state.

@@ -9,6 +9,8 @@ use std::time::Duration;
 /// How long a report stays valid. Followers get each other's reports only from the prober, which can be delayed by
 /// waiting for a third member.
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
+/// A member whose log writes take this long is as useless to a quorum as an offline one.
+const HUNG_AFTER: Duration = Duration::from_secs(3);
 
 impl Consensus {
     /// This member's own report.
@@ -37,6 +39,10 @@ impl Consensus {
     pub fn write_delay_of(&self, node: NodeId) -> Option<Duration> {
         let report = self.links().peers().of(node).report(REPORT_LIFETIME)?;
         Some(Duration::from_millis(report.write_delay_ms.into()))
+    }
+
+    pub fn has_hung_disk(&self, node: NodeId) -> bool {
+        self.write_delay_of(node) > Some(HUNG_AFTER)
     }
 
     /// The other members that have reported within this time that they have a leader.
