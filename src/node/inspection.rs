@@ -28,7 +28,7 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reports that the server adds.
 pub trait Reporter: Send + Sync {
-    /// The parts of this member's condition that the node doesn't know.
+    /// Health facts from the server crate, such as certificates and restarts.
     fn condition(&self) -> Condition;
     /// A new diagnosis, as JSON. It names clients only to the root role.
     fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String>;

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
 //! | [`deployment`] | what differs between pods and members that are run by hand |
-//! | [`pacing`] | slowing a flood down |
+//! | [`pacing`] | slows down a flood of requests |
 //! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |

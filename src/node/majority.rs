@@ -72,7 +72,7 @@ impl Opinions {
         opinions
     }
 
-    /// The members whose recent changes confirm the copy that `me` has. See [`witnesses`].
+    /// The members whose hashes of recent changes confirm the state that `me` has copied. See [`witnesses`].
     pub(super) fn witnesses(
         &self,
         me: NodeId,
@@ -85,8 +85,9 @@ impl Opinions {
     }
 }
 
-/// The members that confirm the copy that `me` has: those with another origin that agree with it, or else all voters, if
-/// they all agree.
+/// Returns the members that confirm the state that `me` has copied. A member confirms it if its hash matches and its
+/// own state has a different origin. If there is no such member, returns all voters, provided that all their hashes
+/// match.
 pub(super) fn witnesses(
     me: NodeId,
     hashes: &Hashes,

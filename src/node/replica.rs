@@ -108,12 +108,12 @@ impl Replica {
         self.consensus.is_stuck()
     }
 
-    /// Whether it is stuck, and the cluster has no other member.
+    /// Whether this member is stuck and is the cluster's only member.
     pub fn is_stuck_alone(&self) -> bool {
         self.is_stuck() && self.members().len() == 1
     }
 
-    /// Whether this member's state is known to be wrong. It then serves nothing from it.
+    /// Whether this member's state is known to be wrong. The member serves no requests from such a state.
     pub fn has_diverged(&self) -> bool {
         self.repairs.has_diverged()
     }

@@ -50,7 +50,8 @@ pub struct Authenticator {
     in_use: Arc<InUse>,
     last_issued: LastIssued,
     local: LocalTokens,
-    /// Set once a sole member is stuck, after which its log no longer grows.
+    /// Caches the result of `has_current_auth` once a sole member is stuck. A stuck member's log no longer grows, so
+    /// the result can't change.
     has_final_auth: OnceCell<bool>,
 }
 
@@ -93,7 +94,8 @@ impl Authenticator {
         matches!(self.reads.own_reader.run(search).await, Ok(Ok(false)))
     }
 
-    /// Whether this is a sole member that can't apply entries, but whose users are known to be current.
+    /// Whether logins get tokens that are kept only in memory. This applies to a sole member that can't apply entries,
+    /// provided that its log has no unapplied changes to users or permissions.
     async fn logs_in_locally(&self) -> bool {
         self.replica.is_stuck_alone()
             && *self

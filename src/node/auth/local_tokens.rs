@@ -1,4 +1,5 @@
-//! The tokens of a sole member that can't apply entries, and so can't store one. Its users can't change either.
+//! In-memory tokens for a sole member that can't apply entries. Such a member can't store tokens in its state. Its
+//! users can't change either, so these tokens never need to be revoked.
 
 use super::tokens;
 use parking_lot::Mutex;
@@ -48,7 +49,7 @@ impl LocalTokens {
         token
     }
 
-    /// The lookup counts as a use.
+    /// Returns the caller that the token was issued to, unless the token has expired. Restarts the token's TTL.
     pub(super) fn caller(&self, id: &TokenId, now: Instant) -> Option<Caller> {
         let mut issued = self.issued.lock();
         let found = issued.get_mut(id).filter(|it| now - it.used < self.ttl)?;

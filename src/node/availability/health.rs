@@ -84,8 +84,8 @@ impl Health {
         !self.symptoms.leaderless.is_zero() || self.verdict.is_starved()
     }
 
-    /// `elapsed` is the time since the previous step, without pauses of the process. Except during a huge delete, only a
-    /// [probe](Self::probed) can lead to `Serving`.
+    /// Updates the verdict from `seen`. `elapsed` is the time since the previous step, excluding process pauses. A step
+    /// enters `Serving` only during a huge delete. Otherwise, that takes a successful [probe](Self::probed).
     pub(super) fn step(&mut self, elapsed: Duration, seen: &Observation) {
         let (now, is_on_standby) = (self.verdict.state, seen.disk.is_on_standby);
         // A new member has no data to read, and considers itself a learner.
@@ -135,8 +135,9 @@ impl Health {
         }
     }
 
-    /// Whether this member applies a huge delete that the leader hasn't finished either. No probe succeeds anywhere until
-    /// then, so a slow election would leave all members unready, and none would renew leases.
+    /// Whether this member is applying a huge delete that the leader hasn't finished either. Such a member counts as
+    /// serving without a probe, because no probe can succeed until the delete ends. Otherwise, a slow election would
+    /// leave every member unready, and no member would renew leases.
     fn shares_long_delete(&self, seen: &Observation) -> bool {
         let is_level =
             seen.leader == Leader::Me || seen.progress.applied >= seen.progress.leader_applied;

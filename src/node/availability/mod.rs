@@ -214,7 +214,8 @@ impl AvailabilityWatch {
 
     /// Whether this member's copy of the users and permissions may be stale, because it lags or a full disk made it
     /// miss log entries. While there is a leader to ask, the member doesn't even trust its own record of whether
-    /// authentication is enabled. A member without a majority for its history or its state is frozen too.
+    /// authentication is enabled. A member is also frozen if its state has diverged from the majority's, or if its
+    /// history conflicts with its peers'.
     pub fn is_frozen(&self) -> bool {
         let verdict = self.verdict();
         let was_on_standby = match verdict.state {

@@ -69,7 +69,7 @@ impl AvailabilityWatch {
         });
         Observation {
             leader: match status.leader {
-                // No leader is of use to a member that can't apply entries, or applies them to a wrong state.
+                // Treat a stuck or diverged member as leaderless, because it can't serve clients even with a leader.
                 _ if consensus.is_stuck() || self.replica.has_diverged() => Leader::Unknown,
                 None => Leader::Unknown,
                 Some(leader) if leader == me => Leader::Me,

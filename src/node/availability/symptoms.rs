@@ -16,7 +16,7 @@ pub(super) struct Progress {
     /// Rises whenever bytes of entries arrive.
     pub(super) arrivals: u64,
     pub(super) is_writing: bool,
-    /// Whether it is in the middle of applying a delete.
+    /// Whether this member is in the middle of applying a delete.
     pub(super) is_deleting: bool,
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Symptoms {
     pub(super) commit: Wait,
     /// The time spent behind the leader with nothing to write or apply, and nothing arriving.
     pub(super) starved: Duration,
-    /// How long it has had a leader while it applies one delete.
+    /// How long this member has been applying the current delete. Reset to zero while there is no leader.
     pub(super) delete: Wait,
     /// The last log index and the arrival counter, as of the previous update.
     intake: (u64, u64),

@@ -1,4 +1,4 @@
-//! Measures the disk, and does what the [rules](crate::disk_budget::disk_reserve) say.
+//! Measures disk usage, and applies the [rules for the disk reserve](crate::disk_budget::disk_reserve).
 
 use crate::disk_budget::disk_reserve::{DiskFacts, Load, Space, reserve};
 use crate::upkeep::Compactor;

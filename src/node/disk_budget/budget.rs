@@ -1,4 +1,4 @@
-//! Spends the ballast and pauses compactions. Every method blocks.
+//! Resizes the ballast file and pauses compactions, depending on the free disk space. Every method blocks.
 
 use super::ballast::Ballast;
 use super::disk_reserve::{BallastStep, DiskFacts, Reserve};
@@ -11,7 +11,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-/// Dropping a value frees up to two copies, and the room for compacting them.
+/// The most disk space that dropping one byte of undo history can free. A value is stored up to twice, and each copy
+/// also needs room to be compacted.
 const GAIN_PER_BYTE_MAX: u64 = 4;
 
 pub(crate) struct DiskBudget {
@@ -19,7 +20,7 @@ pub(crate) struct DiskBudget {
     ballast: Ballast,
     /// The bytes that deletes in flight are going to write.
     pub(super) claimed: AtomicU64,
-    /// A compacted revision, and how much deletes have overdrawn since.
+    /// The last compacted revision seen, and the bytes that deletes were granted without room since that compaction.
     pub(super) overdrawn: Mutex<(Revision, u64)>,
 }
 
@@ -37,21 +38,23 @@ impl DiskBudget {
         self.ballast.bytes()
     }
 
-    /// Gives the ballast to work that must succeed on a full disk: a start, a compaction, or saving deleted files.
+    /// Releases the ballast if the disk is full. Call this before work that must succeed even on a full disk: starting
+    /// up, compacting, or saving deleted files.
     pub(crate) fn make_room(&self) {
         self.ballast.release_if_full();
     }
 
-    /// The ballast goes before any undo history does, because it grows back. It stays if the `retained` history is too
-    /// small to cover the `missing` bytes, because the history is then kept anyway.
+    /// Shrinks the ballast by the `missing` bytes, so that undo history needn't be dropped. The ballast can grow back,
+    /// but dropped history is lost. Does nothing if dropping all `retained` bytes of history wouldn't free enough
+    /// space, because the history is kept anyway in that case.
     pub(crate) fn protect_history(&self, missing: u64, retained: u64) {
         if missing > 0 && retained.saturating_mul(GAIN_PER_BYTE_MAX) >= missing {
-            // This fails if the file is already gone.
+            // Ignore errors, because the ballast file may already be gone.
             self.ballast.shrink_by(missing).ok();
         }
     }
 
-    /// Pauses or resumes compactions, and spends or refills the ballast.
+    /// Pauses or resumes compactions, and shrinks or refills the ballast, according to `plan`.
     pub(crate) fn carry_out(
         &self,
         plan: &Reserve,

@@ -1,7 +1,8 @@
 //! Renewals on a new leader that can't start its lease clock yet, because it is still applying a huge delete.
 //!
-//! They need no record. Every clock that starts later, here or on another leader, gives a lease its full TTL unless the
-//! lease has a checkpoint. So it is enough that the lease will exist without one once the log is applied.
+//! These renewals don't need to be recorded. When the clock starts later, here or on another leader, every lease
+//! without a checkpoint gets its full TTL. So a renewal can be acknowledged if the lease will still exist, and will
+//! have no checkpoint, once the whole log is applied.
 
 use super::keeper::{LeaseStatus, Question};
 use super::shared::Shared;
@@ -17,7 +18,8 @@ use tokio::time::sleep;
 pub(super) const DELETE_PATIENCE: Duration = Duration::from_millis(100);
 
 impl Shared {
-    /// Returns `None` unless this member is such a leader.
+    /// Answers `questions` without the lease clock. Returns `None` unless this member is a new leader that is still
+    /// applying a delete and hasn't started its clock.
     pub(super) async fn answer_before_clock(
         &self,
         questions: &[Question],
@@ -27,7 +29,8 @@ impl Shared {
         }
         sleep(DELETE_PATIENCE).await;
         let at = self.consensus.read_index().await.ok()?;
-        // A clock of this term may have proposed revokes that aren't in the log yet.
+        // Give up if the clock has already started in this term. Leases may have expired since, and their revokes may
+        // not be in the log yet.
         if self.keeper.has_begun(at.term) {
             return None;
         }
@@ -42,7 +45,7 @@ impl Shared {
     }
 }
 
-/// Blocks.
+/// Answers `questions` from the stored leases and the unapplied log entries. Blocks.
 fn look_up(consensus: &Consensus, questions: &[Question]) -> Option<Vec<LeaseStatus>> {
     let (store, mut changes) = (consensus.store().load_full(), Unapplied::default());
     let view = store.view().ok()?;
@@ -51,7 +54,8 @@ fn look_up(consensus: &Consensus, questions: &[Question]) -> Option<Vec<LeaseSta
         false
     };
     consensus.has_unapplied(note).ok()?;
-    // An entry that was applied meanwhile may be in neither the view nor the search.
+    // Give up if an entry was applied after `view` was taken. Both the view and the log search may have missed that
+    // entry.
     if view.applied() != consensus.store().load().applied() {
         return None;
     }
@@ -78,7 +82,7 @@ impl Unapplied {
     fn renewal(&self, stored: Option<Lease>) -> LeaseStatus {
         match stored.filter(|it| it.remaining == 0 && !self.0.contains(&it.id)) {
             Some(Lease { ttl, .. }) => LeaseStatus::Alive(Left { seconds: ttl, ttl }),
-            // Even a missing lease isn't gone, because its grant may be unapplied.
+            // Make the caller ask again, even if the lease is missing. Its grant may not have been applied yet.
             None => LeaseStatus::Ending,
         }
     }

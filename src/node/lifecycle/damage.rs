@@ -39,7 +39,8 @@ struct History {
     repairs: Vec<Repair>,
     /// Damage to the state for which no member had a copy.
     unrepaired: String,
-    /// The name of a state directory that differs from the majority's. Its replacement gets another name.
+    /// The name of the state directory whose contents were found to differ from the majority's. A replacement state
+    /// gets a new name, so this record doesn't apply to the replacement.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     diverged: Option<String>,
 }
@@ -51,7 +52,8 @@ struct Repair {
     source: String,
 }
 
-/// `repairs.json`. A member can find its damage again, so it starts over if it is damaged. Its methods block.
+/// Reads and writes `repairs.json`, the record of this member's damage and repairs. If that file is itself damaged, the
+/// journal starts empty. This is safe because the member can detect any remaining damage again. The methods block.
 #[derive(Clone)]
 pub(super) struct Journal {
     disk: Arc<dyn Disk>,

@@ -1,5 +1,5 @@
 //! A member that a CORRUPT alarm names compares itself with the others. The alarm alone proves nothing: anyone can raise
-//! one, and it stays after a repair. If the member does differ, it keeps voting, but serves nothing from its state.
+//! one, and it stays after a repair. A member whose state does differ keeps voting, but serves nothing from that state.
 
 use super::initial_check;
 use super::scrub::Scrubber;
@@ -21,7 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const CONFIRM_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 impl Scrubber {
-    /// Keeps a state that has diverged from serving after a restart. Blocks.
+    /// Restores the diverged flag from the journal, so that a restart doesn't put a diverged state back in service.
+    /// Blocks.
     pub(super) fn recall_divergence(&self) {
         self.status
             .set_diverged(self.journal.diverged() == Some(self.state_name()));
@@ -38,7 +39,8 @@ impl Scrubber {
                 .iter()
                 .any(|it| it.kind == AlarmKind::Corrupt && it.member == me);
             let is_replaced = std::mem::replace(&mut state, self.state_name()) != state;
-            // The only voter must serve, or nobody could disarm the alarm.
+            // Clear the diverged flag once the alarm is gone or the state has been replaced. Also clear it on a sole
+            // voter, which must serve requests so that an operator can disarm the alarm.
             if !is_named || is_replaced || self.consensus.status().voters == [me] {
                 self.set_diverged(None).await;
             }
@@ -101,7 +103,7 @@ impl Scrubber {
             .ok();
     }
 
-    /// Whether the other voters that respond are a majority.
+    /// Whether the responding voters form a majority without this member.
     fn can_be_outvoted(&self) -> bool {
         let (me, voters) = (self.links.me().node, self.members().1);
         let responds = |it: &&NodeId| **it != me && self.consensus.peers().is_responding(**it);
@@ -138,7 +140,7 @@ impl Scrubber {
                 pause = CONFIRM_PAUSE_MAX.min(2 * pause);
                 continue;
             };
-            // Equal changes say nothing about the rows that no command has touched.
+            // The hashes above cover only rows that commands have changed, so also compare hashes of the stored rows.
             members.retain(|it| asked.contains(&it.0));
             let begun = Instant::now();
             let rows = initial_check::hashes(store, &members, &self.links, &self.worker).await;

@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 const VERIFY_TIMEOUT_MIN: Duration = Duration::from_secs(20);
-/// A disk that reads more slowly counts as hung.
+/// A disk that reads more slowly than this counts as hung.
 const BYTES_PER_SECOND_MIN: u64 = 10_000_000;
-/// The deepest files are `snapshot/ID/data/FILE`.
+/// How many directory levels to descend when adding up file sizes. The deepest files are `snapshot/ID/data/FILE`.
 const DEPTH: u32 = 4;
 
 pub(super) struct Recovery {
@@ -65,7 +65,8 @@ impl Recovery {
         }
     }
 
-    /// Gives up on a disk that hangs. `/livez` passes meanwhile, so nothing else would end this process.
+    /// Verifies the member's files, with a timeout that grows with their size. `/livez` keeps passing during this
+    /// check, so without the timeout a hung disk would block the process forever.
     async fn survey(&self, member_dir: &Path) -> io::Result<Survey> {
         let worker = self.env.threads.worker("scrub")?;
         let (dir, disk) = (member_dir.to_owned(), self.env.disk.clone());
@@ -80,7 +81,7 @@ impl Recovery {
     }
 }
 
-/// The size of a file, or of a directory down to `depth`. Blocks.
+/// The size of a file, or the total size of a directory's files down to `depth` levels. Blocks.
 fn bytes_in(disk: &dyn Disk, path: &Path, depth: u32) -> u64 {
     match disk.list(path) {
         Ok(names) if depth > 0 && !names.is_empty() => names

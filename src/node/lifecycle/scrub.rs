@@ -108,7 +108,8 @@ impl Scrubber {
                         return state;
                     }
                     if remedy == Remedy::Known {
-                        // Only the quorum stands in the way, so the next turn must find this remedy again.
+                        // Replaying the log would repair the state, but the quorum can't spare this member yet. Forget
+                        // that the damage was examined, so that the next iteration considers a replay again.
                         examined.clear();
                     }
                 }
@@ -144,17 +145,18 @@ impl Scrubber {
         if !is_due_with(&expected) {
             return false;
         }
-        // Calls are failing until the repair, so it starts whatever the peers would answer.
+        // Start the repair without asking the peers, because the damage is already making calls fail.
         if remedy == Remedy::Known && self.is_met() {
             return true;
         }
-        // A dead peer can count as connected for five more seconds, so ask the peers now. If one is unexpectedly silent,
-        // decide in a later turn, when it is clear whether that peer is gone.
+        // A dead peer can count as connected for five more seconds, so ask the peers now. If a connected peer doesn't
+        // answer, return false. By a later check, it will be clear whether that peer is gone.
         let able = &able_peers(&self.links).await & &others;
         able.is_superset(&expected) && is_due_with(&able)
     }
 
-    /// Returns whether the copy has succeeded, or `None` if no member offers a usable state.
+    /// Copies another member's state, if the repair needs one, while this member is still running. Returns
+    /// `Some(false)` if the copy fails, and `None` if no member offers a usable state.
     async fn copy_ahead(&self) -> Option<bool> {
         self.donors().await.first()?;
         let dir = &self.data_dir.member_dir;
@@ -193,7 +195,7 @@ impl Scrubber {
                 && self.is_due(Remedy::Known).await
                 && self.progress.is_archive_worth_a_stop()
                 && archive(self.links.me(), None).await.is_ok()
-                // Another member may have failed while the archive was read.
+                // Check again, because another member may have failed while the archive was being read.
                 && self.is_due(Remedy::Known).await
             {
                 return damage;

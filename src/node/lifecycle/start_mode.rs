@@ -29,7 +29,8 @@ pub struct Startup {
     pub bucket_env: Env,
     /// Peer URLs to ask if no file has the membership any more.
     pub likely_peers: Vec<String>,
-    /// Turns true when the whole member must stop. Raft's side is also told to stop after its own failure.
+    /// Becomes true when the whole member must stop. It differs from the `stop` argument of `run`, which also becomes
+    /// true after consensus fails.
     pub stop: tokio::sync::watch::Receiver<bool>,
 }
 

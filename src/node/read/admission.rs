@@ -1,7 +1,7 @@
-//! The one step between receiving a write and proposing it.
+//! Reserves memory and disk space for a write before it is proposed.
 //!
-//! A write can neither wait nor be refused once it is in the log, so it gets its memory and its disk space here. An
-//! ordinary put needs neither, and passes without waiting.
+//! This must happen first, because a write can't be delayed or refused once it is in the log. An ordinary put needs no
+//! reservation, and passes without waiting.
 
 use super::api::Reads;
 use super::turn::ReadLimits;
@@ -11,19 +11,20 @@ use quorate_base::memory::{Budget, Reservation};
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
 
-/// What a write has been granted.
+/// The resources that have been reserved for a write.
 #[derive(Default)]
 pub struct Admission {
     /// Keep this until the write is applied.
     pub disk_space: Option<SpaceClaim>,
     /// Keep this until the reply is sent.
     pub reply_memory: Option<Reservation>,
-    /// If set, the server's timeout starts again, and is longer by this much. The client's deadline stays.
+    /// If set, the server's timeout restarts and is extended by this much. The client's deadline doesn't change.
     pub extra_time: Option<Duration>,
 }
 
 impl Reads {
-    /// The reply must fit `budget`. The waits are boxed, so that they don't enlarge the future of every put.
+    /// Waits for the memory and disk space that `command` needs. Fails if the reply wouldn't fit in `budget`. The inner
+    /// futures are boxed, so that they don't enlarge the future of every put.
     pub async fn admit_write(
         &self,
         caller: &Caller,

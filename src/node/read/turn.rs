@@ -28,10 +28,10 @@ pub struct ReadLimits<'c> {
     pub client_deadline: Option<Instant>,
     /// How many copies of the result will exist before it is sent.
     pub copies: usize,
-    /// The user and the address whose share the read counts toward. Either can be empty.
+    /// `user` and the `remote` address identify the client, so that clients can take turns. Either can be empty.
     pub user: &'c str,
     pub remote: &'c str,
-    /// The number of the connection.
+    /// Identifies the connection that the request arrived on.
     pub connection: u64,
 }
 

@@ -234,7 +234,7 @@ impl SalvagedLog {
         }
     }
 
-    /// What the first entry after a gap follows, if that can be proven.
+    /// Given the first `entry` after a gap, returns the position of its predecessor, if that can be proven.
     fn entry_before(&self, entry: Position) -> Option<Position> {
         let precedes =
             |it: &Position| entry.index.checked_sub(1) == Some(it.index) && it.term <= entry.term;
@@ -243,7 +243,8 @@ impl SalvagedLog {
         {
             return Some(purged);
         }
-        // The one lost record added no entry. If it cut the log, this entry's index says where.
+        // If `before_gap` is set, only one record was lost, and it wasn't an entry. It may have been a truncation, so
+        // search backward from the log's old end for the predecessor of `entry`.
         let end = self.before_gap?;
         let earlier = self.fragments.last()?.iter().rev().map(|it| it.position);
         [end].into_iter().chain(earlier).find(precedes)

@@ -173,7 +173,7 @@ impl Links {
         }
     }
 
-    /// What is known about each peer, also from the connections of [`Self::separate`].
+    /// What this member knows about each peer. Connections made through [`Self::separate`] update the same table.
     pub fn peers(&self) -> &PeerTable {
         &self.inner.peers
     }

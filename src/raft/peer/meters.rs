@@ -1,4 +1,5 @@
-//! The table of peers. Each has its metrics and its [state](super::state), across all its connections.
+//! The table of peers. It holds each peer's metrics and [state](super::state), combined over all connections to that
+//! peer.
 
 use super::state::{LastProbe, PeerState};
 use crate::snapshot::transfer_meter::TransferMeter;
@@ -108,7 +109,7 @@ impl PeerMeter {
 #[derive(Clone, Debug, Default)]
 pub struct PeerTable {
     known: Arc<Mutex<BTreeMap<NodeId, Arc<PeerMeter>>>>,
-    /// The silence after which a peer counts as not responding.
+    /// How long a peer can be silent before it counts as not responding.
     gap: Duration,
     /// Batches that peers have forwarded to this member and that still await a response.
     pub forwarded: Arc<Gauge>,
@@ -130,7 +131,8 @@ impl PeerTable {
         meter.clone()
     }
 
-    /// Unlike [`Self::of`], this doesn't add an unknown ID to the metrics.
+    /// Calls `read` on a peer's state, or returns the default if the peer is unknown. Unlike [`Self::of`], this doesn't
+    /// add an unknown peer to the metrics.
     fn read<T: Default>(&self, node: NodeId, read: fn(&PeerState, Instant) -> T) -> T {
         let known = self.known.lock();
         known

@@ -18,8 +18,8 @@
 //! [`address_book`] knows where to dial, [`dialler`] dials, and [`locator`] finds members that have moved.
 //! [`reversal`] gets connections from peers that can't be dialed.
 //! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
-//! [`state`] is the record of one peer, and [`meters`] is the table of all. [`prober`], [`probe_history`] and [`round_trip`] measure,
-//! and [`link_times`] derives the timeouts.
+//! [`state`] holds what is known about one peer, and [`meters`] is the table of all peers. [`prober`],
+//! [`probe_history`] and [`round_trip`] measure the links, and [`link_times`] derives the timeouts.
 
 pub(super) mod address_book;
 pub(super) mod append;

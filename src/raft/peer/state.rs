@@ -1,4 +1,4 @@
-//! The one record of what this member knows about a peer. Heartbeats, probes and connections write to it. No I/O.
+//! Everything that this member knows about a peer. Heartbeats, probes and connections update this state. No I/O.
 //!
 //! | a peer is | if |
 //! |---|---|
@@ -18,13 +18,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A longer silence counts as a lost connection, as in etcd (`DefaultConnReadTimeout`).
+/// A silence longer than this counts as a lost connection, as in etcd (`DefaultConnReadTimeout`).
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct PeerState {
-    /// A peer that is silent for longer counts as not responding. Long enough for a loaded machine to miss several
-    /// heartbeats.
+    /// How long the peer can be silent before it counts as not responding. This is long enough for a busy machine to
+    /// miss several heartbeats.
     gap: Duration,
     contact: Option<Contact>,
     /// The peer's last report, and when it arrived.
@@ -39,7 +39,7 @@ pub(super) struct PeerState {
 struct Contact {
     since: Instant,
     last: Instant,
-    /// The disk state that the peer last reported. The first release never reports a full disk.
+    /// The disk state that the peer last reported. Quorate's first release never reports a full disk.
     disk: Disk,
 }
 
@@ -72,7 +72,7 @@ impl PeerState {
         self.contact = None;
     }
 
-    /// Records the time and the report of a response.
+    /// Records a response's round-trip time, and the report that came with the response.
     pub(super) fn measured(
         &mut self,
         round_trip: Duration,
@@ -83,7 +83,7 @@ impl PeerState {
         self.report = report.map(|it| (it, now));
     }
 
-    /// `received` counts the bytes from the peer so far, on all connections.
+    /// Records a successful probe. `received` is the total number of bytes received from the peer, on all connections.
     pub(super) fn probe_answered(
         &mut self,
         answer: &HelloResponse,
@@ -114,7 +114,7 @@ impl PeerState {
         }
     }
 
-    /// From now on this connection counts for [`Self::is_reachable`].
+    /// Adds `connection` to the connections that [`Self::is_reachable`] checks.
     pub(super) fn include(&mut self, connection: &Arc<LinkHealth>) {
         self.kept_open.retain(|health| health.strong_count() > 0);
         self.kept_open.push(Arc::downgrade(connection));

@@ -30,7 +30,7 @@ pub(super) struct Watchdog<S> {
     waits_for_paused_peer: bool,
     /// The bytes from the peer on all connections at the last check, and for how many checks in a row they have grown.
     peer_traffic: (u64, u32),
-    /// Whether the peer counts as gone if it closes this connection. A timeout at this end proves no such thing.
+    /// Whether the peer counts as gone if it closes this connection. A local timeout never marks the peer as gone.
     is_main: bool,
     last_read: Instant,
     /// Not reset by reads, which are far more frequent than its checks.

@@ -12,8 +12,8 @@ use std::io;
 use std::path::Path;
 
 impl Consensus {
-    /// Does nothing if the repair will need no other member's state. Returns false if it needs one, but none of those on
-    /// offer is usable.
+    /// Copies another member's state for an upcoming repair, while this member is still running. Returns true if the
+    /// copy was made or isn't needed. Returns false if a copy is needed, but no member offers a usable state.
     pub async fn copy_state_ahead(
         &self,
         snapshots: &Snapshots,

@@ -29,7 +29,7 @@ impl RepairStatus {
         self.report.lock()
     }
 
-    /// Whether the member has seen for itself that its state differs from the majority's.
+    /// Whether this member's own comparison has shown that its state differs from the majority's.
     pub fn has_diverged(&self) -> bool {
         self.has_diverged.load(Relaxed)
     }
@@ -180,7 +180,7 @@ impl Donor {
         let files = files.map_err(|error| self.read_failed(error))?;
         let total_bytes = files.iter().map(|it| it.1).sum();
         let pieces = stream::iter(files).flat_map(move |(file, _)| {
-            // The stream owns the copy, so that its files stay until the end.
+            // Capture `held` in this closure, so that the copy's files aren't deleted before the stream ends.
             let (_held, name) = (&held, file.name());
             file_pieces(file, worker.clone()).map_ok(move |bytes| peer::StatePiece {
                 name: name.clone(),

@@ -57,7 +57,8 @@ pub async fn state_donors(links: &Links, position: Option<Position>) -> BTreeSet
     offers.collect()
 }
 
-/// The other members that answer now, and have disk space for new entries. A member under repair doesn't answer.
+/// Calls the other members, and returns the ones that answer and have disk space for new entries. A member under repair
+/// doesn't answer.
 pub async fn able_peers(links: &Links) -> BTreeSet<NodeId> {
     let calls = links
         .to_all()
@@ -142,7 +143,7 @@ async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> io::Result<
     answer.map_err(|status| io::Error::other(status.message().to_owned()))
 }
 
-/// Creates `dir`, and checks that the copy fits. Blocks.
+/// Creates `dir`, and checks that the disk has room for a copy of `total_bytes`. Blocks.
 fn prepare(disk: &dyn Disk, dir: &Path, total_bytes: u64) -> io::Result<()> {
     disk.create_dir_all(dir)?;
     match Purpose::Repair.missing_megabytes(total_bytes, disk.free_bytes(dir)?) {

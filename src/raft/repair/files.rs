@@ -1,4 +1,5 @@
-//! Reads and writes a state's files for a copy between members. Repairs and takeovers from etcd differ only on the wire.
+//! Reads and writes the files of a state that is being copied between members. Both repairs and takeovers from etcd use
+//! this code, but they send the files in different messages.
 
 use super::survey::IntactState;
 use crate::snapshot::receive::is_plain_name;
@@ -21,7 +22,7 @@ pub async fn state_files(
     worker.run(list).await?
 }
 
-/// A file's contents. If it is damaged, they end with an error of the kind `InvalidData`.
+/// Streams a file's contents. If the file is damaged, the stream ends with an `InvalidData` error.
 pub fn file_pieces(file: StateFile, worker: Worker) -> impl Stream<Item = io::Result<Bytes>> {
     stream::try_unfold(None, move |reader: Option<StateFileReader>| {
         let (file, worker) = (file.clone(), worker.clone());

@@ -37,7 +37,7 @@ impl Rescued {
         let rank = |it: &Self| {
             let (store, losses) = (it.state.machine.store(), it.state.losses.as_ref());
             let progress = (by_revision.then(|| store.revision()), store.applied());
-            // Keys come last, because the other copy can fill them in.
+            // The number of keys has the lowest priority, because missing keys can be filled in from the other copy.
             let has_auth = losses.is_none_or(|it| !it.has_lost_auth());
             (
                 !it.is_suspect,
@@ -51,9 +51,9 @@ impl Rescued {
     }
 }
 
-/// Builds the state from an intact one, in the new directory `work`. Entries that may not have been committed are applied
-/// too, because clients may have seen them acknowledged. Returns `None` if no state is intact, and no log reaches back to
-/// the start. Blocks.
+/// Rebuilds the state in the new directory `work`, by applying the logs to an intact state. Entries that aren't known
+/// to be committed are applied too, because clients may have seen them acknowledged. Returns `None` if no state is
+/// intact and no log reaches back to the start. Blocks.
 pub fn rescue(
     members: &[(NodeId, Survey)],
     disk: &dyn Disk,
@@ -77,7 +77,8 @@ pub fn rescue(
     Ok(Some(rescued).filter(|it| it.state.machine.applied().is_some()))
 }
 
-/// Like [`rescue`], but from the damaged states. Returns `None` unless that gets further than `intact`. Blocks.
+/// Like [`rescue`], but starts from the damaged states. Returns `None` unless the result is better than `intact`.
+/// Blocks.
 pub fn salvage(
     members: &[(NodeId, Survey)],
     intact: Option<&Rescued>,
@@ -97,7 +98,7 @@ pub fn salvage(
             position_of(disk, dir),
             &work.join(number.to_string()),
         ) {
-            // If intact rows contradict each other, none of them can be trusted.
+            // Skip this state. `Corrupt` means that its intact rows contradict each other, so none can be trusted.
             Ok(None) | Err(Error::State(mvcc::Error::Corrupt { .. })) => continue,
             Ok(Some(state)) => state,
             Err(error) => return Err(io::Error::other(error)),
@@ -122,13 +123,13 @@ pub fn salvage(
     Ok(best.filter(|best| intact.is_none_or(|it| best.is_better_than(it))))
 }
 
-/// Applies all entries that can be put in order after the state.
+/// Applies entries from the members' logs to `state`, as far as their order can be established.
 fn catch_up(
     members: &[(NodeId, Survey)],
     mut state: Salvaged,
     is_suspect: bool,
 ) -> io::Result<Rescued> {
-    // Numbered by place, because two directories can be copies of one member.
+    // Key the copies by their index in `members`, because two directories can have the same member ID.
     let copies: Copies = (0..)
         .zip(members.iter().map(|it| it.1.holdings()))
         .collect();
@@ -164,7 +165,7 @@ fn catch_up(
         .iter()
         .filter_map(|it| it.1.membership.as_ref())
         .max_by_key(|it| it.0);
-    // The row may be lost.
+    // Use the membership that the surveys found only if the state has lost its own membership row.
     let surveyed = surveyed.filter(|_| machine.membership().is_none());
     let halves = surveyed
         .map_or(stored.membership(), |it| &it.1)

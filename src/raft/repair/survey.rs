@@ -173,7 +173,8 @@ impl IntactState {
             Err(error) => {
                 let cause = error.source().unwrap_or(&error).to_string();
                 let is_damage = error.failure().is_some_and(Failure::is_damage);
-                // Every file was just read, so a failed system call means a lack of resources.
+                // Don't report a failed system call as damage. Every file was just read successfully, so the cause must
+                // be a lack of resources.
                 let lacks_resources =
                     matches!(&error, mvcc::Error::Storage(it) if it.is_from_system());
                 match error.is_newer_format() || (!is_damage && lacks_resources) {

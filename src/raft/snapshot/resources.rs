@@ -1,11 +1,10 @@
-//! What all of a member's snapshots share.
+//! The resources that all of a member's snapshots share.
 
 use super::transfers::SnapshotTransfers;
 use quorate_base::env::{Disk, Worker};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// What all snapshots of a member share.
 #[derive(Clone)]
 pub(super) struct Resources {
     pub(super) disk: Arc<dyn Disk>,

@@ -93,7 +93,7 @@ fn random_damage_never_gives_a_wrong_vote_end_or_entry() {
 
 #[test]
 fn entry_after_a_lost_truncation_follows_what_was_kept_or_purged() {
-    // A snapshot of the second term can replace entries that the lost record dropped.
+    // In the second case, a snapshot from term 2 replaces entries that the lost truncation record had dropped.
     for (purged, next, kept) in [(None, 5, Some(4)), (Some(at(2, 6)), 7, None)] {
         let disk = MemoryDisk::default();
         let log = open(&disk).unwrap();
