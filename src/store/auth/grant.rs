@@ -49,7 +49,7 @@ pub struct Permission {
     pub range: KeyRange,
 }
 
-/// A role's permissions, sorted by start key. Those with the same start key are in the order they were granted.
+/// A role's permissions, sorted by start key. Permissions with the same start key are in the order they were granted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
     pub permissions: Vec<Permission>,
@@ -79,7 +79,7 @@ impl RoleKeys {
 #[derive(Clone, Copy, Debug)]
 pub struct Allowed<'r> {
     pub(super) role_names: &'r BTreeSet<Box<str>>,
-    /// The keys of every role in the cluster.
+    /// The keys that each role can access, by role name. Includes roles that this user doesn't have.
     pub(super) keys: &'r RedBlackTreeMapSync<Box<str>, RoleKeys>,
 }
 

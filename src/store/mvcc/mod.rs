@@ -28,7 +28,7 @@
 //! | [`leases`] | leases and their attached keys |
 //! | [`auth`] | the rows of users, roles and tokens |
 //! | [`cluster`] | members, alarms, the feature level, preparing a backup for a new cluster |
-//! | [`salvage`] | which rows of a damaged state are certainly current |
+//! | [`salvage`] | which rows of a damaged state are known to be up to date |
 //! | [`error`] | refusals, which go to the client, and errors, which stop the member |
 
 pub mod auth;

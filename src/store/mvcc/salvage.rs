@@ -1,7 +1,8 @@
-//! Decides which rows of a damaged state are certainly current.
+//! Decides which rows of a damaged state are known to be up to date.
 //!
-//! Two things can close a hole in `current`. A key's last event is its live version, unless later events are lost. And
-//! the head has a digest of all live versions, so it confirms the doubtful rows if every one of them is right.
+//! A hole is a key range whose rows may be missing or outdated. There are two ways to close a hole in the `current`
+//! family. First, a key's live version can be rebuilt from its last event, if no later events are lost. Second, the
+//! head stores a digest of all live versions. If the recovered rows match that digest, they are all up to date.
 
 use super::auth::rows as auth_rows;
 use super::hash::digest::Digest;
@@ -18,22 +19,23 @@ use quorate_base::types::{KeyRange, Lease, LeaseId, Position, RangeEnd, Revision
 use std::path::Path;
 
 const BATCH_BYTES: u64 = 1 << 20;
-/// The TTL of a lease that is known only from its keys. Its owner has time to come back, and a lock still ends.
+/// The TTL, in seconds, of a stand-in lease, which replaces a lost lease that keys are still attached to. It gives the
+/// owner time to reconnect, and still lets an abandoned lock expire.
 pub const STAND_IN_TTL: i64 = 3600;
 
-/// What a salvaged state doesn't know. It has no key, user or role inside these holes.
+/// Records which data a salvaged state has lost. The state contains no key, user or role inside these holes.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
     pub keys: Holes,
-    /// The rows of `lease`. The attachment of a lost key counts as lost.
+    /// The holes in the `lease` family. If a key is lost, the row that attaches it to its lease also counts as lost.
     pub(crate) leases: Holes,
     pub(crate) meta: Holes,
     pub stand_in_leases: usize,
-    /// The keys that were written again after they were lost, so their versions start over.
+    /// The keys that were lost and then written again. Their version numbers restart at 1.
     pub recreated: Holes,
-    /// Revisions above this one may differ from those that clients saw.
+    /// The last revision that is known to be exact. Later changes may have different revisions than clients saw.
     pub exact_until: Option<Revision>,
-    /// Whether it is unknown which log entries the state has applied.
+    /// True if we don't know which log entries the state has applied.
     pub is_position_lost: bool,
 }
 
@@ -45,7 +47,8 @@ impl Losses {
             || self.has_lost_auth_switch()
     }
 
-    /// Whether it is unknown if authentication was on. It is on in the salvaged state.
+    /// Whether the row that says if authentication is enabled was lost. If so, the salvaged state enables
+    /// authentication.
     pub fn has_lost_auth_switch(&self) -> bool {
         self.meta.contains(keys::AUTH)
     }
@@ -74,10 +77,10 @@ impl Losses {
     }
 }
 
-/// The readable rows of a state, in an engine of their own.
+/// The readable rows of a damaged state, copied into a separate engine.
 pub(crate) struct Remains {
     engine: Engine,
-    /// If the head is lost, only its revision and position are set.
+    /// If the original head is lost, this is a replacement in which only `revision` and `applied` are set.
     pub(crate) head: Head,
     losses: Losses,
     /// Whether the engine has every row of the original.
@@ -85,7 +88,8 @@ pub(crate) struct Remains {
 }
 
 impl Remains {
-    /// Copies the rows of `dir` to `work`. `label` is the position that a snapshot's manifest gives.
+    /// Copies the readable rows from `dir` to a new engine in `work`. If `dir` is a snapshot, `label` is the log
+    /// position from its manifest.
     pub(crate) fn read(
         disk: &dyn Disk,
         dir: &Path,
@@ -123,7 +127,8 @@ impl Remains {
             head,
         };
         if is_head_lost {
-            // Lost events may be the newest, and then the revision is unknown too.
+            // Trust `label` only if the rows show the matching revision. Staged changes would make that revision too
+            // high, and lost events could make it too low.
             remains.replace_head(label.filter(|_| !may_be_staged && events.is_empty()))?;
         } else if !(remains.is_whole && may_be_staged) {
             remains.fill_from_events(&events)?;
@@ -133,7 +138,7 @@ impl Remains {
             };
             remains.check_digest(may_be_staged && events.overlaps(&steps))?;
             if may_be_staged {
-                // The steps have detached their keys from the leases.
+                // Mark all lease attachments as lost, because staged changes may have detached keys from their leases.
                 let attachments = KeyRange {
                     start: keys::attached(0, &[]).into(),
                     end: RangeEnd::Unbounded,
@@ -168,7 +173,8 @@ impl Remains {
 
     fn fill_from_events(&mut self, lost_events: &Holes) -> Result<(), Error> {
         let (view, head, losses) = (self.engine.latest(), &self.head, &mut self.losses);
-        // A staged change belongs to an entry that will be applied again, and it has replaced the version that counts.
+        // Mark every key with a staged change as lost. The change belongs to an unfinished entry that will be applied
+        // again, and it has overwritten the committed version. The second pass tries to restore that version.
         let staged = keys::event(head.revision + 1, 0);
         edit(&self.engine, Family::Events, |place, row, batch| {
             if place >= &staged[..] {
@@ -223,7 +229,8 @@ impl Remains {
         })
     }
 
-    /// `has_lost_steps` says that unknown keys may have staged changes.
+    /// Compares the recovered keys with the head's digest, and closes all key holes if they match. `has_lost_steps`
+    /// means that events of staged changes may be lost, so we don't know which keys those changes touched.
     fn check_digest(&mut self, has_lost_steps: bool) -> Result<(), Error> {
         let (mut all, mut certain, holes) =
             (Digest::default(), Digest::default(), &mut self.losses.keys);
@@ -253,7 +260,8 @@ impl Remains {
         Ok(())
     }
 
-    /// Writes all that is certain into an empty store, without history.
+    /// Copies the rows that are known to be up to date into `writer`'s store, which must be empty. The history isn't
+    /// copied. Returns the record of what was lost.
     pub(crate) fn settle(mut self, writer: &mut Writer) -> Result<Losses, Error> {
         self.drop_doubtful_rows()?;
         let (view, losses, mut txn) = (self.engine.latest(), &mut self.losses, writer.begin());
@@ -332,7 +340,8 @@ impl Remains {
     }
 }
 
-/// Stands in for a lost auth state. Its revision is above any real one, so that no old token becomes valid again.
+/// Builds a replacement for a lost auth state, with authentication enabled. The auth revision is set higher than any
+/// real one, so that no old token becomes valid again.
 fn enabled(left: &AuthStore) -> State {
     State {
         is_enabled: true,
@@ -342,7 +351,8 @@ fn enabled(left: &AuthStore) -> State {
     }
 }
 
-/// `None` if the event with a large value is lost.
+/// Returns the value of a live key. A large value is stored only in the event that wrote it, so this returns `None` if
+/// that event is lost or doesn't match the key's row.
 fn value_of(
     engine: &Engine,
     key: &[u8],
@@ -373,7 +383,8 @@ fn drop_rows(engine: &Engine, family: Family, holes: &Holes) -> Result<(), Error
     })
 }
 
-/// Visits the rows that a family has now, and writes the visitor's changes.
+/// Calls `visit` for each row of `family`, and writes the changes that `visit` adds to the batch. The scan doesn't see
+/// those changes.
 fn edit(
     engine: &Engine,
     family: Family,

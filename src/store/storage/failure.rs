@@ -60,7 +60,7 @@ impl Failure {
 }
 
 impl Error {
-    /// Whether a system call has failed, as opposed to RocksDB rejecting what it has read.
+    /// Whether this error comes from a failed system call, rather than from RocksDB rejecting data that it read.
     pub fn is_from_system(&self) -> bool {
         match self {
             Self::Engine { source, .. } => source.kind() == ErrorKind::IOError,

@@ -47,9 +47,9 @@ pub(super) struct Tables {
     pub(super) sums: BTreeMap<String, u32>,
     /// The tables that haven't been deleted, by name.
     pub(super) live: BTreeMap<String, Table>,
-    /// The names of the column families.
+    /// The names of the column families, by ID.
     pub(super) families: BTreeMap<u32, Vec<u8>>,
-    /// Where the last complete atomic group of records ends.
+    /// Like `complete_bytes`, but excludes the records of an unfinished atomic group at the end of the MANIFEST.
     pub(super) atomic_bytes: usize,
     /// Where the last complete record ends.
     pub(super) complete_bytes: usize,
@@ -107,7 +107,7 @@ fn record_sum(kind: u8, part: &[u8]) -> [u8; 4] {
     sum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 
-/// Returns how many records of its atomic group follow.
+/// Applies one MANIFEST record to `tables`. Returns how many more records belong to the same atomic group.
 fn read_record(record: &[u8], tables: &mut Tables) -> Result<u32, Malformed> {
     let (mut family, mut added, mut left_in_group) = (0, Vec::new(), 0);
     let name = |number: u64| format!("{number:06}.sst");
@@ -142,7 +142,7 @@ fn read_record(record: &[u8], tables: &mut Tables) -> Result<u32, Malformed> {
             _ => return Err(Malformed),
         }
     }
-    // A record names its family after its tables.
+    // Add the new tables last, because their column family's ID comes after them in the record.
     tables.live.extend(
         added
             .into_iter()
@@ -153,7 +153,7 @@ fn read_record(record: &[u8], tables: &mut Tables) -> Result<u32, Malformed> {
 
 fn read_table(input: &mut Input<'_>) -> Result<(u64, Table, Option<u32>), Malformed> {
     let (level, number, _size) = (input.u32()?, input.u64()?, input.u64()?);
-    // Without its sequence number.
+    // Strip the 8-byte tag (kind and sequence number) that RocksDB appends to each key.
     let key = |it: &[u8]| it[..it.len().saturating_sub(8)].to_vec();
     let table = Table {
         family: 0,

@@ -1,9 +1,9 @@
-//! The record of how much compacted and deleted data has left the disk.
+//! Tracks how much compacted and deleted data has been removed from disk.
 
 use super::head::Head;
 use quorate_base::types::Revision;
 
-/// Less dead data than this isn't worth a rewrite.
+/// The minimum amount of dead data that makes a rewrite worthwhile.
 pub(super) const DEAD_BYTES_MIN: u64 = 8 << 20;
 
 /// The revisions below which data can be removed. While a view holds a floor, nothing at or above it is removed.
@@ -63,13 +63,15 @@ impl Cleaned {
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     pub(super) live_bytes_peak: u64,
-    /// The history floor that was last checked. Each compaction gets one check.
+    /// The history floor at the last check for whether the keys need a rewrite. This limits the check to once per
+    /// compaction.
     pub(super) checked: Revision,
-    /// The last rewrite had to keep the deleted values that were still readable. They are dead from this floor on.
+    /// Rewrite the history again when its floor reaches this revision. Set if the last rewrite had to keep deleted
+    /// values because they were still readable at old revisions.
     pub(super) repeat_at: Option<Revision>,
     /// The floor at which the whole history was last dropped.
     pub(super) history_dropped: Revision,
-    /// The floor at which no event file was left to rewrite.
+    /// The floor at the last check of the event files, if that check left no file to rewrite.
     pub(super) events_checked: Option<Floor>,
 }
 
@@ -78,7 +80,9 @@ impl Deletions {
         self.live_bytes_peak = self.live_bytes_peak.max(live_bytes);
     }
 
-    /// Uses two estimates, because a restart forgets the peak, and compression hides dead data in the files' size.
+    /// Whether enough data has been deleted to justify a rewrite. Takes the larger of two estimates: how far the live
+    /// data has shrunk from its peak, and how far the files exceed twice the live data. The first is too low after a
+    /// restart, which resets the peak. The second is too low if the files compress well.
     pub(super) fn are_large(&self, live_bytes: u64, file_bytes: u64) -> bool {
         let shrunk = self.live_bytes_peak.saturating_sub(live_bytes);
         let oversized = file_bytes.saturating_sub(2 * live_bytes);

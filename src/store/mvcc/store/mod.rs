@@ -6,7 +6,7 @@
 //! * `quota`: the size that counts toward the quota.
 //! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
 //! * [`compaction`]: removing compacted data from disk.
-//! * `cleaned`: how far that has come.
+//! * `cleaned`: tracking how much compacted data has been removed.
 //! * `large_values`: the list of the values that only their events hold.
 //! * `event_files`: dropping and rewriting the files of compacted events.
 //! * `reclaim`: rewriting the files that a large deletion or compaction has left mostly dead.

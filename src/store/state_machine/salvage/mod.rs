@@ -1,7 +1,8 @@
-//! A state that was built from a damaged one, and can apply the rest of the log.
+//! Builds a usable state from a damaged one, and applies the rest of the log to it.
 //!
-//! Invariant: **a key has its current value and lease, or doesn't exist, unless it lies in a hole. Keys in a hole are
-//! absent.** Users and roles follow the same rule.
+//! A hole is a key range whose contents are lost. Invariant: **outside the holes, the state has exactly the keys that
+//! an undamaged state would have, with the same values and leases. Inside a hole, it has no keys.** Users and roles
+//! follow the same rule.
 
 mod replay;
 #[cfg(test)]
@@ -21,11 +22,11 @@ use std::path::Path;
 
 pub struct Salvaged {
     pub machine: StateMachine,
-    /// `None` if no row is lost. Otherwise the history is lost too.
+    /// `None` if no row is lost. If any row is lost, the salvaged state also has none of the original history.
     pub losses: Option<Losses>,
-    /// Whether a write that this state lacks may have turned authentication on.
+    /// Whether authentication may have been enabled by a later write that is missing from this state.
     pub has_later_auth: bool,
-    /// The revision before any entry was applied.
+    /// The state's revision before any log entries were replayed.
     base: Revision,
     limit: DeleteLimit,
 }
@@ -41,8 +42,8 @@ impl Salvaged {
         }
     }
 
-    /// Reads the state in `dir`, and builds the new one under `work`. `label` is the position of a snapshot. Returns `None`
-    /// if the list of its tables is lost. Blocks.
+    /// Reads the damaged state in `dir`, and builds a new state under `work`. If `dir` is a snapshot, `label` is its
+    /// log position. Returns `None` if the list of tables in `dir` is lost. Blocks on disk I/O.
     pub fn read(
         disk: &dyn Disk,
         dir: &Path,
@@ -60,7 +61,8 @@ impl Salvaged {
         let (base, limit) = (remains.head.revision, DeleteLimit::of(&remains.head));
         let mut machine = StateMachine::open(&work.join("state"), &options)?;
         let losses = Some(remains.settle(&mut machine.writer)?);
-        // This only frees the space early. The caller removes `work`.
+        // Remove the copied rows now to free disk space. A failure is harmless, because the caller removes `work`
+        // later.
         disk.remove_dir_all(&rows).ok();
         Ok(Some(Self {
             machine,
@@ -71,7 +73,8 @@ impl Salvaged {
         }))
     }
 
-    /// If so, [`Self::apply`] takes entries in any order, and only looks for those that take rights away.
+    /// True if we don't know which log entries the state has applied. In that case, [`Self::apply`] accepts entries in
+    /// any order, and ignores everything except auth changes that restrict access.
     pub fn is_position_lost(&self) -> bool {
         self.losses.as_ref().is_some_and(|it| it.is_position_lost)
     }
@@ -91,7 +94,7 @@ impl Salvaged {
         self.machine.maintain()
     }
 
-    /// Fills holes from another damaged copy, if both have applied the same entries.
+    /// Recovers lost keys from another salvaged state. Does nothing unless both states have applied the same entries.
     pub fn fill_from(&mut self, other: &Self) -> Result<(), mvcc::Error> {
         let is_level =
             !self.is_position_lost() && self.machine.applied() == other.machine.applied();
@@ -112,7 +115,9 @@ impl Salvaged {
         }
         for (key, meta) in found {
             let mut txn = self.machine.writer.begin();
-            // The two replays may have numbered their changes differently, and no two keys can share a number.
+            // Copy a key only if it was last modified before either replay began, and its lease, if any, exists here.
+            // The replays may have assigned different revisions, so a newer key could have the same revision and
+            // sub-revision as one of our keys.
             if meta.modified <= self.base.min(other.base)
                 && (meta.lease == 0 || txn.lease(meta.lease)?.is_some())
             {
@@ -128,21 +133,23 @@ impl Salvaged {
         Ok(())
     }
 
-    /// Takes entries that come after this state, but can't be applied because of a gap.
+    /// Checks skipped entries for signs that authentication may have been enabled. These entries are newer than this
+    /// state, but can't be applied because of a gap in the log.
     pub fn note_skipped(&mut self, entries: &[Entry]) -> Result<(), Error> {
         for entry in entries {
             let mut all = commands(entry)?.into_iter().flatten();
             self.has_later_auth |= all.any(|it| match &it.command {
                 Command::ChangeAuth(Change::Enable) => true,
                 Command::ChangeAuth(Change::AddUser { name, .. }) if &**name == ROOT => true,
-                // Callers have names only while authentication is on.
+                // A named caller shows that authentication was enabled, because callers have no name otherwise.
                 _ => it.caller.name().is_some(),
             });
         }
         Ok(())
     }
 
-    /// Call this if writes are missing. Once the user `root` exists, any of them may have turned authentication on.
+    /// Call this if writes are missing from the log. If the user `root` exists, one of those writes could have enabled
+    /// authentication, so we assume that it did.
     pub fn note_missing_writes(&mut self) {
         self.has_later_auth |= self.machine.store().auth().user(ROOT).is_some();
     }
@@ -152,13 +159,16 @@ impl Salvaged {
         self.has_later_auth || self.machine.store().auth().is_enabled()
     }
 
-    /// Whether authentication needs a root user that is lost.
+    /// Whether the user `root` must be created, because authentication will be enabled and that user is missing.
     pub fn needs_root(&self) -> bool {
         self.has_auth() && self.machine.store().auth().user(ROOT).is_none()
     }
 
-    /// Call this last. If rows are lost, it compacts beyond any revision that a watch could resume from, because the
-    /// events don't tell what happened. `root` is the password hash for [`Self::needs_root`].
+    /// Completes the salvage, so call it last. If [`Self::needs_root`] is true, pass the new root user's password hash
+    /// as `root`.
+    ///
+    /// If rows are lost, the events are incomplete and watches must not resume from them. So this raises the revision
+    /// past any that a watch could resume from, and compacts at the new revision.
     pub fn finish(&mut self, root: Option<Bytes>) -> Result<(), RequestError> {
         let must_enable = self.has_later_auth && !self.machine.store().auth().is_enabled();
         let must_grant = must_enable || root.is_some();

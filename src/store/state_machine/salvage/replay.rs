@@ -1,5 +1,5 @@
-//! Applies entries to a state with holes. A command runs as usual if its effect depends on nothing that is lost. Otherwise
-//! everything that it could have written is lost too.
+//! Applies entries to a state that has lost some of its data. A command runs as usual if its effect doesn't depend on
+//! lost data. Otherwise, everything that the command could have written is marked as lost too.
 
 use crate::auth::{AuthStore, Change, Grant};
 use crate::mvcc::salvage::Losses;
@@ -14,13 +14,14 @@ use crate::storage::keys;
 use quorate_base::types::{KeyRange, LeaseId, RangeEnd};
 use std::sync::Arc;
 
-/// Whether the member could have rejected a delete for its size, although this state accepts it.
+/// Whether a delete that succeeds in the replay could originally have been rejected as too large.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum DeleteLimit {
     Distant,
-    /// Only because of lost keys.
+    /// The state was large enough to reach the limit. A delete that covers lost keys may have been rejected.
     Near,
-    /// Its feature level had lower limits, or is unknown.
+    /// The member's feature level had lower limits, or is unknown. Any range delete or lease revoke may have been
+    /// rejected.
     Lower,
 }
 
@@ -48,7 +49,7 @@ enum Part<'c> {
     OldRead,
 }
 
-/// The parts that ran, in order. Without an outcome, all that could have run.
+/// Returns the parts of `command` that ran, in order. If `outcome` is `None`, returns every part that could have run.
 fn parts<'c>(command: &'c Command, outcome: Option<&Outcome>) -> Vec<Part<'c>> {
     match (command, outcome) {
         (Command::Put(put), _) => vec![Part::Put(put)],
@@ -84,7 +85,7 @@ fn txn_parts<'c>(txn: &'c Txn, outcome: Option<&TxnOutcome>) -> Vec<Part<'c>> {
     parts
 }
 
-/// Whether a state that lacks this change would allow too much.
+/// Whether `change` restricts access, so that skipping it would leave the state too permissive.
 fn restricts(change: &Change, auth: &AuthStore) -> bool {
     match change {
         Change::Enable => !auth.is_enabled(),
@@ -152,7 +153,7 @@ impl Replay<'_> {
             Command::Fill(_) => Err(Error::Corrupt {
                 what: "an import from etcd cannot be replayed over lost rows",
             }),
-            // The backup has no history, members or tokens.
+            // Skip these commands, because the backup made from this state has no history, members or tokens.
             Command::Compact { .. }
             | Command::SetUndoRetention { .. }
             | Command::DropHistory { .. }
@@ -172,7 +173,8 @@ impl Replay<'_> {
             false => None,
         };
         let is_revision_unknown = match result {
-            // A delete counts for more here, because every value is compacted.
+            // Treat `TooLarge` as an unknown outcome, because the original delete may have succeeded. Compacted values
+            // count toward a delete's size limit, and in this state every salvaged value is compacted.
             None | Some(Err(Refusal::TooLarge)) => {
                 if let Err(error) = self.lose(&wanted.command) {
                     error.into_refusal()?;
@@ -189,14 +191,16 @@ impl Replay<'_> {
             }
         };
         if is_revision_unknown {
-            // Assume that it took a revision, so that the revision never goes back.
+            // Assume that the command created a revision, so that our revision is never lower than one that clients
+            // saw.
             self.losses.exact_until.get_or_insert(before);
             self.txn.skip_to(before + 1);
         }
         Ok(())
     }
 
-    /// Closes the holes that a command has overwritten. Returns whether it may have deleted lost keys.
+    /// Removes the keys that `command` wrote or deleted from the holes, because their state is known again. Returns
+    /// whether the command may have deleted lost keys.
     fn learn(&mut self, command: &Command, outcome: &Outcome) -> bool {
         let losses = &mut *self.losses;
         let mut has_met_hole =
@@ -250,7 +254,9 @@ impl Replay<'_> {
         Ok(is_certain)
     }
 
-    /// Lost users and roles can only have allowed more.
+    /// Whether the permission check is certain to give the same result as it did originally. Users and roles only grant
+    /// permissions, so a command that is allowed now was also allowed originally. A rejection is certain only if no
+    /// auth data was lost.
     fn is_verdict_certain(&self, wanted: &Wanted) -> Result<bool, Error> {
         match verdict::judge(self.txn.auth(), &self.txn, &wanted.caller, &wanted.command) {
             Ok(()) => Ok(true),
@@ -258,7 +264,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Whether it is known if the lease exists, and if the caller can write all of its keys.
+    /// Returns true if the remaining data can answer two questions: whether the lease exists, and whether the caller
+    /// can write all keys attached to the lease.
     fn is_lease_certain(&self, id: LeaseId, caller: &Caller) -> Result<bool, Error> {
         let is_known =
             self.txn.lease(id)?.is_some() || !self.losses.leases.contains(&keys::lease(id));
@@ -270,7 +277,8 @@ impl Replay<'_> {
     fn is_compare_certain(&self, Compare { range, target, .. }: &Compare) -> Result<bool, Error> {
         let losses = &*self.losses;
         let mut is_certain = !losses.keys.overlaps(range);
-        // A comparison with 0 only asks whether the key exists.
+        // A recreated key may have the wrong version and create revision, so comparisons of those fields are uncertain.
+        // A comparison with 0 is still certain, because it only tests whether the key exists.
         if let CompareTarget::Version(1..) | CompareTarget::Create(1..) = target {
             is_certain &= !losses.recreated.overlaps(range);
         }
@@ -285,7 +293,8 @@ impl Replay<'_> {
         Ok(is_certain)
     }
 
-    /// Removes all that a command could have changed.
+    /// Deletes the keys that `command` could have changed and the lease that it could have revoked, and marks them as
+    /// lost. A lease that it could have granted is also marked as lost.
     fn lose(&mut self, command: &Command) -> Result<(), RequestError> {
         if let Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, .. } = *command {
             self.losses.leases.set_key(&keys::lease(id), true);
@@ -309,7 +318,8 @@ impl Replay<'_> {
                 Part::Compare(_) | Part::OldRead => continue,
             };
             self.txn.visit(&range, false, |meta, _| {
-                // Any one key marks the lease as having lost some.
+                // Record that this key's lease has lost keys. `range.start` can stand in for the actual key, because
+                // later checks only ask whether a lease has lost any key.
                 self.losses.lose_key(&range.start, meta.lease);
                 true
             })?;
@@ -319,7 +329,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Removes the user or role that a change names, because lost rows can decide whether it was accepted.
+    /// Handles an auth change that may or may not have been accepted originally. Removes the affected users and roles,
+    /// and marks them as lost. After an `Enable` or a `Disable`, authentication is enabled.
     fn lose_auth(&mut self, change: &Change) -> Result<(), Error> {
         let (auth, lost) = (self.txn.auth().clone(), &mut self.losses.meta);
         let user = |name: &str| keys::of(keys::USER_PREFIX, name.as_bytes());
@@ -347,7 +358,7 @@ impl Replay<'_> {
         state.revision += 1;
         let users = auth.users().filter(|it| !lost.contains(&user(it.0)));
         let roles = auth.roles().filter(|it| !lost.contains(&role(it.0)));
-        // Their rows stay behind, but this store is never opened again.
+        // The rows of the removed users and roles stay on disk. That is harmless, because this store is never reopened.
         self.txn.settle_auth(AuthStore::new(
             state,
             users

@@ -1,4 +1,5 @@
-//! Damages a state in many places, applies the rest of a random log, and compares the result with the undamaged state's.
+//! These tests damage a state, salvage it, and apply the rest of a random log. They compare the result with an
+//! undamaged state that applied the same log.
 
 use super::Salvaged;
 use crate::auth::{Access, Caller, Change, Password, Permission};
@@ -21,7 +22,7 @@ const KEYS: usize = 300;
 
 struct World {
     truth: StateMachine,
-    /// The entries since the checkpoint, which has the position `label`.
+    /// The entries applied since the checkpoint. `label` is the checkpoint's log position.
     log: Vec<Entry>,
     label: Option<Position>,
     random: u64,
@@ -45,7 +46,7 @@ fn pairs(machine: &StateMachine) -> BTreeMap<Bytes, KeyValue> {
 }
 
 impl World {
-    /// Every key exists, in one table per family.
+    /// Creates a state with all `KEYS` keys, flushed to one table per column family.
     fn new(seed: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut options = StateOptions {
@@ -98,7 +99,7 @@ impl World {
         self.log.push(entry);
     }
 
-    /// Half of the commands go to a few keys, so that they depend on each other.
+    /// Picks a random key number. Half of the picks come from just ten keys, so that commands depend on each other.
     fn number(&mut self) -> usize {
         [self.below(KEYS), self.below(10) * 30][self.below(2)]
     }
@@ -196,7 +197,7 @@ impl World {
                 self.run(&Command::ChangeAuth(change));
             }
         }
-        // An older table says that authentication is off.
+        // Flush first, so that an older table holds an outdated row in which authentication is disabled.
         self.truth.store().flush().unwrap();
         self.run(&Command::ChangeAuth(Change::Enable));
     }
@@ -207,7 +208,7 @@ impl World {
         });
     }
 
-    /// Returns the tables and their bytes.
+    /// Takes a checkpoint, and returns the path and contents of each of its table files.
     fn checkpoint(&mut self, is_staged: bool) -> Vec<(PathBuf, Vec<u8>)> {
         let (store, dir) = (self.truth.store(), self.dir.path().join("damaged"));
         let mut txn = self.truth.writer.begin();
@@ -225,7 +226,8 @@ impl World {
             .collect()
     }
 
-    /// Salvages the checkpoint while some of its files have other bytes. An empty one is missing.
+    /// Salvages the checkpoint and replays the log. Each file in `damaged` is temporarily replaced with the given
+    /// bytes, or removed if the bytes are empty.
     fn salvage(&mut self, damaged: &BTreeMap<PathBuf, Vec<u8>>) -> Salvaged {
         for (path, bytes) in damaged {
             RealDisk
@@ -264,7 +266,7 @@ impl World {
         (path.clone(), bytes)
     }
 
-    /// Checks the invariant, and names the kind of result.
+    /// Checks `salvaged` against the undamaged state, and returns a label that describes what was lost.
     fn check(&self, salvaged: &Salvaged) -> &'static str {
         let (store, true_store) = (salvaged.machine.store(), self.truth.store());
         let Some(losses) = &salvaged.losses else {
@@ -323,14 +325,15 @@ impl World {
     }
 }
 
-/// Damages each table in turn, half of the time together with another. The seed's low bits choose the kind of state.
+/// Damages each table in turn and checks the salvaged state. About half of the runs also damage a second table. The
+/// seed's low bits select whether the state has authentication, a compaction, merged tables and staged changes.
 fn damage_each_table(seed: u64) -> Vec<&'static str> {
     let mut world = World::new(seed);
     world.work(60);
     if seed & 1 != 0 {
         world.enable_auth();
     }
-    // An open view makes a table keep two versions of a key.
+    // Hold a view open during the flush, so that the new table keeps two versions of some keys.
     let store = world.truth.store();
     let view = store.view().unwrap();
     world.work(100);
@@ -369,7 +372,7 @@ fn every_key_is_current_or_listed_as_lost_in_many_states() {
     assert_eq!(BTreeSet::from_iter(&results).len(), 5);
 }
 
-/// Flips a bit of the table of `current`, which is the largest, at this percentage of its length.
+/// Flips one bit in the largest table, which belongs to the `current` family. `percent` says how far into the file.
 fn flipped(tables: &[(PathBuf, Vec<u8>)], percent: usize) -> BTreeMap<PathBuf, Vec<u8>> {
     let (path, mut bytes) = tables.iter().max_by_key(|it| it.1.len()).unwrap().clone();
     let at = (bytes.len() - 1) * percent / 100;
@@ -410,7 +413,7 @@ fn damage_costs_only_its_own_block_and_another_copy_fills_that() {
     let [mut one, other] = [0, 60].map(|it| world.salvage(&flipped(&tables, it)));
     for salvaged in [&one, &other] {
         assert_eq!(world.check(salvaged), "lost keys");
-        // A block has about 24 of these keys.
+        // Only one block should be lost, and a block holds about 24 keys.
         assert!(pairs(&salvaged.machine).len() >= KEYS - 30);
     }
     one.fill_from(&other).unwrap();

@@ -1,12 +1,13 @@
-//! Recognizes a table's data blocks by their own bytes, so that neither the index nor the footer has to be intact.
+//! Finds and decodes a table's data blocks without using its index, so it works even if the index or footer is damaged.
 //!
 //! ```text
-//! block     contents, or their length and their LZ4 form; compression (1); checksum (4)
-//! contents  rows; offsets of restart points (4 each, the first is 0); optional hash index; number of restart points (4)
-//! row       lengths of the key's shared part, of its rest and of the value; the rest; the value
+//! block     contents (if compressed: uncompressed length, then LZ4 data); compression type (1 byte); checksum (4)
+//! contents  rows; offsets of restart points (4 each, the first is 0); optional hash index; restart count (4)
+//! row       length of the prefix shared with the previous key; key suffix length; value length; key suffix; value
 //! ```
 //!
-//! This is RocksDB's table format 6 (`table/format.cc`, `table/block_based/block_builder.cc`), which every release writes.
+//! This is RocksDB's table format 6 (`table/format.cc`, `table/block_based/block_builder.cc`). Every Quorate release
+//! writes this format.
 
 use crate::storage::varint::Input;
 use xxhash_rust::xxh3::xxh3_64;
@@ -14,9 +15,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const PLAIN: u8 = 0;
 const LZ4: u8 = 4;
 const TRAILER_BYTES: usize = 5;
-/// A key ends with its kind and its sequence number.
+/// The size of the tag at the end of each stored key. The tag holds the row's kind and sequence number.
 const TAG_BYTES: usize = 8;
-/// Where the footer has the salt, from the end of the file.
+/// The offset of the salt in the table's footer, counted back from the end of the file.
 const SALT_FROM_END: usize = 44;
 
 pub(super) struct Row {
@@ -28,7 +29,8 @@ pub(super) struct Row {
 
 pub(super) struct Block {
     pub(super) rows: Vec<Row>,
-    /// The block is intact if this is its table's salt: a random number that is mixed into every checksum.
+    /// The salt derived from this block's checksum. RocksDB mixes one random salt into all checksums of a table, so the
+    /// block is intact if this value equals the table's salt.
     pub(super) salt: u32,
     pub(super) end: usize,
 }
@@ -41,7 +43,8 @@ fn length(input: &mut Input<'_>) -> Option<usize> {
     usize::try_from(input.u32().ok()?).ok()
 }
 
-/// The salt on which the first two blocks agree, or else the footer's.
+/// Returns the table's checksum salt. Uses the salt of the first two blocks if they agree, and reads it from the footer
+/// otherwise.
 pub(super) fn salt(table: &[u8]) -> Option<u32> {
     let is_confirmed =
         |first: &Block| block_at(table, first.end).is_some_and(|it| it.salt == first.salt);
@@ -49,13 +52,15 @@ pub(super) fn salt(table: &[u8]) -> Option<u32> {
     agreed.or_else(|| word(table, table.len().checked_sub(SALT_FROM_END)?))
 }
 
-/// Decodes the bytes at this offset, if they have the shape of a data block.
+/// Decodes the data block at offset `at`. Returns `None` if the bytes there don't look like a data block.
 pub(super) fn block_at(table: &[u8], at: usize) -> Option<Block> {
     let bytes = table.get(at..)?;
-    // The first row shares nothing, and no compressed block is empty.
+    // The first byte shows whether the block is compressed. A plain block starts with 0, because its first key has no
+    // previous key to share a prefix with. A compressed block starts with its uncompressed length, which is never 0.
     let (rows, stored, compression) = if *bytes.first()? == 0 {
         let (rows, end) = rows(bytes)?;
-        // The restart points and the hash index take less than eight bytes per row.
+        // Find the block's length by trying each candidate until the block's last bytes agree on where the rows end.
+        // The search is short, because the restart points and the hash index take less than eight bytes per row.
         let mut lengths = end + 8..end + 16 + 8 * rows.len();
         (
             rows,
@@ -76,7 +81,7 @@ pub(super) fn block_at(table: &[u8], at: usize) -> Option<Block> {
     })
 }
 
-/// Also returns where they end.
+/// Decodes the rows at the start of `contents`. Returns the rows and the offset where they end.
 fn rows(contents: &[u8]) -> Option<(Vec<Row>, usize)> {
     let (mut input, mut rows, mut tagged) = (Input::new(contents), Vec::new(), Vec::new());
     while rows.is_empty() || !input.rest().starts_with(&[0; 4]) {
@@ -97,7 +102,7 @@ fn rows(contents: &[u8]) -> Option<(Vec<Row>, usize)> {
     Some((rows, contents.len() - input.rest().len()))
 }
 
-/// Where the rows end according to the last bytes.
+/// Computes the offset where a block's rows end, from the restart count and hash index size at the end of `contents`.
 fn end_of_rows(contents: &[u8]) -> Option<usize> {
     let (rest, packed) = contents.split_last_chunk()?;
     let packed = u32::from_le_bytes(*packed);
@@ -109,7 +114,8 @@ fn end_of_rows(contents: &[u8]) -> Option<usize> {
     rest.len().checked_sub(hash_index + 4 * restarts)
 }
 
-/// Also returns the compressed length. LZ4 libraries must be told that length, and only the table's index has it.
+/// Decompresses the LZ4 block at the start of `bytes`, and returns its contents and compressed length. We can't use an
+/// LZ4 library, because libraries need the compressed length up front, and only the table's index stores it.
 fn decompress(bytes: &[u8]) -> Option<(Vec<u8>, usize)> {
     let extended = |input: &mut Input<'_>, nibble: u8| {
         let (mut total, mut has_more) = (usize::from(nibble), nibble == 15);

@@ -1,11 +1,12 @@
-//! The keys of which nothing is known, not even whether they exist.
+//! Tracks holes: key ranges whose contents are lost. We don't even know which keys existed in a hole.
 
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, RangeEnd};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// Each key begins a hole (`true`) or ends one, in turn.
+/// A set of holes, stored as their boundaries. Entries alternate between the start of a hole (`true`) and its exclusive
+/// end (`false`).
 #[derive(Clone, Debug, Default)]
 pub struct Holes(BTreeMap<Bytes, bool>);
 
@@ -64,7 +65,8 @@ impl Holes {
             .extend(end.filter(|_| differs_at_end).map(|it| (it, !is_hole)));
     }
 
-    /// Ranges that cover the holes, in order. A single known key doesn't split a range, or there could be millions.
+    /// Returns ranges that cover the holes, in key order. Holes separated by just one known key are merged into one
+    /// range, because there could otherwise be millions of ranges.
     pub fn ranges(&self) -> Vec<KeyRange> {
         let (mut ranges, mut edges) = (Vec::new(), self.0.keys().peekable());
         while let Some(start) = edges.next() {
@@ -84,7 +86,7 @@ impl Holes {
         ranges
     }
 
-    /// Keeps only what is a hole in `other` too.
+    /// Shrinks the holes to the parts that are also holes in `other`.
     pub fn intersect(&mut self, other: &Self) {
         let edges = self.0.keys().chain(other.0.keys());
         let mut both = BTreeMap::from_iter(

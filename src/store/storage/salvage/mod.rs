@@ -1,8 +1,9 @@
-//! Copies the readable rows of a damaged engine. RocksDB can't: it opens no directory that lacks a table or an index, and
-//! it doesn't say which keys a bad block covers.
+//! Copies the readable rows of a damaged engine by parsing its table files directly. RocksDB can't do this job: it
+//! refuses to open a directory with a missing table or index, and it doesn't report which keys a bad block covers.
 //!
-//! The tables are copied from the oldest to the newest. A lost block can hide a newer version or a tombstone of any key
-//! between its neighbors, so all those keys become a hole. A row of a newer table takes its key out of the hole again.
+//! The tables are copied from oldest to newest. A lost block may have held a newer version or a tombstone for any key
+//! between the intact blocks on either side. That key range is therefore marked as unknown, and is called a hole. If a
+//! newer table has a row for a key in a hole, the key is known again and is removed from the hole.
 
 mod block;
 mod holes;
@@ -24,8 +25,9 @@ use std::path::Path;
 const SECTOR_BYTES: usize = 4096;
 
 impl Engine {
-    /// Fills this empty engine from `dir`, and returns the holes in the order of [`Family::ALL`]. **Rows inside a hole are
-    /// copied too, but may be outdated.** Returns `None` if the list of tables is lost. Blocks.
+    /// Copies the readable rows from `dir` into this engine, which must be empty. Returns each family's holes in the
+    /// order of [`Family::ALL`], or `None` if the list of tables is lost. **Rows inside a hole are copied too, but may
+    /// be outdated.** Blocks on disk I/O.
     pub fn salvage(&self, disk: &dyn Disk, dir: &Path) -> Result<Option<[Holes; 5]>, Error> {
         if let Err(newer @ Error::NewerFormat { .. }) = Self::check_format(dir) {
             return Err(newer);
@@ -89,13 +91,14 @@ impl Engine {
             start: start.clone(),
             end: RangeEnd::Before(after(last)),
         };
-        // The keys below `next` are done.
+        // Keys below `next` have already been copied or marked as lost.
         let (mut at, mut next) = (0, Bytes::copy_from_slice(table.keys.start()));
         while next[..] <= table.keys.end()[..]
             && let Some((start, block)) =
                 (at..bytes.len()).find_map(|it| Some((it, block_at(bytes, it).filter(is_intact)?)))
         {
-            // A key's versions can span blocks, newest first. So the first row after a gap may be outdated too.
+            // If damaged bytes were skipped, the hole extends through this block's first key. A key's versions are
+            // stored newest first and can span blocks, so the damaged block may have held a newer version of that key.
             let gap = block
                 .rows
                 .first()
@@ -131,7 +134,7 @@ fn unless_lost<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Bad sectors read as zeros.
+/// Reads a whole file, leaving zeros in place of unreadable sectors.
 fn read_around_bad_sectors(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open_to_read(path)?;
     let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
