@@ -1,4 +1,5 @@
-//! The pure rules for how much free disk space each kind of work needs. Every crate asks here before it fills the disk.
+//! Computes how much free disk space each kind of work needs. Other crates check these rules before they write a lot of
+//! data. No I/O.
 
 use crate::env::disk::free_bytes_min;
 
@@ -6,20 +7,24 @@ use crate::env::disk::free_bytes_min;
 pub enum Purpose {
     /// A stopped member copies a state, from a peer or from the archive.
     Repair,
-    /// A running member copies a state. It leaves more, because it goes on writing.
+    /// A running member copies a state. This must leave more space free than `Repair`, because the member keeps writing
+    /// during the copy.
     BackgroundRepair,
     /// A member receives the leader's snapshot.
     Snapshot,
     /// RocksDB rewrites files. A row moves down one level at a time, so two new copies of it can exist at once.
     Rewrite,
-    /// The log prepares a full-size segment. It can do with small ones, so it leaves the last space to the state.
+    /// The log prepares a full-size segment. This requires plenty of free space, because on a nearly full disk the
+    /// state needs the space more. The log can use small segments instead.
     LogSegment,
-    /// An old snapshot is deleted slowly, from a disk of this capacity. Meanwhile, the next snapshot must still fit.
+    /// An old snapshot is deleted slowly. The next snapshot must fit on the disk before the deletion finishes.
+    /// `capacity` is the size of the disk.
     SlowDeletion { capacity: u64 },
 }
 
 impl Purpose {
-    /// The free space that work of `bytes` needs, including what it must leave to others.
+    /// Returns the free space needed to write `bytes` for this purpose, including a margin. `free` is the disk's
+    /// current free space.
     pub fn wanted(self, bytes: u64, free: u64) -> u64 {
         bytes.saturating_add(match self {
             Self::Repair => free_bytes_min(0),
@@ -35,7 +40,7 @@ impl Purpose {
         self.wanted(bytes, free) <= free
     }
 
-    /// How many megabytes an operator must free up for the work.
+    /// Returns how many megabytes an operator must free before `bytes` can be written for this purpose.
     pub fn missing_megabytes(self, bytes: u64, free: u64) -> u64 {
         self.wanted(bytes, free)
             .saturating_sub(free)
@@ -43,8 +48,8 @@ impl Purpose {
     }
 }
 
-/// How many bytes a [rewrite](Purpose::Rewrite) may keep. It stays out of the reserve, unless the disk is so full that
-/// only a rewrite can help.
+/// Returns the most live data, in bytes, that a [rewrite](Purpose::Rewrite) has room to copy. A rewrite normally leaves
+/// the disk's reserve free. On a nearly full disk it can use the reserve, because nothing else can free space.
 pub fn rewrite_room(free: u64) -> u64 {
     let reserve = free_bytes_min(free);
     free.saturating_sub(reserve).max(free.min(reserve)) / 2

@@ -8,9 +8,11 @@ pub enum Knob {
     FeatureLevel,
     /// The size of a segment of the Raft log. A short run never fills one of the usual size.
     SegmentBytes,
-    /// How much a batch holds in memory before it writes a step. A simulation has too few keys for the usual size.
+    /// How many bytes of changes a batch collects in memory before it writes them to RocksDB as one step. A simulation
+    /// has too few keys to reach the usual limit.
     StepBytes,
-    /// Unless this is 0, a step is flushed at once, as if it had filled the memtable. Only then can a crash leave it behind.
+    /// If nonzero, RocksDB is flushed after each step of a batch. This lets a simulation test recovery from a
+    /// half-written batch, because only flushed steps survive a crash.
     FlushesStep,
 }
 

@@ -1,12 +1,13 @@
-//! Why a member rejected a call. etcd's protocol says that only in the error's text, which is parsed here and nowhere else.
+//! Determines why a member rejected a call. etcd's protocol gives the reason only in the error message, and only this
+//! module parses those messages.
 
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
-/// Follows [`NOT_SERVING`].
+/// A lagging member appends this text to [`NOT_SERVING`] in its error message.
 pub const BEHIND: &str = ": it is too far behind the leader";
 
-/// The reasons on which a decision depends.
+/// Why a call was rejected. An error has its own variant only if some code acts on it. The rest are `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{self:?}")]
 pub enum Reason {
@@ -18,7 +19,7 @@ pub enum Reason {
     NotLeader,
     Learner,
     TooManyRequests,
-    /// The call may have been executed.
+    /// The member lost its connection to a peer. The call may still have been executed.
     ConnectionLost,
     AuthNotEnabled,
     WrongPassword,
@@ -37,14 +38,14 @@ pub enum Reason {
     FutureRevision,
     TooManyOperations,
     RequestTooLarge,
-    /// Any other limit on a size.
+    /// A size limit was exceeded, other than the limit that `RequestTooLarge` reports.
     TooLarge,
-    /// The cluster can't be filled, because it has other data.
+    /// An import of another cluster's history was rejected, because this cluster already holds different data.
     OtherHistory,
     Other,
 }
 
-/// Only the end is compared, because a watch's cancel reason has a prefix.
+/// These texts match at the end of an error message, because a canceled watch reports them with a prefix.
 const ENDINGS: &[(&str, Reason)] = &[
     (NO_LEADER, Reason::NoLeader),
     ("etcdserver: not leader", Reason::NotLeader),
@@ -68,7 +69,8 @@ const ENDINGS: &[(&str, Reason)] = &[
     ("name already exists", Reason::NameExists),
 ];
 
-/// Details can follow these. The first match counts.
+/// These phrases match anywhere in an error message, because details can follow them. The first entry that matches
+/// wins.
 const PHRASES: &[(&str, Reason)] = &[
     ("not granted", Reason::NotGranted),
     ("lease not found", Reason::LeaseNotFound),
@@ -96,17 +98,18 @@ impl Reason {
         }
     }
 
-    /// Whether the member could not serve the call, which therefore had no effect.
+    /// Whether the member was unable to serve the call. Such a call had no effect.
     pub fn is_unserved(self) -> bool {
         matches!(self, Self::NotServing | Self::Stale)
     }
 
-    /// Whether this is one of etcd's errors that concern only one member, and come before anything is executed.
+    /// Whether this is an etcd error that concerns only the member that returned it. The call wasn't executed, so it is
+    /// safe to retry on another member.
     pub(super) fn is_about_one_member(self) -> bool {
         matches!(self, Self::NoLeader | Self::TooManyRequests | Self::Learner)
     }
 
-    /// Whether a new token can help.
+    /// Whether the call might succeed with a new auth token.
     pub fn is_about_token(self) -> bool {
         matches!(
             self,

@@ -177,7 +177,8 @@ impl<'c> Watch<'c> {
     /// Whether the watch was rejected because of a token that can be replaced.
     fn has_another(&mut self, refused: &Identity, why: Reason) -> bool {
         self.refusals += 1;
-        // Up to 3.5, etcd returns this error both for an expired token and for a missing permission.
+        // If the first rejection is "permission denied", try a new token. etcd 3.5 and earlier return that error for an
+        // expired token as well as for a missing permission.
         let is_perhaps_the_token = self.refusals == 1 && why == Reason::PermissionDenied;
         self.refusals < READ_TRIES_MAX
             && (self.client.has_another(refused, why)

@@ -151,8 +151,8 @@ pub(super) fn parse_decimal(text: &str) -> Result<i64, String> {
     parse_int(text, 10)
 }
 
-/// A TTL, as a number of seconds or a duration. It is rounded up, because leases count whole seconds. The error is
-/// etcdctl's.
+/// Parses a TTL, given as a number of seconds or as a duration. A duration is rounded up, because lease TTLs are whole
+/// seconds. Invalid input gets the same error message as in etcdctl.
 pub(super) fn parse_seconds(text: &str) -> Result<i64, String> {
     parse_decimal(text).or_else(|error| {
         let duration = parse_duration(text).ok();

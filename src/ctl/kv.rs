@@ -92,7 +92,8 @@ pub(super) fn looks_like_two_keys(options: &Del) -> bool {
     !options.range && options.arguments.get(1).is_some_and(|end| !end.is_empty())
 }
 
-/// Warns that a whole range is deleted. An interactive shell asks instead.
+/// Warns that `request` deletes a whole range of keys. In an interactive `quorate shell`, asks for confirmation
+/// instead.
 pub(super) async fn explain_range(
     client: &Client,
     request: &DeleteRangeRequest,

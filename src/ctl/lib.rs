@@ -14,14 +14,14 @@
 //! | [`shell`] | quoting for the commands that we suggest |
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
-//! | [`partial_file`] | a download under its temporary name |
+//! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] | the archive in a bucket |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
-// `kubectl past` connects and reports errors as this client does.
+// These modules are public so that `kubectl past` can connect and report errors the same way as this client.
 pub mod go;
 pub mod invocation;
 pub mod options;

@@ -1,4 +1,5 @@
-//! A download under its temporary name. Two downloads to one destination can overlap, as cron jobs do, so each has its own file.
+//! The temporary file of an unfinished download. Each download gets its own file, because two downloads to the same
+//! destination can run at once, for example from cron.
 
 use quorate_base::env::{Disk, DiskFile, Env};
 use quorate_node::data_dir::sync_parent;
@@ -6,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Removes the unfinished file, even if a timeout or a signal cancels the download.
+/// A guard that deletes the unfinished file when dropped, including when a timeout or a signal cancels the download.
 pub(super) struct Partial {
     disk: Arc<dyn Disk>,
     pub(super) path: PathBuf,
@@ -24,7 +25,8 @@ pub(super) fn part(destination: &Path, infix: &str) -> PathBuf {
 impl Partial {
     pub(super) fn create(env: &Env, destination: &Path) -> io::Result<(Self, Box<dyn DiskFile>)> {
         let (disk, mut path) = (Arc::clone(&env.disk), part(destination, ""));
-        // A killed download leaves an unlocked file. An empty one may just not be locked yet.
+        // Delete a file left by a killed download, which we recognize because the file isn't locked. Keep an empty
+        // file, because a running download may have just created it and not locked it yet.
         if disk.exists(&path)?
             && let Ok(_lock) = disk.lock(&path)
             && disk.file_bytes(&path)? > 0

@@ -38,7 +38,8 @@ impl Signals {
     }
 }
 
-/// Catches the signals that would end this process, and returns a future for the first. Ignored signals stay ignored.
+/// Catches SIGHUP, SIGINT and SIGTERM, and returns a future that completes when one of them arrives. Signals that the
+/// process already ignores stay ignored.
 pub(super) fn fatal_signal() -> Result<impl Future<Output = ()>, Failure> {
     let kinds = [
         SignalKind::hangup(),

@@ -73,17 +73,19 @@ async fn save_to(session: &Session, path: &Path, format: SnapshotFormat) -> Resu
         .await
         .map_err(failed)?;
     let output = output.map_err(|error| not_opened(path, &error))?;
-    // With `2>&1`, even a message on stderr would become part of the backup.
+    // Print no message if the backup goes to stdout. Even stderr isn't safe, because `2>&1` would append the message to
+    // the backup.
     let message = match output.as_ref().is_some_and(|it| it.is_stdout) {
         true => Vec::new(),
         false => [b"Snapshot saved at ", path.as_os_str().as_bytes(), b"\n"].concat(),
     };
     match output {
         Some(output) => stream(session, &worker, output, format).await?,
-        // The shell handles Ctrl-C itself.
+        // Don't catch signals in `quorate shell`, which handles Ctrl-C itself.
         None if input::is_shell() => fetch(session, path, format).await?,
         None => {
-            // This asks for a missing password while Ctrl-C can still end the prompt.
+            // Create the client before catching signals. Creating it can prompt for a password, and Ctrl-C must still
+            // be able to end that prompt.
             session.client_of_all(&session.global.endpoints)?;
             let signal = fatal_signal()?;
             tokio::select! {
@@ -107,7 +109,8 @@ async fn stream(
         ));
     }
     if output.is_stdout {
-        // `output` has its own descriptor. A password prompt must not end up in the backup.
+        // Redirect stdout to stderr, so that a password prompt can't end up in the backup. `output` has its own
+        // descriptor, so it still writes to the original stdout.
         rustix::stdio::dup2_stdout(io::stderr()).map_err(|it| failed(it.into()))?;
     }
     write(session, worker, Sink::Stream(output), format).await
@@ -168,7 +171,7 @@ fn failed(error: io::Error) -> Failure {
     Failure::interrupted(go::system_error(&error))
 }
 
-/// Writes the member's stream to `sink`, verifies its checksum and syncs it.
+/// Downloads the backup to `sink`, verifies the backup's checksum, and syncs `sink`.
 async fn write(
     session: &Session,
     worker: &Worker,

@@ -21,7 +21,8 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest};
 use std::io::{BufRead, IsTerminal, Write};
 
-/// Input that ends early could have been cut off, so it must not run. The first line is etcdctl's.
+/// The error for input that ends before the transaction is complete. Such input may have been truncated, so it isn't
+/// executed. The first line of the message matches etcdctl.
 const EOF: &str = "EOF\nHint: nothing was sent. A transaction has three sections (comparisons, requests on success and \
                    requests on failure), and each must end with an empty line.";
 
@@ -52,7 +53,8 @@ pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failur
     session.print(&Answer::Txn(response))
 }
 
-/// Also returns the deletions that may have been meant for two keys.
+/// Reads a transaction from `input`. Also returns its range deletes of the form `del a b`, where the user may have
+/// meant to delete just two keys.
 fn read(
     input: &mut impl BufRead,
     prompt: impl Fn(&str),

@@ -22,7 +22,7 @@ pub fn report(error: &clap::Error) -> ExitCode {
     outcome(error).finish()
 }
 
-/// The error for a member's flag on a command line that has no command.
+/// Returns an error that suggests `quorate serve`, if the user passed one of that command's flags but no subcommand.
 pub(super) fn missing_serve(error: &clap::Error, arguments: &[OsString]) -> Option<Failure> {
     let flag = error.get(ContextKind::InvalidArg)?.to_string();
     let name = flag.strip_prefix("--")?;
@@ -48,7 +48,7 @@ pub(super) fn outcome(error: &clap::Error) -> Done {
     }
     let hint = error
         .get(ContextKind::SuggestedArg)
-        // This hidden flag is for tests.
+        // Never suggest `--nameserver`, which is a hidden flag for tests.
         .filter(|flag| flag.to_string() != "--nameserver")
         .map(|flag| format!("\nHint: did you mean {flag}?"));
     let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);

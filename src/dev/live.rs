@@ -26,7 +26,7 @@ const TICK: Duration = Duration::from_millis(20);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// 30 seconds of frames at the faster polling rate.
 const FRAMES_MAX: usize = 1_500;
-/// A member that takes longer to answer has missed the poll.
+/// How long a poll waits for a member's response.
 const POLL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Ticks between two refreshes of the member list.
 const ROSTER_TICKS: usize = 100;
@@ -129,7 +129,8 @@ impl Live {
             pollers.spawn(async move {
                 loop {
                     let mut seen = observer.look(POLL_TIMEOUT).await;
-                    // On a busy machine, a running member misses polls. The headline must not flicker for that.
+                    // If a running member misses a poll, poll it again with a longer timeout. Late responses are common
+                    // on a busy machine, and would make the page's headline flicker.
                     let is_late = seen.as_ref().is_some_and(|it| it.response.is_none())
                         && live.members.lock().life(member) == Life::Runs;
                     if is_late {

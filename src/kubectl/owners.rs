@@ -141,7 +141,7 @@ fn names<'h>(history: &'h History<'_>) -> Names<'h> {
     names
 }
 
-/// Where the owner that a reference names is stored, even if it was deleted or replaced.
+/// Finds the location of the owner that `reference` names, even if that owner was deleted or replaced.
 fn locate<'h>(
     history: &History<'_>,
     names: &Names<'h>,

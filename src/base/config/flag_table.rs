@@ -44,7 +44,7 @@ pub(super) struct Flag {
     pub(super) help: &'static str,
     /// The environment variable, if it isn't `ETCD_` followed by the name.
     variable: Option<&'static str>,
-    /// Set if the number can also be written as a size or a duration.
+    /// The unit of a numeric flag that also accepts a size or a duration, such as `8GB` or `5s`.
     pub(super) unit: Option<Unit>,
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Go's `time.ParseDuration`, for non-negative durations: `1m30s`, `500ms`, `1.5s`. It also accepts spaces, words
-/// and longer units: `7d`, `1 hour 30 min`.
+/// Parses a non-negative duration like Go's `time.ParseDuration`: `1m30s`, `500ms`, `1.5s`. Unlike Go, this also
+/// accepts spaces, spelled-out units and units longer than an hour: `7d`, `1 hour 30 min`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
     let trimmed = text.trim();
@@ -38,7 +38,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 fn seconds_in(unit: &str) -> Option<f64> {
     const DAY: f64 = 86_400.0;
     Some(match unit.to_ascii_lowercase().as_str() {
-        // In systemd and Grafana, this is a month.
+        // Reject `M` instead of reading it as minutes, because it means months in systemd and Grafana.
         _ if unit == "M" => return None,
         "ns" => 1e-9,
         "us" | "µs" | "μs" => 1e-6,

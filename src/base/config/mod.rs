@@ -13,7 +13,7 @@
 //! | [`intended_dir`] | finds the data directory in invalid settings |
 //! | [`described`] | describes the flags for man pages and completions |
 //! | [`urls`] [`go_duration`] [`go_number`] | etcd's syntax for URLs, durations and numbers |
-//! | [`units`] | sizes and durations where etcd has bare numbers |
+//! | [`units`] | parses sizes and durations for flags that take only a number in etcd |
 //! | [`paths`] [`unknown_variables`] | detect stray characters in paths, and mistyped variable names |
 //!
 //! This module uses the disk only to read the configuration file and to check whether a suspicious path exists. It uses

@@ -293,7 +293,8 @@ impl<'de> DeserializeSeed<'de> for Value {
             _ => deserializer.deserialize_any(AsText(self.0))?,
         };
         Ok(text.map(|text| match self.0.form {
-            // Go never writes our own fields, and `scrub-interval: 24` doesn't mean nanoseconds.
+            // In etcd's fields, a bare number means nanoseconds, because Go writes durations that way. Quorate's own
+            // fields don't follow that rule, because `scrub-interval: 24` is never meant as 24 ns.
             Form::Duration if !self.0.is_own() => nanoseconds(text),
             Form::Switch => yaml_switch(text),
             Form::Count | Form::Integer if parse_integer(&text).is_none() => decimal(text),

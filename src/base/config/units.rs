@@ -1,11 +1,11 @@
-//! Sizes and durations for the flags that etcd reads as bare numbers.
+//! Parses sizes and durations, such as `8GB` or `5s`, for flags that take only a number in etcd.
 
 use super::go_duration::parse_duration;
 use std::time::Duration;
 
 const SIZE: &str = "expected a number of bytes, or a size such as 8GB or 512MiB";
 
-/// What a bare number counts.
+/// The unit of a flag's value when the value is just a number.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Unit {
     Bytes,
@@ -16,7 +16,8 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// How many of this unit `text` amounts to. A duration must be a whole number of them.
+    /// Converts a size or a duration to this unit. Sizes are rounded up. Returns `None` if `text` is invalid, or if a
+    /// duration doesn't convert to a whole number.
     pub(super) fn count(self, text: &str) -> Option<u64> {
         let step = match self {
             Self::Bytes => return size(text),
@@ -42,7 +43,8 @@ impl Unit {
     }
 }
 
-/// As in Kubernetes, `G` and `GB` count in thousands, and `Gi` and `GiB` in 1024s.
+/// Parses a size into bytes. As in Kubernetes, units such as `G` and `GB` are powers of 1000, and units such as `Gi`
+/// and `GiB` are powers of 1024.
 pub fn parse_size(text: &str) -> Result<usize, &'static str> {
     size(text).and_then(|it| it.try_into().ok()).ok_or(SIZE)
 }
@@ -54,7 +56,7 @@ fn size(text: &str) -> Option<u64> {
         .iter()
         .find_map(|it| unit.strip_suffix(it))?;
     let factor: u128 = match prefix {
-        // A fraction of a byte makes no sense, so the point in `64.000` separates thousands.
+        // A number of bytes must be an integer. `64.000` is rejected, because the user may mean 64000 and not 64.
         "" => return number.trim_end().parse().ok(),
         "k" => 1_000,
         "m" => 1_000_000,
@@ -70,7 +72,7 @@ fn size(text: &str) -> Option<u64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let digits: u128 = format!("0{whole}{fraction}").parse().ok()?;
     let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
-    // Rounded up, because 0 has a meaning of its own in most flags.
+    // Round up, so that a tiny size doesn't become 0. Most flags give 0 a special meaning.
     let bytes = digits.checked_mul(factor)?.div_ceil(divisor);
     bytes
         .try_into()

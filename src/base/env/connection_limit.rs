@@ -7,7 +7,7 @@ use super::process;
 /// also at least twice the number of files that are open when the member starts accepting clients.
 const RESERVED_FILES_MIN: u64 = 150;
 
-/// How many connections a listener may have open.
+/// Returns the maximum number of open connections for a listener.
 pub(super) fn connections_max() -> usize {
     let open = process::open_files().unwrap_or(0);
     connections_of(process::open_files_max(), open)

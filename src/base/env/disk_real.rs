@@ -87,7 +87,8 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        // The parent of a bare file name is empty.
+        // Joining onto `.` turns an empty `dir` into the current directory. `dir` is empty when the caller passes the
+        // parent of a bare file name.
         File::open(Path::new(".").join(dir))?.sync_all()
     }
 

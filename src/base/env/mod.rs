@@ -9,7 +9,8 @@
 //! | [`network_dns`] | name lookups, without the C library |
 //! | `race` | tries several addresses or name servers, the next one after a short wait |
 //! | [`network`] [`network_tcp`] `network_unix` | connect and listen; streams are boxed so that TLS or a simulated link fits |
-//! | `connection_limit` `send_file` | how many connections a listener takes; sends a file without copying it |
+//! | `connection_limit` | the maximum number of connections for a listener |
+//! | `send_file` | sends a file to a socket with `sendfile` |
 //! | [`Traffic`] | bytes sent and received |
 //! | [`write_buffer`] | combines a connection's writes from one poll into one system call |
 //! | [`disk`] [`disk_real`] | the file system operations that the Raft log needs |

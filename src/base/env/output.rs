@@ -1,4 +1,5 @@
-//! Destinations that can't be replaced by renaming a finished file: pipes, devices and inherited descriptors.
+//! Writes output to a pipe, a device or an inherited file descriptor. These destinations must be written directly,
+//! because a finished temporary file can't be renamed over them.
 #![allow(
     clippy::disallowed_methods,
     reason = "this is the interface to the outside"
@@ -16,7 +17,8 @@ pub struct Output {
 }
 
 impl Output {
-    /// Returns `None` for an ordinary path. `-` is stdout. Opening a named pipe blocks until it has a reader.
+    /// Opens `path` if it is a pipe, a device, an inherited descriptor, or `-` for stdout. Returns `None` for any other
+    /// path. Opening a named pipe blocks until the pipe has a reader.
     pub fn open(path: &Path) -> io::Result<Option<Self>> {
         let stdout = Self {
             file: io::stdout().as_fd().try_clone_to_owned()?.into(),
@@ -52,7 +54,7 @@ impl Output {
         (&self.file).write_all(bytes)
     }
 
-    /// Makes the bytes durable, if the descriptor leads to a file.
+    /// Syncs the output to disk if it is a regular file. Does nothing for a pipe or a device.
     pub fn sync(&self) -> io::Result<()> {
         match self.file.metadata()?.is_file() {
             true => self.file.sync_data(),

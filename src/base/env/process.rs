@@ -147,7 +147,7 @@ fn read_stat(stat: &str, machine: &str, ticks: u64, page_bytes: u64) -> Option<P
     })
 }
 
-/// Whether this process ignores the signal with this number, as under `nohup`.
+/// Whether this process ignores signal `number`. For example, a process under `nohup` ignores SIGHUP.
 pub fn ignores_signal(number: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|it| it.strip_prefix("SigIgn:"));

@@ -1,4 +1,4 @@
-//! Sends a file to a socket without copying it.
+//! Sends a file to a socket without copying the data through user space.
 
 use super::{DiskFile, Worker};
 use rustix::fs::sendfile;
@@ -10,8 +10,8 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Sends part of a file with `sendfile`. Returns the range that it couldn't send, because the file is simulated or its
-/// file system doesn't support the call.
+/// Sends part of a file with `sendfile`. Returns the socket and the range that is still unsent. That range is empty
+/// unless the file is simulated or its file system doesn't support `sendfile`.
 pub(super) async fn send_file(
     mut socket: TcpStream,
     file: &Arc<dyn DiskFile>,
@@ -21,7 +21,8 @@ pub(super) async fn send_file(
     while !range.is_empty() && file.descriptor().is_some() {
         timeout(stall_timeout, socket.writable()).await??;
         let (file, part) = (file.clone(), range.clone());
-        // Use the worker because the disk can hang. The socket never blocks.
+        // Call `sendfile` on the worker thread, because reading from the disk can hang. The socket is non-blocking, so
+        // a slow receiver doesn't hold up the worker.
         let job = move || {
             let sent = socket.try_io(Interest::WRITABLE, || send_some(&socket, &*file, part));
             (socket, sent)

@@ -5,7 +5,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// More than the calls that can wait, because canceled ones stay queued until their turn.
+/// The capacity of the queue of waiters. It exceeds the number of calls that can wait at once, because a canceled call
+/// stays in the queue until its turn comes.
 const WAITERS_MAX: usize = 32_768;
 
 /// `None` while the lock is free.

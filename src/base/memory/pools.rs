@@ -1,7 +1,7 @@
 //! Counts the memory of messages in flight, and makes large ones wait their turn.
 //!
-//! Each pool has one waiting line, in which clients get equal shares. So nobody waits behind hundreds of calls of one
-//! stalled client.
+//! Each pool has one waiting line, in which clients get equal shares. A stalled client with hundreds of waiting calls
+//! therefore can't make other clients wait behind all of them.
 
 use super::fair_lock::{FairLock, Turn};
 use super::{Budget, Pool, SMALL_BYTES};
@@ -13,10 +13,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Notify, watch};
 
-/// All lists count the same in their line, because a list's size is unknown until it is first.
+/// The cost of one list request in the fair queue. The cost is fixed, because the size of a list isn't known until the
+/// request reaches the front of the line.
 const LIST_COST: usize = 2 * QUANTUM;
 
-/// The client whose share a wait counts toward. Those with the default value go in their order of arrival.
+/// Identifies the client that is waiting for memory, so that each client gets an equal share. All callers that pass
+/// `Waiter::default()` count as one client, and are served in order of arrival.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Waiter {
     pub flow: Flow,
@@ -24,7 +26,7 @@ pub struct Waiter {
     pub connection: u64,
 }
 
-/// The first place in a pool's line. The next waiter gets it when this is dropped.
+/// A guard that holds the front of a pool's waiting line. Dropping it lets the next waiter move to the front.
 pub struct Place {
     pool: Pool,
     _turn: Turn,
@@ -47,7 +49,7 @@ struct State {
     /// The part of that in messages which are too small to wait.
     small: AtomicUsize,
     waiting: Gauge,
-    /// Held by the first waiter.
+    /// The pool's waiting line. The waiter at the front holds this lock.
     line: FairLock,
     freed: Notify,
 }
@@ -111,7 +113,8 @@ impl Memory {
         }
     }
 
-    /// Waits for the first place among the lists, without knowing how much memory this one needs.
+    /// Waits until `waiter` is at the front of the line for the `Lists` pool. This reserves no memory, so the caller
+    /// doesn't need to know the size of its list yet.
     pub async fn first_list(&self, waiter: Waiter) -> Place {
         let _waiting = self.count_waiter(Pool::Lists);
         self.first_place(Pool::Lists, waiter, 0).await
@@ -222,7 +225,8 @@ impl Reservation {
         self.wait_as(Waiter::default(), None, bytes).await;
     }
 
-    /// Like [`Self::wait_for`], on behalf of a client. A caller that holds a `place` must pass it, or it would wait for itself.
+    /// Like [`Self::wait_for`], but the wait counts toward the share of `waiter`. A caller that already holds a `Place`
+    /// must pass it in. Otherwise the caller would queue behind its own place and deadlock.
     pub async fn wait_as(&mut self, waiter: Waiter, place: Option<&Place>, bytes: usize) {
         self.resize(0);
         self.has_waited = false;

@@ -178,7 +178,8 @@ impl ServerTls {
         Ok(TlsSession::new(connection).of(name, check_trust))
     }
 
-    /// Checks the certificate files for changes, so that existing connections are reverified. See `Admission`.
+    /// Reloads the certificate files in the background if they have changed. `Admission` then verifies existing
+    /// connections against the new files.
     pub(super) fn reload(&self) {
         if let Ok((_, worker)) = self.workers() {
             let port = self.0.port.clone();

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
 
-/// Runs before each read, and fails once the caller's certificate has lost its trust.
+/// A check that runs before each read. It fails if the caller's certificate is no longer trusted.
 type TrustCheck = Box<dyn FnMut() -> io::Result<()> + Send + Sync>;
 
 /// The read size, which is the size of the largest record.

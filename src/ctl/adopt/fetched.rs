@@ -42,7 +42,7 @@ impl Fetched {
 
 impl Drop for Fetched {
     fn drop(&mut self) {
-        // The file doesn't exist if the download failed.
+        // Ignore errors, because the file doesn't exist if the download failed.
         self.disk.remove_file(&self.path).unwrap_or_default();
     }
 }

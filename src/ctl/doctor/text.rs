@@ -41,7 +41,8 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &
             report.seen_by, report.cluster_id, report.time, report.term
         ));
     }
-    // During an incident, only a proxy could be part of the cause.
+    // If there are findings, show only the advice about a proxy between members. No other advice could explain an
+    // incident.
     let advice = report
         .advice
         .iter()

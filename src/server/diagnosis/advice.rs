@@ -1,4 +1,5 @@
-//! What a production cluster should have, and this one lacks. Advice is not a finding: it changes no exit code or metric.
+//! Advice about what this cluster's setup lacks for production use. Unlike a finding, advice doesn't affect exit codes
+//! or metrics.
 
 use super::frame::Frame;
 use quorate_base::config::{Archive, AutoCompaction, Config};
@@ -15,7 +16,8 @@ pub struct Advice {
     pub text: String,
 }
 
-/// Empty for a member that only its own machine can reach, which is usually an experiment.
+/// Returns advice about this member's setup. Returns none if the member listens only on local addresses, because such a
+/// member is usually an experiment.
 pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<Advice> {
     let clients = [&config.listen_client[..], &config.listen_client_http].concat();
     let is_open = |addresses: &[String]| addresses.iter().any(|it| is_reachable(it));
@@ -43,7 +45,8 @@ pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<A
             "Users are off, so every client that can connect has full access. Run `quorate user add root`, then `quorate auth enable`.",
         ),
         (
-            // Some clients, such as Kubernetes, compact by themselves.
+            // Advise auto-compaction only if history has never been compacted. Some clients, such as Kubernetes, run
+            // compactions themselves.
             config.auto_compaction == AutoCompaction::Off && frame.compacted == 0,
             "no-compaction",
             "History has never been compacted, so it keeps growing. Unless a client compacts it, set --auto-compaction-retention=1h.",
@@ -62,7 +65,8 @@ pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<A
     .collect()
 }
 
-/// The only listen addresses without an IP are `localhost` and Unix sockets.
+/// Whether other machines can reach this listen address. An address without an IP counts as local, because it can only
+/// be `localhost` or a Unix socket.
 fn is_reachable(address: &str) -> bool {
     let place = without_security(address).unwrap_or(address);
     place

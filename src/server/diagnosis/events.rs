@@ -11,8 +11,10 @@ use std::collections::BTreeSet;
 /// Leaderless periods shorter than this are reported without a duration, because frames are too far apart to measure
 /// them.
 const MEASURABLE_MS: u64 = 2000;
-/// A shorter silence is left out unless it causes an election, because it is usually just a late answer to a poll.
-/// Slightly under a second, so that a member's second frame is never too early.
+/// How long a member must be silent, or the cluster leaderless, before an event is reported. A shorter gap is usually
+/// just a late response to a poll, so it is reported only if there was an election.
+///
+/// Frames are about a second apart. The value is slightly less, so that two silent frames in a row are enough.
 pub const BLIP_MS: u64 = 900;
 
 /// An event, described in text for the page.
@@ -54,9 +56,9 @@ pub struct EventDetector {
     /// The members that we saw stop responding. Only these can be reported as back, because after a restart all other
     /// members look unresponsive at first.
     lost: BTreeSet<NodeId>,
-    /// The members that have stopped responding too recently to report.
+    /// The members that have stopped responding, but haven't been silent long enough to be reported.
     late: BTreeSet<NodeId>,
-    /// Whether the next leader is news, even if it is the same as before.
+    /// Set while the cluster is known to have no leader. The next leader is then reported, even if it hasn't changed.
     awaits_leader: bool,
 }
 

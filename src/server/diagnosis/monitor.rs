@@ -52,7 +52,7 @@ pub struct Monitor {
 #[derive(Default)]
 struct Latest {
     report: Report,
-    /// When the members were polled for it.
+    /// When the poll for `report` began.
     asked: Option<Instant>,
     /// Every member has answered a poll since this time, or is known to be silent. `None` while there are doubts.
     confirmed: Option<Instant>,

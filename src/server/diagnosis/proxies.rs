@@ -1,4 +1,5 @@
-//! Finds HTTP proxies between the members. One that speaks HTTP/2 goes unnoticed until a member needs a snapshot.
+//! Detects HTTP proxies between members. Snapshot transfers can't pass through such a proxy. Other peer traffic can
+//! pass through an HTTP/2 proxy, so the problem would otherwise stay hidden until a member needs a snapshot.
 
 use super::advice::{Advice, PEER_PROXY};
 use super::text::listed;
@@ -14,7 +15,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Limits the connections that any number of clients can cause.
+/// How long a result is cached. Without the cache, every client request for advice would open connections to the peers.
 const RESULT_KEPT: Duration = Duration::from_secs(5);
 
 pub(super) struct ProxyCheck {
@@ -56,18 +57,19 @@ impl ProxyCheck {
         advice
     }
 
-    /// Begins a snapshot connection, and hangs up. A member never responds to that. Returns the URL if HTTP comes back.
+    /// Returns `url` if an HTTP proxy answers there. The probe sends the greeting of a snapshot connection, and then
+    /// closes its sending side. A member sends nothing back, but a proxy responds in HTTP.
     async fn probe(&self, url: &str) -> Option<String> {
         let mut stream = self.network.connect(&address(url).ok()?).await.ok()?;
         stream
             .write_all(&PeerConnection::SNAPSHOT_GREETING)
             .await
             .ok()?;
-        // This fails if the proxy has already responded and closed the connection.
+        // Ignore errors, because the shutdown fails if a proxy has already responded and closed the connection.
         stream.shutdown().await.unwrap_or_default();
         let mut first = [0; 4];
         stream.read_exact(&mut first).await.ok()?;
-        // The second pattern is HTTP/2's SETTINGS or GOAWAY frame.
+        // Match the start of an HTTP/1 response, or of an HTTP/2 SETTINGS (4) or GOAWAY (7) frame.
         matches!(&first, b"HTTP" | [0, 0, _, 4 | 7]).then(|| url.to_owned())
     }
 }

@@ -8,7 +8,7 @@
 //! | [`join`] | finds a running cluster, and this member in it |
 //! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
-//! | [`rescue`] `rescue_losses` | a backup from damaged data directories, for a restore |
+//! | [`rescue`] `rescue_losses` | builds a backup from damaged data directories; reports what the backup lacks |
 //! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
 //! | [`mod@fetch`] [`peer_http`] | an HTTP request; HTTP between members that have no ID yet |
 //! | [`lost_directory`] | a lone member waits for its data directory to return |

@@ -22,15 +22,15 @@ use std::sync::Arc;
 const CHECK_USERS: &str = "authentication is on; check the users and roles, because a missing write may have taken rights away";
 
 pub struct Rescue {
-    /// `None` if no backup was written, because it would have holes.
+    /// The backup's revision. `None` if no backup was written, because data was destroyed and `allows_holes` is false.
     pub revision: Option<Revision>,
     /// What is wrong in each damaged directory.
     pub damage: Vec<String>,
     /// What the backup may lack. `None` if it has every acknowledged write.
     pub missing: Option<String>,
-    /// The backup's holes.
+    /// The data that the damage destroyed, which leaves holes in the backup. `None` if there are no holes.
     pub lost: Option<Lost>,
-    /// What the operator must know about logins and rights.
+    /// Notes for the operator about the users, passwords and permissions in the backup.
     pub about_users: Vec<String>,
 }
 

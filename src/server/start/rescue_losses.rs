@@ -1,4 +1,4 @@
-//! Tells the operator what a backup with holes lacks, and replaces a lost root password.
+//! Describes the data that a rescue couldn't recover, and generates a new root password if the old one was lost.
 
 use anyhow::Context;
 use bytes::Bytes;
@@ -13,7 +13,7 @@ const BCRYPT_COST: u32 = 10;
 pub struct Lost {
     /// Keys may be missing in these ranges, and nowhere else.
     pub ranges: Vec<KeyRange>,
-    /// What else is lost, one line each.
+    /// Messages about losses other than keys, such as history and leases. Each message is one line.
     pub notes: Vec<String>,
 }
 
@@ -56,7 +56,7 @@ impl Lost {
     }
 }
 
-/// Writes a random password to a private file, and returns its hash.
+/// Writes a random password to a private file, and returns the password's hash.
 pub(super) fn new_password(file: &Path, env: &Env) -> anyhow::Result<Bytes> {
     let draw =
         || u128::from(env.randomness.next_u64()) << 64 | u128::from(env.randomness.next_u64());

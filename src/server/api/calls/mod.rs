@@ -9,7 +9,7 @@
 //! | [`rpc`] | a row of the table: who can make a call, and which members answer it |
 //! | [`unary`] | calls with one request and one response |
 //! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
-//! | [`route`] | whether a call that has failed here is relayed, held or refused |
+//! | [`route`] | decides whether a call is served, relayed, held or refused |
 //! | [`relay`], [`relayed_stream`] | calls that the leader answers, because this member's disk is full |
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |

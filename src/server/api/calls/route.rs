@@ -2,7 +2,8 @@
 
 use quorate_client::Reason;
 
-/// A stream is routed before it runs, by this member's condition. A unary call runs first, and is routed if it fails.
+/// The situation in which a call is routed. A stream is routed before it runs, so its situation is this member's
+/// condition. A unary call is routed only after it has failed here, so its situation is `Failed`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Situation {
     Normal,
@@ -15,33 +16,34 @@ pub(super) enum Situation {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
-    /// Run it on this member.
+    /// Run the call on this member.
     Serve,
-    /// Pass it to the leader, or to a peer that can reach the leader.
+    /// Pass the call to the leader, or to a peer that can reach the leader.
     Relay,
-    /// Run it again once this member can serve.
+    /// Keep the call waiting, and run it again once this member can serve.
     Hold,
-    /// Return the error.
+    /// Return an error to the client.
     Refuse,
 }
 
-/// What the call, its client and the network allow.
+/// The facts about the call, its client and the network that determine which routes are possible.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Options {
-    /// Another member could answer the call, and none has been asked yet.
+    /// Another member could answer the call, and the call hasn't been relayed yet.
     pub(super) can_relay: bool,
     /// A peer can reach the leader, although this member can't.
     pub(super) has_detour: bool,
-    /// The client asks for its `MoveLeader` to be relayed. The web page does, because it can reach only one member.
+    /// The client asked for its `MoveLeader` call to be relayed to the leader. The web page asks for this, because it
+    /// can reach only one member.
     pub(super) asks_for_leader: bool,
-    /// The client would pass a rejection on to its application.
+    /// The client wouldn't retry a rejected call, so its application would see the error.
     pub(super) gives_up: bool,
-    /// The stream must stay on this member for as long as that can authorize it.
+    /// The stream must not be relayed unless this member is `Frozen`.
     pub(super) stays_here: bool,
     pub(super) needs_login: bool,
 }
 
-/// Only calls that had no effect are relayed or held, so running them again is as safe as a client's retry.
+/// Chooses the route for a call. A call is relayed or held only if it has had no effect, so it is safe to run again.
 pub(super) fn route(situation: Situation, options: Options) -> Route {
     use Situation::{Failed, Frozen, Lagging, Normal};
     let can_leave = options.can_relay && !options.stays_here;

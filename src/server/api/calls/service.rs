@@ -89,7 +89,7 @@ pub(super) struct Inner {
     pub(super) writers: Arc<Writers>,
     /// Only this client's connection takes the lock, so it is never contended.
     pub(super) own_counters: Mutex<OwnCounters>,
-    /// This connection's number.
+    /// A number that distinguishes this connection from other client connections.
     pub(super) connection: u64,
     next_connection: Arc<AtomicU64>,
     pub(super) refused: Mutex<RefusedCalls>,

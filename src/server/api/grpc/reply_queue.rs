@@ -8,10 +8,10 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 use tonic::{Code, Status};
 
-/// How much can wait for one stream's client to read it. A larger chunk is queued alone.
+/// The maximum number of unsent bytes in one stream's queue. A chunk larger than this waits until the queue is empty.
 pub(super) const QUEUE_BYTES_MAX: u32 = 1 << 20;
 
-/// The number of permits that a chunk needs.
+/// Returns how many permits `chunk` takes from the queue's semaphore: one per byte, up to the size of the queue.
 pub(super) fn permits_for(chunk: &Bytes) -> u32 {
     u32::try_from(chunk.len()).map_or(QUEUE_BYTES_MAX, |bytes| bytes.min(QUEUE_BYTES_MAX))
 }
@@ -21,7 +21,7 @@ pub(in crate::api) struct ReplyReceiver {
     queue: mpsc::Receiver<Result<Bytes, Status>>,
     free_bytes: Arc<Semaphore>,
     task: AbortHandle,
-    /// None once the stream has ended.
+    /// Records the stream's metrics. `None` if metrics aren't enabled or the stream has ended.
     metered: Option<Metered>,
     frames: Frames,
 }

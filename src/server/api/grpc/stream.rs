@@ -22,7 +22,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
-/// How many chunks can wait for one stream's client to read them.
+/// The maximum number of unsent chunks in one stream's queue.
 const QUEUE_CHUNKS_MAX: usize = 16;
 
 /// The client is gone.

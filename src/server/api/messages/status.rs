@@ -1,6 +1,7 @@
 //! The API's errors, with etcd's codes and texts. Clients match on the text before the code.
 //!
-//! The member itself never reads those texts. An error that it acts on carries a [`Reason`], which isn't sent.
+//! The member never parses its own error texts. If the member needs to act on an error, the error has a [`Reason`]
+//! attached. The reason isn't sent to the client.
 
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, ReplyBody};
@@ -29,7 +30,7 @@ pub(in crate::api) fn because(reason: Reason, mut status: Status) -> Status {
     status
 }
 
-/// The reason that [`because`] has attached.
+/// Returns the reason that the function [`because`] attached to `status`, or `Reason::Other` if there is none.
 pub(in crate::api) fn reason(status: &Status) -> Reason {
     let attached = status.source().and_then(|it| it.downcast_ref());
     attached.copied().unwrap_or(Reason::Other)

@@ -173,7 +173,8 @@ pub(in crate::api) async fn propose(
         call.read_limits(1),
     );
     let admission = admitted.await.map_err(|error| {
-        // A wait for memory outlasts the server's timeout, and ends at the client's deadline.
+        // If the client's deadline has passed, report a timeout as the client's and not the server's. A write can wait
+        // for memory beyond the server's timeout, until the client's deadline.
         let mut deadline = call.deadline;
         deadline.is_clients |= call
             .info

@@ -25,7 +25,7 @@ pub(super) enum Trouble {
     Starved,
     /// Its link to the leader is broken.
     CutOff,
-    /// It votes, but doesn't serve, because its state is damaged or has diverged.
+    /// The member's state is damaged or has diverged, so the member votes but doesn't serve clients.
     Damaged,
     Stalled,
     FarBehind,
@@ -207,8 +207,8 @@ impl<'a> Cluster<'a> {
                 .is_some_and(|it| matches!(it.service(), Service::CutOff | Service::Starting))
     }
 
-    /// Whether too few voters can store new entries, or the leader can't apply them. A member with a full disk uses its
-    /// reserve if it is needed.
+    /// Whether writes are blocked, because too few voters can store new entries or the leader can't apply them. A voter
+    /// with a full disk counts as able to store entries, because it uses its disk reserve when the quorum needs it.
     pub(super) fn is_blocked(self) -> bool {
         let stores = |it: &MemberState| {
             matches!(
