@@ -1,7 +1,7 @@
 //! Applies entries to a state that has lost some of its data. A command runs as usual if its effect doesn't depend on
 //! lost data. Otherwise, everything that the command could have written is marked as lost too.
 
-use crate::auth::{AuthStore, Change, Grant};
+use crate::auth::{Access, AuthStore, Change, Grant};
 use crate::mvcc::salvage::Losses;
 use crate::mvcc::write::write_txn::{COMMAND_BYTES_MAX, deletion_memory};
 use crate::mvcc::{Error, Head, Refusal, RequestError, WriteTxn, feature_level};
@@ -97,8 +97,13 @@ fn restricts(change: &Change, auth: &AuthStore) -> bool {
         Change::Disable
         | Change::AddUser { .. }
         | Change::GrantRole { .. }
-        | Change::AddRole { .. }
-        | Change::GrantPermission { .. } => false,
+        | Change::AddRole { .. } => false,
+        // A grant replaces the role's access to the same range, so it can turn read-write into read-only.
+        Change::GrantPermission { role, permission } => {
+            let mut held = auth.role(role).into_iter().flat_map(|it| &it.permissions);
+            permission.access != Access::ReadWrite
+                && held.any(|it| it.range == permission.range && it.access != permission.access)
+        }
     }
 }
 

@@ -391,6 +391,28 @@ fn authentication_stays_on_if_only_a_log_that_cannot_be_applied_enables_it() {
 }
 
 #[test]
+fn log_that_cannot_be_applied_still_takes_rights_away() {
+    let mut world = World::new(0);
+    world.enable_auth();
+    world.checkpoint(false);
+    let mut salvaged = world.salvage(&BTreeMap::new());
+    salvaged.losses.get_or_insert_default().is_position_lost = true;
+    let mut permission = world.truth.store().auth().role("app").unwrap().permissions[0].clone();
+    permission.access = Access::Read;
+    world.run(&Command::ChangeAuth(Change::GrantPermission {
+        role: "app".into(),
+        permission,
+    }));
+    world.run(&Command::ChangeAuth(Change::DeleteUser {
+        name: "app".into(),
+    }));
+    salvaged.apply(&world.log).unwrap();
+    let auth = salvaged.machine.store().auth();
+    assert!(auth.user("app").is_none() && auth.role("app").is_none());
+    assert!(auth.user("root").is_some());
+}
+
+#[test]
 fn events_replace_a_lost_block() {
     let mut world = World::new(0);
     world.work(50);
