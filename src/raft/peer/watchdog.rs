@@ -219,7 +219,7 @@ mod tests {
             near.meter
                 .state
                 .lock()
-                .measured(ms(400), None, Instant::now())
+                .measured(ms(400), None, Instant::now());
         });
         assert!(stays_open(&mut near, ms(5000)).await);
         assert!(!stays_open(&mut near, ms(1000)).await);
