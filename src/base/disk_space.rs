@@ -5,17 +5,17 @@ use crate::env::disk::free_bytes_min;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
-    /// A stopped member copies a state, from a peer or from the archive.
+    /// A stopped member copies the state machine's files from a peer or from the archive.
     Repair,
-    /// A running member copies a state. This must leave more space free than `Repair`, because the member keeps writing
-    /// during the copy.
+    /// A running member copies those files. This must leave more space free than `Repair`, because the member keeps
+    /// writing during the copy.
     BackgroundRepair,
     /// A member receives the leader's snapshot.
     Snapshot,
     /// RocksDB rewrites files. A row moves down one level at a time, so two new copies of it can exist at once.
     Rewrite,
-    /// The log prepares a full-size segment. This requires plenty of free space, because on a nearly full disk the
-    /// state needs the space more. The log can use small segments instead.
+    /// The log prepares a full-size segment. This requires plenty of free space, so that the last space on a disk goes
+    /// to the state machine. The log can use small segments instead.
     LogSegment,
     /// An old snapshot is deleted slowly. The next snapshot must fit on the disk before the deletion finishes.
     /// `capacity` is the size of the disk.

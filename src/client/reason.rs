@@ -45,7 +45,7 @@ pub enum Reason {
     Other,
 }
 
-/// These texts match at the end of an error message, because a canceled watch reports them with a prefix.
+/// These texts are matched against the end of an error message, because a canceled watch adds a prefix to them.
 const ENDINGS: &[(&str, Reason)] = &[
     (NO_LEADER, Reason::NoLeader),
     ("etcdserver: not leader", Reason::NotLeader),

@@ -25,8 +25,8 @@ pub(super) fn part(destination: &Path, infix: &str) -> PathBuf {
 impl Partial {
     pub(super) fn create(env: &Env, destination: &Path) -> io::Result<(Self, Box<dyn DiskFile>)> {
         let (disk, mut path) = (Arc::clone(&env.disk), part(destination, ""));
-        // Delete a file left by a killed download, which we recognize because the file isn't locked. Keep an empty
-        // file, because a running download may have just created it and not locked it yet.
+        // An unlocked file was left by a killed download, so delete it. The exception is an empty file, which a running
+        // download may have just created and not locked yet.
         if disk.exists(&path)?
             && let Ok(_lock) = disk.lock(&path)
             && disk.file_bytes(&path)? > 0

@@ -53,8 +53,8 @@ pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failur
     session.print(&Answer::Txn(response))
 }
 
-/// Reads a transaction from `input`. Also returns its range deletes of the form `del a b`, where the user may have
-/// meant to delete just two keys.
+/// Reads a transaction from `input`. Also returns any deletes written as `del a b`. These delete a whole range, but the
+/// user may have meant just two keys.
 fn read(
     input: &mut impl BufRead,
     prompt: impl Fn(&str),

@@ -85,8 +85,8 @@ impl Opinions {
     }
 }
 
-/// Returns the members that confirm the state that `me` has copied. A member confirms it if its hash matches and its
-/// own state has a different origin. If there is no such member, returns all voters, provided that all their hashes
+/// Returns the members that confirm the state that `me` has copied. Such a member has the same hash, and its state
+/// doesn't come from the same original. If there is no such member, returns all voters, provided that all their hashes
 /// match.
 pub(super) fn witnesses(
     me: NodeId,

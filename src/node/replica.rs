@@ -108,7 +108,7 @@ impl Replica {
         self.consensus.is_stuck()
     }
 
-    /// Whether this member is stuck and is the cluster's only member.
+    /// Whether this is the cluster's only member, and damage keeps it from applying entries.
     pub fn is_stuck_alone(&self) -> bool {
         self.is_stuck() && self.members().len() == 1
     }

@@ -2,9 +2,9 @@
 
 use super::process;
 
-/// The minimum number of file descriptors reserved for the member itself, as in etcd. The storage engine keeps its SST
-/// files open, so the reserve grows to a quarter of the open file limit. A large state can need more, so the reserve is
-/// also at least twice the number of files that are open when the member starts accepting clients.
+/// The minimum number of file descriptors reserved for the member itself, as in etcd. RocksDB keeps its SST files open,
+/// so the actual reserve is the largest of three numbers: this minimum, a quarter of the open file limit, and twice the
+/// number of files open when the member starts accepting clients.
 const RESERVED_FILES_MIN: u64 = 150;
 
 /// Returns the maximum number of open connections for a listener.

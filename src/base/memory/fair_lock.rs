@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// The capacity of the queue of waiters. It exceeds the number of calls that can wait at once, because a canceled call
-/// stays in the queue until its turn comes.
+/// The capacity of the queue of waiters. Canceled calls stay in the queue until their turn comes, so it needs room for
+/// them as well as for the calls that are still waiting.
 const WAITERS_MAX: usize = 32_768;
 
 /// `None` while the lock is free.

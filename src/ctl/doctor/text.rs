@@ -41,8 +41,8 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &
             report.seen_by, report.cluster_id, report.time, report.term
         ));
     }
-    // If there are findings, show only the advice about a proxy between members. No other advice could explain an
-    // incident.
+    // If the diagnosis found problems, show only advice that could explain them. That is just the advice about a proxy
+    // between members.
     let advice = report
         .advice
         .iter()

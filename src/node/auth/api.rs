@@ -50,8 +50,8 @@ pub struct Authenticator {
     in_use: Arc<InUse>,
     last_issued: LastIssued,
     local: LocalTokens,
-    /// Caches the result of `has_current_auth` once a sole member is stuck. A stuck member's log no longer grows, so
-    /// the result can't change.
+    /// Caches the result of `has_current_auth` once damage stops a sole member from applying entries. That member's log
+    /// no longer grows, so the result can't change.
     has_final_auth: OnceCell<bool>,
 }
 

@@ -84,8 +84,9 @@ impl Health {
         !self.symptoms.leaderless.is_zero() || self.verdict.is_starved()
     }
 
-    /// Updates the verdict from `seen`. `elapsed` is the time since the previous step, excluding process pauses. A step
-    /// enters `Serving` only during a huge delete. Otherwise, that takes a successful [probe](Self::probed).
+    /// Updates the verdict from `seen`. `elapsed` is the time since the previous step, excluding process pauses.
+    /// Entering `Serving` normally takes a successful [probe](Self::probed). This method enters it only during a huge
+    /// delete.
     pub(super) fn step(&mut self, elapsed: Duration, seen: &Observation) {
         let (now, is_on_standby) = (self.verdict.state, seen.disk.is_on_standby);
         // A new member has no data to read, and considers itself a learner.
@@ -135,9 +136,9 @@ impl Health {
         }
     }
 
-    /// Whether this member is applying a huge delete that the leader hasn't finished either. Such a member counts as
-    /// serving without a probe, because no probe can succeed until the delete ends. Otherwise, a slow election would
-    /// leave every member unready, and no member would renew leases.
+    /// Whether this member is applying a huge delete that the leader hasn't finished either. No probe can succeed until
+    /// the delete ends, so such a member counts as serving without one. If it had to wait for a probe, a slow election
+    /// during the delete would leave every member unready, and none would renew leases.
     fn shares_long_delete(&self, seen: &Observation) -> bool {
         let is_level =
             seen.leader == Leader::Me || seen.progress.applied >= seen.progress.leader_applied;

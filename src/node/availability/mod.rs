@@ -212,10 +212,10 @@ impl AvailabilityWatch {
         }
     }
 
-    /// Whether this member's copy of the users and permissions may be stale, because it lags or a full disk made it
-    /// miss log entries. While there is a leader to ask, the member doesn't even trust its own record of whether
-    /// authentication is enabled. A member is also frozen if its state has diverged from the majority's, or if its
-    /// history conflicts with its peers'.
+    /// Whether this member must not authorize callers from its own state. Its users and permissions may be stale if it
+    /// lags, or if a full disk made it miss log entries. They may be wrong if its state has diverged from the
+    /// majority's, or if its history conflicts with its peers'. While there is a leader to ask, a frozen member doesn't
+    /// even trust its own record of whether authentication is enabled.
     pub fn is_frozen(&self) -> bool {
         let verdict = self.verdict();
         let was_on_standby = match verdict.state {

@@ -1,4 +1,5 @@
-//! Resizes the ballast file and pauses compactions, depending on the free disk space. Every method blocks.
+//! Resizes the ballast (a file that holds disk space in reserve) and pauses RocksDB's compactions, depending on the
+//! free disk space. Every method blocks.
 
 use super::ballast::Ballast;
 use super::disk_reserve::{BallastStep, DiskFacts, Reserve};
@@ -20,7 +21,8 @@ pub(crate) struct DiskBudget {
     ballast: Ballast,
     /// The bytes that deletes in flight are going to write.
     pub(super) claimed: AtomicU64,
-    /// The last compacted revision seen, and the bytes that deletes were granted without room since that compaction.
+    /// After each compaction, deletes can write a small amount even if there is no room for it. This holds the last
+    /// compacted revision seen, and how many bytes of that allowance have been used since.
     pub(super) overdrawn: Mutex<(Revision, u64)>,
 }
 
@@ -44,9 +46,9 @@ impl DiskBudget {
         self.ballast.release_if_full();
     }
 
-    /// Shrinks the ballast by the `missing` bytes, so that undo history needn't be dropped. The ballast can grow back,
-    /// but dropped history is lost. Does nothing if dropping all `retained` bytes of history wouldn't free enough
-    /// space, because the history is kept anyway in that case.
+    /// Frees `missing` bytes by shrinking the ballast instead of dropping undo history, because only the ballast can be
+    /// restored. History is dropped only if that frees enough space, so this does nothing if the `retained` bytes of
+    /// history are too few.
     pub(crate) fn protect_history(&self, missing: u64, retained: u64) {
         if missing > 0 && retained.saturating_mul(GAIN_PER_BYTE_MAX) >= missing {
             // Ignore errors, because the ballast file may already be gone.

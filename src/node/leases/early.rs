@@ -1,8 +1,8 @@
-//! Renewals on a new leader that can't start its lease clock yet, because it is still applying a huge delete.
+//! Answers renewals on a new leader that is still applying a huge delete, and so can't start its lease clock yet.
 //!
-//! These renewals don't need to be recorded. When the clock starts later, here or on another leader, every lease
-//! without a checkpoint gets its full TTL. So a renewal can be acknowledged if the lease will still exist, and will
-//! have no checkpoint, once the whole log is applied.
+//! When the clock starts, here or on another leader, every lease without a checkpoint gets its full TTL. That has the
+//! same effect as a renewal, so these renewals don't need to be recorded. The leader can acknowledge one if, after the
+//! whole log is applied, the lease will still exist and have no checkpoint.
 
 use super::keeper::{LeaseStatus, Question};
 use super::shared::Shared;
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How long a renewal waits for a delete that is being applied.
+/// How long a renewal waits for a running delete to finish before the leader tries to answer it anyway.
 pub(super) const DELETE_PATIENCE: Duration = Duration::from_millis(100);
 
 impl Shared {
@@ -82,7 +82,8 @@ impl Unapplied {
     fn renewal(&self, stored: Option<Lease>) -> LeaseStatus {
         match stored.filter(|it| it.remaining == 0 && !self.0.contains(&it.id)) {
             Some(Lease { ttl, .. }) => LeaseStatus::Alive(Left { seconds: ttl, ttl }),
-            // Make the caller ask again, even if the lease is missing. Its grant may not have been applied yet.
+            // `Ending` makes the caller ask again. Return it for a missing lease too, because the lease's grant may not
+            // have been applied yet.
             None => LeaseStatus::Ending,
         }
     }

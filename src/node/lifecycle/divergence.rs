@@ -1,5 +1,6 @@
-//! A member that a CORRUPT alarm names compares itself with the others. The alarm alone proves nothing: anyone can raise
-//! one, and it stays after a repair. A member whose state does differ keeps voting, but serves nothing from that state.
+//! When a CORRUPT alarm names this member, the member compares its state with its peers'. The alarm alone proves
+//! nothing: anyone can raise one, and it stays after a repair. If the state does differ, the member keeps voting, but
+//! serves nothing from that state.
 
 use super::initial_check;
 use super::scrub::Scrubber;

@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
 /// A peer's copy is faster than the archive's, and the peer may only be starting.
 const ARCHIVE_AFTER: Duration = Duration::from_secs(2);
-/// After this long, assume the repair is copying data, and stop showing why it was blocked.
+/// If a repair attempt runs this long, assume it is copying data, and stop showing why the last attempt was blocked.
 const COPYING_AFTER: Duration = Duration::from_secs(6);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LAST_JOB_TIMEOUT: Duration = Duration::from_secs(8);

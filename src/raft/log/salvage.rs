@@ -243,8 +243,8 @@ impl SalvagedLog {
         {
             return Some(purged);
         }
-        // If `before_gap` is set, only one record was lost, and it wasn't an entry. It may have been a truncation, so
-        // search backward from the log's old end for the predecessor of `entry`.
+        // If `before_gap` is set, the gap is a single record that wasn't an entry. That record may have truncated the
+        // log, so search for the predecessor of `entry` backward from where the log ended before the gap.
         let end = self.before_gap?;
         let earlier = self.fragments.last()?.iter().rev().map(|it| it.position);
         [end].into_iter().chain(earlier).find(precedes)

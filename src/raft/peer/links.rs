@@ -138,8 +138,8 @@ struct Inner {
     peers: PeerTable,
     reversal: Reversal,
     histories: Histories,
-    /// Whether a peer counts as gone when it closes one of these connections. One such connection per peer is
-    /// enough.
+    /// Whether a peer counts as gone when it closes the control connection of these links. Watching one connection per
+    /// peer is enough, so this is false for links made by `separate`.
     are_watched: bool,
     /// The effective membership, which can be newer than the member details that a caller passes in.
     members: Arc<Mutex<HashMap<NodeId, MemberNode>>>,

@@ -165,7 +165,7 @@ fn catch_up(
         .iter()
         .filter_map(|it| it.1.membership.as_ref())
         .max_by_key(|it| it.0);
-    // Use the membership that the surveys found only if the state has lost its own membership row.
+    // Prefer the state's own membership row. If it is lost, use the newest membership found in any member's files.
     let surveyed = surveyed.filter(|_| machine.membership().is_none());
     let halves = surveyed
         .map_or(stored.membership(), |it| &it.1)

@@ -14,7 +14,7 @@ const MEASURABLE_MS: u64 = 2000;
 /// How long a member must be silent, or the cluster leaderless, before an event is reported. A shorter gap is usually
 /// just a late response to a poll, so it is reported only if there was an election.
 ///
-/// Frames are about a second apart. The value is slightly less, so that two silent frames in a row are enough.
+/// Polls are about a second apart. This value is slightly less, so that two missed polls in a row trigger an event.
 pub const BLIP_MS: u64 = 900;
 
 /// An event, described in text for the page.

@@ -28,7 +28,7 @@ pub struct Rescue {
     pub damage: Vec<String>,
     /// What the backup may lack. `None` if it has every acknowledged write.
     pub missing: Option<String>,
-    /// The data that the damage destroyed, which leaves holes in the backup. `None` if there are no holes.
+    /// The data that is missing from the backup because damage destroyed it. `None` if nothing was destroyed.
     pub lost: Option<Lost>,
     /// Notes for the operator about the users, passwords and permissions in the backup.
     pub about_users: Vec<String>,

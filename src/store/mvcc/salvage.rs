@@ -1,8 +1,12 @@
 //! Decides which rows of a damaged state are known to be up to date.
 //!
 //! A hole is a key range whose rows may be missing or outdated. There are two ways to close a hole in the `current`
-//! family. First, a key's live version can be rebuilt from its last event, if no later events are lost. Second, the
-//! head stores a digest of all live versions. If the recovered rows match that digest, they are all up to date.
+//! column family. First, a key's live version can be rebuilt from its last event, if no later events are lost. Second,
+//! the head (the store's metadata row) has a digest of all live versions. If the recovered rows match that digest, they
+//! are all up to date.
+//!
+//! A large batch is written in several steps. Until the last step, its changes are *staged*: on disk, but newer than
+//! the head's revision.
 
 use super::auth::rows as auth_rows;
 use super::hash::digest::Digest;
@@ -19,11 +23,11 @@ use quorate_base::types::{KeyRange, Lease, LeaseId, Position, RangeEnd, Revision
 use std::path::Path;
 
 const BATCH_BYTES: u64 = 1 << 20;
-/// The TTL, in seconds, of a stand-in lease, which replaces a lost lease that keys are still attached to. It gives the
-/// owner time to reconnect, and still lets an abandoned lock expire.
+/// If a lease is lost but keys are still attached to it, a stand-in lease with this TTL, in seconds, replaces it. The
+/// TTL gives the owner time to reconnect, and still lets an abandoned lock expire.
 pub const STAND_IN_TTL: i64 = 3600;
 
-/// Records which data a salvaged state has lost. The state contains no key, user or role inside these holes.
+/// Records which data a salvaged state has lost. The state contains no key, user or role in the lost ranges.
 #[derive(Clone, Debug, Default)]
 pub struct Losses {
     pub keys: Holes,
@@ -47,8 +51,7 @@ impl Losses {
             || self.has_lost_auth_switch()
     }
 
-    /// Whether the row that says if authentication is enabled was lost. If so, the salvaged state enables
-    /// authentication.
+    /// Whether the authentication on/off setting was lost. If so, the salvaged state enables authentication.
     pub fn has_lost_auth_switch(&self) -> bool {
         self.meta.contains(keys::AUTH)
     }
@@ -127,8 +130,8 @@ impl Remains {
             head,
         };
         if is_head_lost {
-            // Trust `label` only if the rows show the matching revision. Staged changes would make that revision too
-            // high, and lost events could make it too low.
+            // The new head takes its revision from the newest row, and `label` is usable only if that revision is
+            // exact. Staged changes would make it too high, and lost events could make it too low.
             remains.replace_head(label.filter(|_| !may_be_staged && events.is_empty()))?;
         } else if !(remains.is_whole && may_be_staged) {
             remains.fill_from_events(&events)?;
@@ -229,8 +232,9 @@ impl Remains {
         })
     }
 
-    /// Compares the recovered keys with the head's digest, and closes all key holes if they match. `has_lost_steps`
-    /// means that events of staged changes may be lost, so we don't know which keys those changes touched.
+    /// Compares the recovered keys with the head's digest. If they match, no key counts as lost any more.
+    /// `has_lost_steps` means that events of staged changes may be lost, so we don't know which keys those changes
+    /// touched.
     fn check_digest(&mut self, has_lost_steps: bool) -> Result<(), Error> {
         let (mut all, mut certain, holes) =
             (Digest::default(), Digest::default(), &mut self.losses.keys);

@@ -93,7 +93,8 @@ fn random_damage_never_gives_a_wrong_vote_end_or_entry() {
 
 #[test]
 fn entry_after_a_lost_truncation_follows_what_was_kept_or_purged() {
-    // In the second case, a snapshot from term 2 replaces entries that the lost truncation record had dropped.
+    // The lost record truncates the log after index 4. In the second case, a snapshot from term 2 then covers the log
+    // up to index 6.
     for (purged, next, kept) in [(None, 5, Some(4)), (Some(at(2, 6)), 7, None)] {
         let disk = MemoryDisk::default();
         let log = open(&disk).unwrap();

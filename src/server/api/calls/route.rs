@@ -2,8 +2,8 @@
 
 use quorate_client::Reason;
 
-/// The situation in which a call is routed. A stream is routed before it runs, so its situation is this member's
-/// condition. A unary call is routed only after it has failed here, so its situation is `Failed`.
+/// What is known when a call is routed. A stream is routed before it runs, based on this member's condition. A unary
+/// call is routed only after it has failed on this member, so it always uses `Failed`.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Situation {
     Normal,

@@ -173,8 +173,8 @@ pub(in crate::api) async fn propose(
         call.read_limits(1),
     );
     let admission = admitted.await.map_err(|error| {
-        // If the client's deadline has passed, report a timeout as the client's and not the server's. A write can wait
-        // for memory beyond the server's timeout, until the client's deadline.
+        // A write can keep waiting for memory past the server's timeout, up to the client's deadline. If that deadline
+        // has passed, report a timeout as `DeadlineExceeded` instead of `Unavailable`.
         let mut deadline = call.deadline;
         deadline.is_clients |= call
             .info

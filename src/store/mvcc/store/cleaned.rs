@@ -71,7 +71,7 @@ pub(super) struct Deletions {
     pub(super) repeat_at: Option<Revision>,
     /// The floor at which the whole history was last dropped.
     pub(super) history_dropped: Revision,
-    /// The floor at the last check of the event files, if that check left no file to rewrite.
+    /// The floor at which the event files were last checked. `None` if some files still need a rewrite.
     pub(super) events_checked: Option<Floor>,
 }
 

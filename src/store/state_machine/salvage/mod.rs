@@ -115,9 +115,9 @@ impl Salvaged {
         }
         for (key, meta) in found {
             let mut txn = self.machine.writer.begin();
-            // Copy a key only if it was last modified before either replay began, and its lease, if any, exists here.
-            // The replays may have assigned different revisions, so a newer key could have the same revision and
-            // sub-revision as one of our keys.
+            // The two replays may have assigned revisions differently, so a key written during the other replay could
+            // have the same revision and sub-revision as one of ours. Copy only keys last modified before either replay
+            // began. The key's lease, if any, must also exist here.
             if meta.modified <= self.base.min(other.base)
                 && (meta.lease == 0 || txn.lease(meta.lease)?.is_some())
             {

@@ -178,8 +178,8 @@ impl Replay<'_> {
             false => None,
         };
         let is_revision_unknown = match result {
-            // Treat `TooLarge` as an unknown outcome, because the original delete may have succeeded. Compacted values
-            // count toward a delete's size limit, and in this state every salvaged value is compacted.
+            // A delete can be too large here although it originally succeeded, so treat `TooLarge` as an unknown
+            // outcome. Compacted values count toward a delete's size limit, and every salvaged value is compacted.
             None | Some(Err(Refusal::TooLarge)) => {
                 if let Err(error) = self.lose(&wanted.command) {
                     error.into_refusal()?;
@@ -204,8 +204,8 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Removes the keys that `command` wrote or deleted from the holes, because their state is known again. Returns
-    /// whether the command may have deleted lost keys.
+    /// Once `command` has written or deleted a lost key, that key's state is known again, so this stops marking it as
+    /// lost. Returns whether the command may have deleted lost keys.
     fn learn(&mut self, command: &Command, outcome: &Outcome) -> bool {
         let losses = &mut *self.losses;
         let mut has_met_hole =
@@ -298,8 +298,8 @@ impl Replay<'_> {
         Ok(is_certain)
     }
 
-    /// Deletes the keys that `command` could have changed and the lease that it could have revoked, and marks them as
-    /// lost. A lease that it could have granted is also marked as lost.
+    /// Handles a command whose outcome is unknown. Deletes any key it could have changed and any lease it could have
+    /// revoked, and marks them as lost. A lease it could have granted is also marked as lost.
     fn lose(&mut self, command: &Command) -> Result<(), RequestError> {
         if let Command::LeaseGrant { id, .. } | Command::LeaseRevoke { id, .. } = *command {
             self.losses.leases.set_key(&keys::lease(id), true);
@@ -335,7 +335,7 @@ impl Replay<'_> {
     }
 
     /// Handles an auth change that may or may not have been accepted originally. Removes the affected users and roles,
-    /// and marks them as lost. After an `Enable` or a `Disable`, authentication is enabled.
+    /// and marks them as lost. To be safe, both `Enable` and `Disable` leave authentication enabled.
     fn lose_auth(&mut self, change: &Change) -> Result<(), Error> {
         let (auth, lost) = (self.txn.auth().clone(), &mut self.losses.meta);
         let user = |name: &str| keys::of(keys::USER_PREFIX, name.as_bytes());

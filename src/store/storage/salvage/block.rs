@@ -17,7 +17,7 @@ const LZ4: u8 = 4;
 const TRAILER_BYTES: usize = 5;
 /// The size of the tag at the end of each stored key. The tag holds the row's kind and sequence number.
 const TAG_BYTES: usize = 8;
-/// The offset of the salt in the table's footer, counted back from the end of the file.
+/// The offset of the table's checksum salt, counted back from the end of the file. The salt is in the footer.
 const SALT_FROM_END: usize = 44;
 
 pub(super) struct Row {
@@ -59,8 +59,8 @@ pub(super) fn block_at(table: &[u8], at: usize) -> Option<Block> {
     // previous key to share a prefix with. A compressed block starts with its uncompressed length, which is never 0.
     let (rows, stored, compression) = if *bytes.first()? == 0 {
         let (rows, end) = rows(bytes)?;
-        // Find the block's length by trying each candidate until the block's last bytes agree on where the rows end.
-        // The search is short, because the restart points and the hash index take less than eight bytes per row.
+        // A block's last bytes say where its rows end, so try each block length until those bytes give `end`. The
+        // search is short, because the restart points and the hash index take less than eight bytes per row.
         let mut lengths = end + 8..end + 16 + 8 * rows.len();
         (
             rows,
