@@ -13,8 +13,8 @@ const HOLES: u8 = 7;
 
 /// Writes a backup of all that is left in damaged data directories, without changing them.
 ///
-/// Exits with 0 if the backup has every acknowledged write, with 6 if it may lack the newest, with 7 if it has holes,
-/// and with 1 if none was written.
+/// Exits with 0 if the backup has every acknowledged write, with 6 if it may lack the newest, with 7 if damage has
+/// destroyed some data, and with 1 if none was written.
 #[derive(Args)]
 pub(super) struct RescueOptions {
     /// The backup to write.

@@ -94,8 +94,9 @@ impl Authenticator {
         matches!(self.reads.own_reader.run(search).await, Ok(Ok(false)))
     }
 
-    /// Whether logins get tokens that are kept only in memory. This applies to a sole member that can't apply entries,
-    /// provided that its log has no unapplied changes to users or permissions.
+    /// Whether logins get in-memory tokens. A sole member that can't apply entries needs them, because it can't store
+    /// tokens in its state. Returns false if the log has unapplied changes to users or permissions, because a login
+    /// would then be checked against stale data.
     async fn logs_in_locally(&self) -> bool {
         self.replica.is_stuck_alone()
             && *self

@@ -82,7 +82,8 @@ impl DiskBudget {
         if overdrawn.0 != view.compacted() {
             *overdrawn = (view.compacted(), 0);
         }
-        // Copies move from a claim to a memtable to a file. In this order, one that moves on is still counted.
+        // A delete's bytes move from a claim to a memtable, and then to a file. Measure those three in the same order,
+        // so that bytes which move meanwhile aren't missed.
         let (claimed, needs) = (self.claimed(), store.headroom()?);
         let free = self.disk.free_bytes(store.dir()).unwrap_or(u64::MAX);
         let running = if needs.is_compacting {

@@ -7,7 +7,7 @@
 pub(super) enum Remedy {
     /// A peer's state, or its own snapshot and log.
     Known,
-    /// It has found none, but no repair has searched yet.
+    /// The member knows of no copy, but a repair would search more thoroughly, and none has run yet.
     Untried,
     Missing,
 }

@@ -65,8 +65,9 @@ impl Scrubber {
         }
     }
 
-    /// Also covers damage that a read, a write or a transfer has met. Stopping for a damaged state helps only if there is a
-    /// copy, but a stop flushes the state, which makes the older part of the log unnecessary.
+    /// Returns once this member should stop for a repair, whether the scrubber, a call or a transfer found the damage.
+    /// A damaged state needs an intact copy. A damaged log doesn't: the stop flushes the state, which makes the older
+    /// part of the log unnecessary.
     async fn repairable_damage(&self) -> String {
         // If a repair has already given up on this damage, the member's own files aren't enough.
         let mut examined = match self.progress.lacks_copy() {
