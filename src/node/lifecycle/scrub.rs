@@ -150,9 +150,17 @@ impl Scrubber {
         if remedy == Remedy::Known && self.is_met() {
             return true;
         }
+        // A peer that still needs a snapshot can't take this member's place in the quorum yet. But if the damage has been
+        // met, it may be what keeps that snapshot from arriving.
+        let purged = self
+            .consensus
+            .log()
+            .state()
+            .purged
+            .filter(|_| !self.is_met());
         // A dead peer can count as connected for five more seconds, so ask the peers now. If a connected peer doesn't
         // answer, return false. By a later check, it will be clear whether that peer is gone.
-        let able = &able_peers(&self.links).await & &others;
+        let able = &able_peers(&self.links, purged.map_or(0, |it| it.index)).await & &others;
         able.is_superset(&expected) && is_due_with(&able)
     }
 

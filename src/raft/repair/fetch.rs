@@ -57,9 +57,9 @@ pub async fn state_donors(links: &Links, position: Option<Position>) -> BTreeSet
     offers.collect()
 }
 
-/// Calls the other members, and returns the ones that answer and have disk space for new entries. A member under repair
-/// doesn't answer.
-pub async fn able_peers(links: &Links) -> BTreeSet<NodeId> {
+/// Calls the other members, and returns the ones that answer, have disk space for new entries, and whose log reaches
+/// `index`. A member under repair doesn't answer.
+pub async fn able_peers(links: &Links, index: u64) -> BTreeSet<NodeId> {
     let calls = links
         .to_all()
         .into_iter()
@@ -68,7 +68,9 @@ pub async fn able_peers(links: &Links) -> BTreeSet<NodeId> {
             let hello = ask(limit, peer.control.hello(peer::HelloRequest {}))
                 .await
                 .answer()?;
-            (hello.disk() == peer::hello_response::Disk::HasRoom).then_some(node)
+            // The first release doesn't report where its log ends.
+            let has_entries = hello.last_log.is_none_or(|it| it.index >= index);
+            (has_entries && hello.disk() == peer::hello_response::Disk::HasRoom).then_some(node)
         });
     join_all(calls).await.into_iter().flatten().collect()
 }
