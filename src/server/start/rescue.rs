@@ -19,6 +19,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+const NO_USERS: &str = "authentication is off; if a missing write turned it on, turn it on again before clients connect";
 const CHECK_USERS: &str = "authentication is on; check the users and roles, because a missing write may have taken rights away";
 
 pub struct Rescue {
@@ -89,9 +90,14 @@ pub fn rescue(
         }
         if result.missing.is_some() {
             rescued.state.note_missing_writes();
-            result
-                .about_users
-                .extend(rescued.state.has_auth().then(|| CHECK_USERS.to_owned()));
+            result.about_users.push(
+                if rescued.state.has_auth() {
+                    CHECK_USERS
+                } else {
+                    NO_USERS
+                }
+                .to_owned(),
+            );
         }
         let mut root = None;
         if rescued.state.needs_root() {

@@ -271,6 +271,7 @@ fn only_member_with_a_lost_entry_names_the_rescue_and_can_be_forced() {
     let before = listing(&dir(&members[0]));
     let (code, text, rescued) = rescue(&members);
     assert_eq!((code, rescued), (6, 9), "{text}");
+    assert!(text.contains("authentication is off"), "{text}");
     assert!(
         text.contains("rescued revision 10") && text.contains("are missing"),
         "{text}"
