@@ -95,10 +95,13 @@ pub(super) fn repaired(cluster: Cluster<'_>) -> Option<Finding> {
         .iter()
         .map(|it| it.evidence.repairs.in_last_day)
         .max()?;
-    let often = if most > 1 {
-        format!(" {most} times in a day")
-    } else {
-        String::new()
+    let is_uneven = members
+        .iter()
+        .any(|it| it.evidence.repairs.in_last_day < most);
+    let often = match (most, is_uneven) {
+        (..=1, _) => String::new(),
+        (_, true) => format!(" up to {most} times in a day"),
+        (_, false) => format!(" {most} times in a day"),
     };
     Some(Finding {
         headline: format!(
@@ -107,8 +110,13 @@ pub(super) fn repaired(cluster: Cluster<'_>) -> Option<Finding> {
         ),
         evidence: each(cluster, &members, |it| {
             let age = duration_text(cluster.frame.t.abs_diff(it.last_at_ms));
+            let count = if is_uneven {
+                format!(" of {}", it.in_last_day)
+            } else {
+                String::new()
+            };
             format!(
-                "the last repair was {age} ago, from {} ({})",
+                "the last repair{count} was {age} ago, from {} ({})",
                 it.last_source, it.last_damage
             )
         }),
