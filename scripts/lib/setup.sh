@@ -189,14 +189,17 @@ existing_program() (
     realpath --no-symlinks -- "$path"
 )
 
-# The same programs with optimizations, in $OPTIMIZED, for the simulation and for clusters under load. What did not change since
-# the last time is not compiled again. Arguments go to Cargo, and must then select the programs.
+OWN_CRATES=(base bitnami client ctl dev kubectl node raft server store)
+
+# The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
+# load. What did not change since the last time is not compiled again. Our own crates get level 1, because level 2 takes much
+# longer to compile, and doesn't make the simulation faster.
+# Arguments go to Cargo, and must then select the programs.
 build_optimized() {
     local crate light=()
     setup_build
-    # Below level 2, a crate calls other crates' copies of generic functions instead of inlining them.
-    for crate in quorate-{base,client,node,raft,server,store}=2 cluster-tests=2 quorate-dev=1 quorate-{bitnami,ctl,init,kubectl}=0; do
-        light+=(--config "profile.release.package.${crate%=*}.opt-level=${crate#*=}")
+    for crate in "${OWN_CRATES[@]}"; do
+        light+=(--config "profile.release.package.quorate-$crate.opt-level=1")
     done
     CARGO_INCREMENTAL=1 cargo build --release --locked --workspace --features quorate/canaries "${light[@]}" "${@:---bins}"
 }
