@@ -3,6 +3,7 @@
 use super::send_file::send_file;
 use super::{ConnectionTraffic, DiskFile, Worker};
 use bytes::Bytes;
+use rustix::net::{SendFlags, send};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
@@ -10,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -20,6 +21,8 @@ pub use futures_util::future::BoxFuture;
 const COPIED_BYTES: u64 = 256 << 10;
 /// See [`Stream::limit_unsent_bytes`].
 const UNSENT_BYTES_MAX: u32 = 128 << 10;
+/// With its headers, this much data fits IPv6's minimum MTU of 1280 bytes.
+const SMALL_PACKET_BYTES: usize = 1200;
 
 /// The prefix of an address that uses TLS. Only wrappers around a [`Network`] understand it, not the code that opens
 /// sockets. It includes the slashes because a host can be named `tls`.
@@ -189,6 +192,21 @@ impl Stream {
             let socket = socket2::SockRef::from(socket);
             socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX).ok();
         }
+    }
+
+    /// Writes all `bytes`. Over plain TCP, they travel in packets that also pass a link with a misconfigured MTU.
+    pub(crate) async fn write_in_small_packets(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        let (Carrier::Socket(socket), None) = (&self.carrier, &self.session) else {
+            return self.write_all(bytes).await;
+        };
+        while let Some(piece) = bytes.chunks(SMALL_PACKET_BYTES).next() {
+            // EOR keeps the kernel from merging this piece with the next one.
+            let write = || Ok(send(socket, piece, SendFlags::EOR | SendFlags::NOSIGNAL)?);
+            let sent = socket.async_io(Interest::WRITABLE, write).await?;
+            self.count_sent(&Poll::Ready(Ok(sent)));
+            bytes = &bytes[sent..];
+        }
+        Ok(())
     }
 
     /// Detaches the stream from its runtime. Returns a closure that attaches it to the runtime that calls the closure.

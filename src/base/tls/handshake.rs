@@ -42,7 +42,8 @@ pub(super) async fn run_handshake(
     let begun = beginning.run(move || advance(begin()?, &first));
     let mut step = begun.await??;
     loop {
-        stream.write_all(&step.answer).await?;
+        // If a link loses large packets, members must still be able to reconnect, to relay small calls and to diagnose it.
+        stream.write_in_small_packets(&step.answer).await?;
         stream.flush().await?;
         if let Some(error) = step.failure {
             // Best effort: the alert might not arrive.
