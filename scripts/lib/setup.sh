@@ -193,7 +193,7 @@ OWN_CRATES=(base bitnami client ctl dev kubectl node raft server store)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
 # load. What did not change since the last time is not compiled again. Our own crates get level 1, because level 2 takes much
-# longer to compile, and doesn't make the simulation faster.
+# longer to compile, and makes the simulation only a little faster.
 # Arguments go to Cargo, and must then select the programs.
 build_optimized() {
     local crate light=()
