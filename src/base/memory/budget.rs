@@ -66,8 +66,14 @@ impl Budget {
         self.limit.map_or(usual, |limit| usual.min(limit / divisor))
     }
 
+    /// Unlike buffers, caches keep growing with the limit. They get half of their share then, to leave room for lists.
+    fn cache(self, divisor: usize, usual: usize) -> usize {
+        self.share(divisor, usual)
+            .max(self.limit.unwrap_or(0) / (2 * divisor))
+    }
+
     pub fn block_cache(self, usual: usize) -> usize {
-        self.share(16, usual)
+        self.cache(16, usual)
     }
 
     /// The size of one memtable. About ten can be full at once.
@@ -76,7 +82,12 @@ impl Budget {
     }
 
     pub fn metadata_cache(self, usual: usize) -> usize {
-        self.share(32, usual)
+        self.cache(32, usual)
+    }
+
+    /// The values that are kept for watchers that ask for previous values.
+    pub fn recent_values(self, usual: usize) -> usize {
+        self.cache(32, usual)
     }
 
     pub fn proposals(self, usual: usize) -> usize {
@@ -111,7 +122,7 @@ impl Budget {
             // A write is copied several times on its way through the log.
             (Some(limit), Pool::Requests) => (limit / 48).min(32 * MIB),
             (Some(limit), Pool::Responses | Pool::Events | Pool::Streams) => limit / 24,
-            // The caches stop growing, which leaves more for lists.
+            // The buffers stop growing, which leaves more for lists.
             (Some(limit), Pool::Lists) => (limit / 4).max(limit.saturating_sub(512 * MIB) / 2),
         })
     }

@@ -26,6 +26,8 @@ pub struct Limits {
     pub step_bytes: usize,
     /// If one revision's events or previous values are larger, each watcher reads them as they are sent.
     pub revision_bytes: usize,
+    /// Maximum size of the values that are kept as the previous values of future events.
+    pub recent_bytes: usize,
 }
 
 impl Default for Limits {
@@ -40,6 +42,7 @@ impl Default for Limits {
             step_revisions: 1_000,
             step_bytes: 1 << 20,
             revision_bytes: 64 << 20,
+            recent_bytes: 64 << 20,
         }
     }
 }

@@ -41,6 +41,7 @@
 //! * [`interests`], [`intervals`]: find the groups that match a key.
 //! * [`limits`]: queue and step sizes.
 //! * [`event`]: the events that watchers receive.
+//! * [`recent`]: previous values that needn't be read from the store.
 //! * [`catch_up`]: reads events from the store.
 //! * [`long_events`]: reads the events of a huge revision in pieces.
 
@@ -52,6 +53,7 @@ mod intervals;
 mod limits;
 mod long_events;
 mod queue;
+mod recent;
 mod registry;
 pub mod stream;
 

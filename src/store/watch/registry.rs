@@ -12,6 +12,7 @@ use super::event::{Event, Events, reserve};
 use super::interests::{Interest, Interests};
 use super::limits::Limits;
 use super::queue::{ALL, Notice, Queue, count};
+use super::recent::RecentValues;
 use super::stream::{Ask, Created, Next, Refused, WatchId};
 use crate::mvcc::{Change, EventSpan, PendingEvent};
 use quorate_base::canary::{Canary, planted};
@@ -49,6 +50,8 @@ struct Watcher {
 struct Group {
     interest: Arc<Interest>,
     members: usize,
+    /// How many of the members ask for previous values.
+    with_previous: usize,
     synced: Vec<u64>,
     /// The matching events of the batch that is being distributed.
     matched: Vec<Arc<Event>>,
@@ -66,6 +69,7 @@ pub(super) struct Registry {
     /// The most recently staged events, in order.
     spans: Arc<Vec<EventSpan>>,
     interests: Interests,
+    recent: RecentValues,
     groups: HashMap<u64, Group>,
     watchers: HashMap<u64, Watcher>,
     streams: BTreeMap<u64, Queue>,
@@ -156,7 +160,7 @@ impl Registry {
             start if planted(Canary::WatchDuplicateOnResume) && start <= current => start - 1,
             start => start,
         };
-        let group = self.group_of(&ask.interest);
+        let group = self.group_of(&ask.interest, ask.with_previous);
         let serial = self.number();
         let watcher = Watcher {
             stream,
@@ -187,7 +191,7 @@ impl Registry {
 
     /// Counts one more watcher in the group for `interest`, creating the group if necessary. Returns the group's
     /// number.
-    fn group_of(&mut self, interest: &Interest) -> u64 {
+    fn group_of(&mut self, interest: &Interest, with_previous: bool) -> u64 {
         let number = match self.interests.find(interest) {
             Some(number) => number,
             None => {
@@ -199,10 +203,12 @@ impl Registry {
         let group = self.groups.entry(number).or_insert_with(|| Group {
             interest: Arc::new(interest.clone()),
             members: 0,
+            with_previous: 0,
             synced: Vec::new(),
             matched: Vec::new(),
         });
         group.members += 1;
+        group.with_previous += usize::from(with_previous);
         number
     }
 
@@ -221,6 +227,9 @@ impl Registry {
         let Some(watcher) = self.watchers.remove(&serial) else {
             return;
         };
+        if self.watchers.is_empty() {
+            self.recent.shrink_to(0);
+        }
         if let Some(queue) = self.streams.get_mut(&watcher.stream) {
             queue.watchers.remove(&watcher.id);
             queue.catching_up.remove(&serial);
@@ -230,6 +239,7 @@ impl Registry {
         }
         if let Some(group) = self.groups.get_mut(&watcher.group) {
             group.members -= 1;
+            group.with_previous -= usize::from(watcher.with_previous);
             if group.members == 0 {
                 self.interests.remove(&group.interest);
                 self.groups.remove(&watcher.group);
@@ -316,6 +326,12 @@ impl Registry {
     /// batch.
     pub(super) fn distribute(&mut self, batch: &[PendingEvent]) {
         let (mut touched, mut bytes, mut last) = (Vec::new(), 0, 0);
+        let budget = self.memory.as_ref().map(|it| it.budget());
+        let recent_bytes = budget
+            .unwrap_or_default()
+            .recent_values(self.limits.recent_bytes);
+        // The memory limit may have been lowered.
+        self.recent.shrink_to(recent_bytes);
         for pending in batch {
             // A batch can hold many commands. Split it between revisions, to limit the size of a response.
             if pending.main != last && bytes >= self.limits.step_bytes {
@@ -325,7 +341,7 @@ impl Registry {
             last = pending.main;
             let event = &pending.event;
             let is_put = matches!(event.change, Change::Put { .. });
-            let mut shared = None;
+            let (mut shared, mut wants_previous) = (None, false);
             self.interests.visit(&event.key, is_put, |number| {
                 let Some(group) = self.groups.get_mut(&number) else {
                     return;
@@ -339,7 +355,15 @@ impl Registry {
                 let event =
                     shared.get_or_insert_with(|| Arc::new(Event::copy(pending.main, event)));
                 group.matched.push(Arc::clone(event));
+                wants_previous |= group.with_previous > 0;
             });
+            // Planted bug: previous values come from the store, which reads the wrong revision.
+            if let Some(event) = &shared
+                && wants_previous
+                && !planted(Canary::PrevKvOfLatest)
+            {
+                self.recent.exchange(event, recent_bytes);
+            }
             bytes += shared.map_or(0, |event| event.bytes());
         }
         for number in touched {
@@ -359,11 +383,14 @@ impl Registry {
             return;
         };
         let has_room = self.memory.as_ref().is_none_or(|memory| {
-            // The previous values aren't loaded yet. They usually have the same size.
-            let mut watchers = group.synced.iter().filter_map(|it| self.watchers.get(it));
-            let versions = 1 + usize::from(watchers.any(|it| it.with_previous));
+            // A previous value that isn't loaded yet usually has the size of the new one.
+            let lacking = events
+                .list()
+                .iter()
+                .filter(|it| group.with_previous > 0 && it.lacks_previous());
+            let lacking_bytes: usize = lacking.map(|it| it.bytes()).sum();
             let mut reservation = memory.reserve(Pool::Events);
-            let reserved = reserve(&mut reservation, versions * events.bytes());
+            let reserved = reserve(&mut reservation, events.bytes() + lacking_bytes);
             events.hold(Arc::new(reservation));
             reserved.is_ok()
         });

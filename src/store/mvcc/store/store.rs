@@ -49,7 +49,7 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
-    /// Shrinks the caches and write buffers to their shares of `budget`.
+    /// Sets the caches and write buffers to their shares of `budget`.
     pub fn within(mut self, budget: Budget) -> Self {
         self.engine.block_cache_bytes = budget.block_cache(self.engine.block_cache_bytes);
         self.engine.memtable_bytes = budget.memtable(self.engine.memtable_bytes);

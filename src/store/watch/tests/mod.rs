@@ -27,6 +27,7 @@ const TINY: Limits = Limits {
     step_revisions: 3,
     step_bytes: 2 << 10,
     revision_bytes: 700,
+    recent_bytes: 2 << 10,
 };
 
 /// An event as the model records it.
