@@ -122,6 +122,7 @@ impl DiskWatch {
         alarm.forget_if_disarmed().await?;
         let (before, others) = (consensus.disk_space(), Others::of(node));
         consensus.set_backlog_room(space.backlog_room);
+        consensus.set_spare_disk_bytes(space.free.saturating_sub(space.wanted_for_recovery()));
         // A smaller value can start a snapshot, which must not race another program for the last bytes.
         if space.is_steady && space.free >= space.wanted {
             consensus.set_usable_disk_bytes(space.usable);

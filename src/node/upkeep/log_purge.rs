@@ -1,8 +1,9 @@
 //! Decides how much of the log to keep, and when to stop waiting for a slow follower.
 
+use quorate_base::env::process::open_files_max;
 use quorate_base::types::{NodeId, Position};
 use quorate_raft::{Consensus, Role, SnapshotTransfers, Status};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -11,9 +12,14 @@ use tokio::time::Instant;
 const CATCH_UP_ENTRIES_MAX: u64 = 5_000;
 /// Maximum total size of those entries.
 const CATCH_UP_BYTES_MAX: u64 = 64 << 20;
-/// Beyond this log size, no entries are kept for followers. One that falls behind gets a snapshot, even if it is
-/// already receiving one.
+/// Beyond this log size, entries are kept only for a newcomer: a follower that is receiving a snapshot, or catching up
+/// after one. Any other follower that falls behind gets a snapshot.
 const LOG_BYTES_MAX: u64 = 1 << 30;
+/// For a newcomer, the log can also grow by this multiple of the state's size. A newcomer that misses more than that
+/// during one copy is too slow to ever catch up. The factor allows for the state being compressed, unlike the log.
+const LOG_PER_STATE_BYTE: u64 = 4;
+/// Each of the log's segments of 16 MiB stays open. A newcomer's can take a sixteenth of the limit on open files.
+const LOG_BYTES_PER_FILE_ALLOWED: u64 = 1 << 20;
 /// A snapshot is due after this many bytes of log, regardless of the number of entries. This bounds replay time and
 /// disk usage.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
@@ -49,6 +55,17 @@ impl LogLimits {
             total: self.total,
         }
     }
+
+    /// Whether a log of `log` bytes can keep growing for a newcomer. `spare` is the free space beyond the disk's
+    /// reserve. The log gives way while some of that is left, so that it never puts this member on standby.
+    fn has_room_for_newcomer(self, log: u64, state: u64, spare: u64, files_max: u64) -> bool {
+        let extra = match spare > self.until_snapshot {
+            true => state.saturating_mul(LOG_PER_STATE_BYTE),
+            false => 0,
+        };
+        log.saturating_sub(extra.min(files_max.saturating_mul(LOG_BYTES_PER_FILE_ALLOWED)))
+            < self.total
+    }
 }
 
 /// A connected follower gets a snapshot if its lag prevents purging more than this many snapshot intervals' worth of
@@ -67,6 +84,7 @@ pub(super) struct LogPurge {
     last_kick: Option<Instant>,
     /// The smallest lag seen for each lagging follower, and when it was seen.
     lags: BTreeMap<NodeId, (u64, Instant)>,
+    newcomers: Newcomers,
 }
 
 impl LogPurge {
@@ -77,6 +95,7 @@ impl LogPurge {
             requested: 0,
             last_kick: None,
             lags: BTreeMap::new(),
+            newcomers: Newcomers::default(),
         }
     }
 
@@ -97,23 +116,50 @@ impl LogPurge {
         Ok(())
     }
 
-    fn target(&self, consensus: &Consensus, sends: &SnapshotTransfers, status: &Status) -> u64 {
+    fn target(&mut self, consensus: &Consensus, sends: &SnapshotTransfers, status: &Status) -> u64 {
         let log = consensus.log();
         let entries_max = CATCH_UP_ENTRIES_MAX.min(self.snapshot_entries / 2);
         // Keep the entries that aren't archived yet, because any member may become the leader and have to upload them.
         // That is pointless if some of them are already purged.
         let archived = consensus.store().load().archived().map(|it| it.sent);
-        let archived = archived
-            .filter(|sent| *sent >= self.requested.max(status.purged.map_or(0, |at| at.index)));
+        let kept_after = self.requested.max(status.purged.map_or(0, |at| at.index));
+        let archived = archived.filter(|sent| *sent >= kept_after);
         let limits = self.limits.within(consensus.usable_disk_bytes());
-        Purge {
+        let log_bytes = log.stats().bytes_kept;
+        let last = status.last_log_index.unwrap_or(0);
+        let unarchived = archived.map_or(0, |it| last.saturating_sub(it));
+        let usual = Purge {
             snapshot: status.snapshot.map_or(0, |at| at.index),
-            last: status.last_log_index.unwrap_or(0),
+            last,
             keep: log.tail_entries(entries_max, limits.catch_up),
-            needed_after: sends.needed_after().into_iter().chain(archived).min(),
-            is_full: log.stats().bytes_kept >= self.limits.total,
+            needed_after: archived,
+            // The archive must not get a gap just because a newcomer's entries have filled the log.
+            is_full: log_bytes >= limits.total
+                && log.tail_entries(unarchived, limits.total / 4) < unarchived,
         }
-        .target()
+        .target();
+        let state = || consensus.store().load().sizes().map_or(0, |it| it.on_disk);
+        // A large copy is worth keeping even while its member restarts or is cut off.
+        let is_awaited = |node| consensus.peers().has_disk_space(node) || state() > limits.total;
+        let matched = status
+            .matched
+            .iter()
+            .filter_map(|(node, at)| Some((*node, at.as_ref()?.index)));
+        let behind = matched
+            .filter(|(node, index)| (kept_after..usual).contains(index) && is_awaited(*node));
+        let sent = sends.needed_after(kept_after);
+        let Some(needed) = self.newcomers.needed_after(sent, behind) else {
+            return usual;
+        };
+        match limits.has_room_for_newcomer(
+            log_bytes,
+            state(),
+            consensus.spare_disk_bytes(),
+            open_files_max().unwrap_or(u64::MAX),
+        ) {
+            true => usual.min(needed),
+            false => usual,
+        }
     }
 
     /// Resets the stream of a follower that cannot keep up, so that the entries in flight to it can be purged. It then
@@ -170,13 +216,34 @@ impl LogPurge {
     }
 }
 
+/// The followers that have received a snapshot, and are still applying the entries that were written during the copy.
+/// After a large copy that takes minutes, and a short pause or a broken stream must not start the copy again.
+#[derive(Default)]
+struct Newcomers(BTreeSet<NodeId>);
+
+impl Newcomers {
+    /// Returns the index after which newcomers need the log. `sent` is the end of a snapshot that is being sent, or has
+    /// just been sent. `behind` has the last entry of each follower that a purge would leave behind.
+    fn needed_after(
+        &mut self,
+        sent: Option<u64>,
+        behind: impl Iterator<Item = (NodeId, u64)>,
+    ) -> Option<u64> {
+        let (nodes, indexes): (BTreeSet<_>, Vec<_>) = behind
+            .filter(|(node, index)| self.0.contains(node) || sent.is_some_and(|it| it <= *index))
+            .unzip();
+        self.0 = nodes;
+        indexes.into_iter().chain(sent).min()
+    }
+}
+
 /// The inputs that determine how far the log can be purged.
 struct Purge {
     snapshot: u64,
     last: u64,
     /// Number of entries at the end to keep for members that were briefly offline.
     keep: u64,
-    /// The archive, or a follower that is receiving a snapshot, still needs the entries after this index.
+    /// The archive still needs the entries after this index.
     needed_after: Option<u64>,
     /// The log has reached its size limit.
     is_full: bool,
@@ -250,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_kept_for_a_snapshot_receiver_until_the_log_is_full() {
+    fn entries_are_kept_for_the_archive_until_the_log_is_full() {
         let purge = |needed_after, is_full| {
             Purge {
                 snapshot: 100,
@@ -266,7 +333,7 @@ mod tests {
         assert_eq!(
             purge(Some(160), false),
             100,
-            "the follower needs none of the purged entries"
+            "the archive needs none of the purged entries"
         );
     }
 
@@ -278,6 +345,33 @@ mod tests {
         assert_eq!(Kick::of(1, true, 1000), Kick::All);
         assert_eq!(Kick::of(0, true, 1000), Kick::None);
     }
+
+    #[test]
+    fn log_grows_with_the_state_for_a_newcomer_but_not_into_the_reserve() {
+        const GIB: u64 = 1 << 30;
+        let limits = LogLimits::on_disk_of(100 * GIB);
+        assert!(limits.has_room_for_newcomer(30 * GIB, 20 * GIB, GIB, 1 << 20));
+        assert!(!limits.has_room_for_newcomer(30 * GIB, GIB, GIB, 1 << 20));
+        assert!(!limits.has_room_for_newcomer(GIB, 20 * GIB, GIB / 8, 1 << 20));
+        assert!(!limits.has_room_for_newcomer(30 * GIB, 20 * GIB, GIB, 4096));
+        assert!(limits.has_room_for_newcomer(GIB / 2, 20 * GIB, 0, 1 << 20));
+    }
+
+    #[test]
+    fn newcomer_holds_the_log_until_it_has_caught_up() {
+        let mut newcomers = Newcomers::default();
+        let mut needed = |sent, behind: &[_]| newcomers.needed_after(sent, behind.iter().copied());
+        assert_eq!(needed(Some(100), &[]), Some(100));
+        assert_eq!(needed(Some(100), &[(2, 110), (3, 50)]), Some(100));
+        assert_eq!(needed(None, &[(2, 400), (3, 60)]), Some(400));
+        assert_eq!(needed(None, &[]), None);
+        assert_eq!(
+            needed(None, &[(2, 900)]),
+            None,
+            "it is an ordinary follower again"
+        );
+    }
+
     #[test]
     fn log_size_limits_shrink_on_a_small_disk() {
         let large = LogLimits::on_disk_of(u64::MAX);

@@ -27,6 +27,7 @@ pub(super) struct SharedDiskSpace {
     state: AtomicU8,
     backlog_room: AtomicU64,
     usable: AtomicU64,
+    spare: AtomicU64,
     /// What is left of [`SMALL_BACKLOG_BYTES`] since the member was last up to date.
     allowance: AtomicU64,
     last_refusal: Mutex<Option<Instant>>,
@@ -38,6 +39,7 @@ impl Default for SharedDiskSpace {
             state: AtomicU8::new(DiskSpace::Enough as u8),
             backlog_room: AtomicU64::new(u64::MAX),
             usable: AtomicU64::new(u64::MAX),
+            spare: AtomicU64::new(0),
             allowance: AtomicU64::new(SMALL_BACKLOG_BYTES),
             last_refusal: Mutex::default(),
         }
@@ -97,6 +99,15 @@ impl Consensus {
 
     pub fn set_usable_disk_bytes(&self, bytes: u64) {
         self.inner.disk_space.usable.store(bytes, Ordering::Relaxed);
+    }
+
+    /// The free space beyond the disk's reserve.
+    pub fn spare_disk_bytes(&self) -> u64 {
+        self.inner.disk_space.spare.load(Ordering::Relaxed)
+    }
+
+    pub fn set_spare_disk_bytes(&self, bytes: u64) {
+        self.inner.disk_space.spare.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether this member stores these entries. `leaves_backlog` is true if more committed entries may follow them.

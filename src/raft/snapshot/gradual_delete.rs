@@ -83,7 +83,7 @@ impl Deletion {
     async fn run(&self, files: Vec<SnapshotFile>) -> io::Result<()> {
         let begun = Instant::now();
         for file in files {
-            while self.resources.transfers.needed_after().is_some()
+            while self.resources.transfers.needed_after(0).is_some()
                 && begun.elapsed() < TRANSFER_WAIT_MAX
                 && self.has_disk_space().await?
             {

@@ -11,8 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a finished transfer still holds back the purge. By then the follower is receiving the
-/// next entries, and openraft keeps those.
+/// How long a finished transfer still holds back the purge. By then the leader knows the follower's new position.
 const LINGER: Duration = Duration::from_secs(10);
 
 /// A member's outgoing snapshot transfers. Cheap to clone.
@@ -67,17 +66,21 @@ impl SnapshotTransfers {
     }
 
     /// The log must keep the entries after this index, because a follower is receiving a snapshot
-    /// or has just received one.
-    pub fn needed_after(&self) -> Option<u64> {
-        self.needed_at(Instant::now())
+    /// or has just received one. A snapshot that ends before `purged` doesn't count, because its next entries are gone.
+    pub fn needed_after(&self, purged: u64) -> Option<u64> {
+        self.needed_at(purged, Instant::now())
     }
 
-    fn needed_at(&self, now: Instant) -> Option<u64> {
+    fn needed_at(&self, purged: u64, now: Instant) -> Option<u64> {
         let mut table = self.table.lock();
         let counts = |ended: Instant| now.saturating_duration_since(ended) < LINGER;
         let transfers = &mut table.transfers;
         transfers.retain(|transfer| transfer.ended.is_none_or(counts));
-        transfers.iter().map(|transfer| transfer.last_index).min()
+        transfers
+            .iter()
+            .map(|transfer| transfer.last_index)
+            .filter(|it| *it >= purged)
+            .min()
     }
 }
 
@@ -98,21 +101,22 @@ mod tests {
     #[test]
     fn oldest_transfer_holds_back_the_purge_until_shortly_after_it_ends() {
         let transfers = SnapshotTransfers::default();
-        assert_eq!(transfers.needed_after(), None);
+        assert_eq!(transfers.needed_after(0), None);
         let old = transfers.begin(100);
         let new = transfers.begin(500);
-        assert_eq!(transfers.needed_after(), Some(100));
+        assert_eq!(transfers.needed_after(0), Some(100));
+        assert_eq!(transfers.needed_after(101), Some(500));
         drop(old);
         let ended = Instant::now();
-        assert_eq!(transfers.needed_at(ended), Some(100));
-        assert_eq!(transfers.needed_at(ended + LINGER), Some(500));
+        assert_eq!(transfers.needed_at(0, ended), Some(100));
+        assert_eq!(transfers.needed_at(0, ended + LINGER), Some(500));
         assert_eq!(
-            transfers.needed_at(ended + 2 * LINGER),
+            transfers.needed_at(0, ended + 2 * LINGER),
             Some(500),
             "a running transfer must not expire"
         );
         drop(new);
         let ended = Instant::now();
-        assert_eq!(transfers.needed_at(ended + LINGER), None);
+        assert_eq!(transfers.needed_at(0, ended + LINGER), None);
     }
 }

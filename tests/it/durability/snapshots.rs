@@ -1,9 +1,12 @@
 //! Snapshot transfers between members under load.
 
 use super::backup::{restored, save};
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, TIMEOUT, eventually, eventually_within};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::DefragmentRequest;
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,28 +15,63 @@ use std::time::Duration;
 #[tokio::test]
 #[ignore = "slow"]
 async fn slow_snapshot_transfer_under_load_is_not_repeated() {
-    let mut cluster = Cluster::started_with_snapshots(3, 20);
+    copies_once_under_load(Cluster::started_with_snapshots(3, 20), 1).await;
+}
+
+#[tokio::test]
+async fn one_snapshot_is_enough_even_if_the_log_outgrows_its_limit_meanwhile() {
+    const LOG_BYTES_MAX: u64 = 128 << 10;
+    const VALUE_BYTES: usize = 4000;
+    let mut cluster = Cluster::new(3);
+    for number in 0..3 {
+        // A member's log can take a quarter of its disk.
+        cluster.gates[number].understate_size(4 * LOG_BYTES_MAX);
+        let config = Config {
+            election_timeout: Duration::from_secs(2),
+            snapshot_count: 20,
+            ..cluster.config(number)
+        };
+        cluster.start_with(number, config);
+    }
+    let value = Alphanumeric
+        .sample_string(&mut StdRng::seed_from_u64(1), 128 << 10)
+        .repeat(8);
+    for number in 0..12 {
+        cluster.put(0, &format!("k{number}"), &value).await;
+    }
+    let puts = copies_once_under_load(cluster, VALUE_BYTES).await;
+    assert!(
+        puts * VALUE_BYTES as u64 > LOG_BYTES_MAX,
+        "only {puts} puts"
+    );
+}
+
+/// Returns the number of entries that were written while a member copied a snapshot and caught up.
+async fn copies_once_under_load(mut cluster: Cluster, value_bytes: usize) -> u64 {
     cluster.put(0, "before", "1").await;
     let leader = cluster.leader().await;
     let away = (leader + 1) % 3;
     let last = cluster.last_log(away).await;
     cluster.stop(away);
     cluster.put_until_purged_past(leader, last).await;
+    let copied = cluster.last_log(leader).await;
     cluster.gates[leader].send_slowly();
     cluster.start(away);
     let enough = Arc::new(AtomicBool::new(false));
     let (mut kv, done) = (cluster.kv(leader), enough.clone());
     let load = tokio::spawn(async move {
+        let mut random = StdRng::seed_from_u64(2);
         while !done.load(Ordering::Relaxed) {
             let request = quorate::proto::etcdserverpb::PutRequest {
                 key: "load".into(),
-                value: "x".into(),
+                value: Alphanumeric.sample_string(&mut random, value_bytes).into(),
                 ..Default::default()
             };
             kv.put(request).await.unwrap();
         }
     });
-    eventually("the member to catch up", async || {
+    // The slow reads alone can take 15 seconds.
+    eventually_within(3 * TIMEOUT, "the member to catch up", async || {
         let target = cluster.inspect(leader).await?.applied?.index;
         let at = eventually("an answer", async || cluster.inspect(away).await).await;
         (at.snapshots_installed > 0 && at.applied?.index + 200 > target).then_some(())
@@ -47,6 +85,7 @@ async fn slow_snapshot_transfer_under_load_is_not_repeated() {
     // The log that was retained for the transfer is eventually purged.
     let kept = cluster.last_log(leader).await;
     cluster.put_until_purged_past(leader, kept).await;
+    kept - copied
 }
 
 /// A MANIFEST records each table's first and last key, and every snapshot flushes. So long keys make it switch often.

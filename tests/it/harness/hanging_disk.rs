@@ -5,7 +5,7 @@ use quorate::env::{Disk, DiskFile};
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -27,6 +27,8 @@ pub struct Gate {
     occupied: Arc<AtomicU64>,
     /// The simulated size of the disk in bytes, or 0 for its real size.
     capacity: Arc<AtomicU64>,
+    /// Replaces the reported size, but not the free space.
+    stated_size: Arc<OnceLock<u64>>,
     /// Opening a file hangs while its path contains this text.
     held: Arc<(Mutex<Option<&'static str>>, Condvar)>,
     /// The files that were opened before this last rose can't be synced.
@@ -59,6 +61,11 @@ impl Gate {
     /// Simulates an empty disk with a size of `bytes`.
     pub fn shrink(&self, bytes: u64) {
         self.capacity.store(bytes, Ordering::SeqCst);
+    }
+
+    /// Scales down the limits that depend on the disk's size, without making the disk full.
+    pub fn understate_size(&self, bytes: u64) {
+        self.stated_size.set(bytes).unwrap();
     }
 
     /// Makes the fsyncs of all open files fail. A file works again once it is reopened.
@@ -205,6 +212,7 @@ impl Disk for HangingDisk {
 
     fn capacity_bytes(&self, path: &Path) -> io::Result<u64> {
         match self.0.capacity.load(Ordering::SeqCst) {
+            0 if let Some(stated) = self.0.stated_size.get() => Ok(*stated),
             0 => RealDisk.capacity_bytes(path),
             capacity => Ok(capacity),
         }
