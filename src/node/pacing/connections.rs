@@ -1,72 +1,153 @@
 //! Tells quiet connections from busy ones, and notices when a quiet one is delayed.
 
+use super::flood::FloodDetector;
 use quorate_base::fair_queue::QUANTUM;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A connection is busy if it has more pending writes than this, or if they cost more than one turn.
+/// A shorter write takes about as much work as one of this size.
+const WEIGHT_MIN: usize = 4 << 10;
+/// A connection is quiet if it has at most this many pending writes, and they cost at most one turn. It is also quiet
+/// if they weigh less than half of the average connection's, so that a short stall doesn't make it part of a flood.
 const QUIET_WRITES_MAX: usize = 4;
+/// A connection is also quiet once this many small writes have arrived `SPACED_BY` apart. A flood's come in bursts.
+const SPACED_WRITES: u32 = 8;
+const SPACED_BY: Duration = Duration::from_millis(5);
+/// By this time, a flood has used all of its connections.
+const FLOOD_STARTS_WITHIN: Duration = Duration::from_millis(500);
 /// A flood has no pending writes at times, because a batch answers many at once.
 const BUSY_FOR: Duration = Duration::from_secs(1);
+/// Each time that the distance grows by this much, the same load keeps as many writes again pending.
+const NEAR_MILLIS: u128 = 20;
+/// A write is delayed if it takes this long, beyond its time on the network.
 const DELAYED_AFTER: Duration = Duration::from_millis(10);
 /// Kubernetes' controllers renew their leadership every two seconds.
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(3);
+
+/// The kind of connection that a write comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sender {
+    Quiet,
+    /// It has many writes pending, but they are ordinary load.
+    Busy,
+    Flood,
+}
 
 #[derive(Default)]
 pub(super) struct Connections {
     loads: BTreeMap<u64, Load>,
     swept: Option<Instant>,
+    /// The weight of all pending writes.
+    weight: usize,
+    pub(super) flood: FloodDetector,
+    /// How long a write travels on the network.
+    pub(super) distance: Duration,
     /// The quiet connection that was last delayed, and when.
     delayed: Option<(u64, Instant)>,
+    /// The connection that last began to write in the middle of a flood. It counts as delayed at once, because its
+    /// writes could pile up and make it look busy before the first one has ended.
+    latecomer: Option<(u64, Instant)>,
 }
 
 #[derive(Default)]
 struct Load {
     writes: usize,
-    cost: usize,
+    weight: usize,
     busy_until: Option<Instant>,
+    last_write: Option<Instant>,
+    /// Rises with each well-spaced write, and falls with any other.
+    spaced: u32,
 }
 
 impl Load {
-    fn is_busy(&mut self, now: Instant) -> bool {
-        if self.writes > QUIET_WRITES_MAX || self.cost > QUANTUM {
+    fn add(&mut self, weight: usize, now: Instant) {
+        (self.writes, self.weight) = (self.writes + 1, self.weight + weight);
+        let is_spaced = self
+            .last_write
+            .replace(now)
+            .is_none_or(|it| now - it >= SPACED_BY);
+        self.spaced = match is_spaced && weight == WEIGHT_MIN {
+            true => (self.spaced + 1).min(2 * SPACED_WRITES),
+            false => self
+                .spaced
+                .saturating_sub(u32::try_from(weight / WEIGHT_MIN).unwrap_or(u32::MAX)),
+        };
+    }
+
+    fn note_weight(&mut self, busy_weight: usize, now: Instant) {
+        if self.spaced >= SPACED_WRITES {
+            self.busy_until = None;
+        } else if (self.writes > QUIET_WRITES_MAX || self.weight > QUANTUM)
+            && self.weight >= busy_weight
+        {
             self.busy_until = Some(now + BUSY_FOR);
         }
+    }
+
+    fn is_busy(&self, now: Instant) -> bool {
         self.busy_until > Some(now)
     }
 }
 
 impl Connections {
-    /// Counts a new write. Returns whether its connection is busy.
-    pub(super) fn begin(&mut self, id: u64, cost: usize, now: Instant) -> bool {
+    /// How many times more writes than usual are in flight, because of the distance.
+    pub(super) fn slack(&self) -> usize {
+        1 + usize::try_from(self.distance.as_millis() / NEAR_MILLIS).unwrap_or(0)
+    }
+
+    /// The weight above which a connection can count as busy.
+    fn busy_weight(&self) -> usize {
+        self.weight.max(self.flood.peak) / (2 * self.loads.len().max(1))
+    }
+
+    /// Counts a new write.
+    pub(super) fn begin(&mut self, id: u64, cost: usize, now: Instant) -> Sender {
         if self.swept.is_none_or(|at| now - at > BUSY_FOR) {
             self.swept = Some(now);
-            self.loads
-                .retain(|_, load| load.writes > 0 || load.is_busy(now));
+            self.loads.retain(|_, load| {
+                load.writes > 0
+                    || load.is_busy(now)
+                    || load.last_write.is_some_and(|it| now - it < BUSY_FOR)
+            });
         }
+        let weight = cost.max(WEIGHT_MIN);
+        self.weight += weight;
+        let flood_age = self.flood.observe(weight, self.weight, self.slack(), now);
+        let busy_weight = self.busy_weight();
         let load = self.loads.entry(id).or_default();
-        (load.writes, load.cost) = (load.writes + 1, load.cost + cost);
+        if load.last_write.is_none() && weight <= QUANTUM && flood_age > Some(FLOOD_STARTS_WITHIN) {
+            self.latecomer = Some((id, now));
+        }
+        load.add(weight, now);
+        load.note_weight(busy_weight, now);
         let is_busy = load.is_busy(now);
         // A client must not be slowed down for its own sake.
         self.delayed.take_if(|delayed| is_busy && delayed.0 == id);
-        is_busy
+        match (is_busy, flood_age) {
+            (false, _) => Sender::Quiet,
+            (true, None) => Sender::Busy,
+            (true, Some(_)) => Sender::Flood,
+        }
     }
 
     pub(super) fn end(&mut self, id: u64, cost: usize, span: Range<Instant>) {
+        let (weight, busy_weight) = (cost.max(WEIGHT_MIN), self.busy_weight());
         let Some(load) = self.loads.get_mut(&id) else {
             return;
         };
-        if !load.is_busy(span.end) && span.end - span.start > DELAYED_AFTER {
+        load.note_weight(busy_weight, span.end);
+        if !load.is_busy(span.end) && span.end - span.start > DELAYED_AFTER + self.distance {
             self.delayed = Some((id, span.end));
         }
-        (load.writes, load.cost) = (load.writes - 1, load.cost - cost);
+        (load.writes, load.weight) = (load.writes - 1, load.weight - weight);
+        self.weight -= weight;
     }
 
     pub(super) fn delayed(&self, now: Instant) -> Option<u64> {
-        let (id, at) = self.delayed?;
-        (now - at < REMEMBERED_FOR).then_some(id)
+        let mut both = self.delayed.into_iter().chain(self.latecomer);
+        both.find_map(|(id, at)| (now - at < REMEMBERED_FOR).then_some(id))
     }
 }
 
@@ -96,6 +177,41 @@ mod tests {
         for costs in [&[100; 50][..], &[100], &[200_000], &[100; 2]].repeat(10) {
             assert!(!write(&mut all, 1, costs, &mut now));
         }
+    }
+
+    #[test]
+    fn time_on_the_network_is_no_delay() {
+        let mut all = Connections {
+            distance: SLOW,
+            ..Connections::default()
+        };
+        assert!(!write(&mut all, 1, &[100], &mut Instant::now()));
+    }
+
+    #[test]
+    fn heartbeats_are_not_part_of_a_flood_beside_them() {
+        let (mut all, now) = (Connections::default(), Instant::now());
+        for _ in 0..2000 {
+            all.begin(1, 300, now);
+        }
+        assert_eq!(all.begin(1, 300, now), Sender::Flood);
+        assert!((0..100).all(|_| all.begin(2, 900, now) == Sender::Quiet));
+    }
+
+    #[test]
+    fn quiet_client_recovers_after_its_writes_have_piled_up_in_a_wide_flood() {
+        let (mut all, mut now) = (Connections::default(), Instant::now());
+        for call in 0..5000 {
+            all.begin(10 + call % 200, 300, now);
+        }
+        assert_eq!(all.delayed(now), None);
+        now += 6 * SLOW;
+        assert_eq!([(); 25].map(|()| all.begin(1, 300, now))[24], Sender::Flood);
+        assert_eq!(all.delayed(now), Some(1));
+        let spaced = Vec::from_iter(
+            (1..=SPACED_WRITES).map(|it| all.begin(1, 300, now + 4 * SPACED_BY * it)),
+        );
+        assert_eq!(spaced.last(), Some(&Sender::Quiet));
     }
 
     #[test]

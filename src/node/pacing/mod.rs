@@ -1,23 +1,22 @@
 //! Slows a flood down while it delays a quiet client.
 //!
 //! A fair queue lets a quiet client go first, but it still waits for the work in flight, and full batches take long. Small
-//! ones cost throughput, so they are used only while they help someone.
+//! ones cost throughput, so they are used only while they help someone, and never for ordinary load ([`flood`]).
 //!
 //! Each member notices when a write from a quiet connection is slow ([`connections`]), and says so in the batches that it
-//! forwards. The leader then limits what busy connections can put into one entry ([`entry_limit`]), and returns a part of
+//! forwards. The leader then limits what a flood can put into one entry ([`entry_limit`]), and returns a part of
 //! that limit with its replies. Members of older releases ignore all this.
 
 mod connections;
 mod entry_limit;
+mod flood;
 
+pub(crate) use connections::Sender;
 use connections::{Connections, REMEMBERED_FOR};
 use entry_limit::EntryLimit;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The leader's limit suits a follower within this round trip. A distant one needs more in flight to get its share.
-const NEAR_MILLIS: u128 = 15;
 
 #[derive(Default)]
 pub(crate) struct Pacing(Mutex<State>);
@@ -29,8 +28,6 @@ struct State {
     reported: Option<Instant>,
     entries: EntryLimit,
     from_leader: Option<usize>,
-    /// The round trip to the leader, in units of `NEAR_MILLIS`.
-    distance: usize,
 }
 
 /// Counts a write toward its connection until it is dropped.
@@ -39,30 +36,33 @@ pub(crate) struct PendingWrite<'p> {
     connection: u64,
     cost: usize,
     begun: Instant,
-    pub(crate) is_busy: bool,
+    pub(crate) sender: Sender,
+    /// The write has neither timed out nor been canceled.
+    pub(crate) is_answered: bool,
 }
 
 impl Drop for PendingWrite<'_> {
     fn drop(&mut self) {
         let span = self.begun..Instant::now();
-        self.pacing
-            .0
-            .lock()
-            .connections
-            .end(self.connection, self.cost, span);
+        let connections = &mut self.pacing.0.lock().connections;
+        if !self.is_answered {
+            connections.flood.note_failure(span.end - span.start);
+        }
+        connections.end(self.connection, self.cost, span);
     }
 }
 
 impl Pacing {
     pub(crate) fn begin_write(&self, connection: u64, cost: usize) -> PendingWrite<'_> {
         let begun = Instant::now();
-        let is_busy = self.0.lock().connections.begin(connection, cost, begun);
+        let sender = self.0.lock().connections.begin(connection, cost, begun);
         PendingWrite {
             pacing: self,
             connection,
             cost,
             begun,
-            is_busy,
+            sender,
+            is_answered: false,
         }
     }
 
@@ -89,13 +89,14 @@ impl Pacing {
         self.is_needed() && self.0.lock().connections.delayed(Instant::now()) != Some(connection)
     }
 
-    /// What the busy connections' commands may cost in this member's next batch.
+    /// What a flood's commands may cost in this member's next batch.
     pub(crate) fn batch_limit(&self, leads: bool) -> Option<usize> {
         match leads {
             true => self.is_needed().then(|| self.0.lock().entries.next()),
             false => {
                 let state = self.0.lock();
-                Some(state.from_leader?.saturating_mul(1 + state.distance))
+                // A distant follower needs more in flight to get its share.
+                Some(state.from_leader?.saturating_mul(state.connections.slack()))
             }
         }
     }
@@ -104,13 +105,15 @@ impl Pacing {
     pub(crate) fn measure_entry(&self, busy_cost: usize, took: Duration) -> Option<usize> {
         self.is_needed().then(|| {
             let entries = &mut self.0.lock().entries;
-            entries.measure(busy_cost, took);
+            if busy_cost > 0 {
+                entries.measure(busy_cost, took);
+            }
             entries.for_followers()
         })
     }
 
-    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
-        self.0.lock().distance = usize::try_from(round_trip.as_millis() / NEAR_MILLIS).unwrap_or(0);
+    pub(crate) fn set_distance(&self, distance: Duration) {
+        self.0.lock().connections.distance = distance;
     }
 
     pub(crate) fn follow(&self, batch_limit: Option<usize>) {

@@ -13,6 +13,11 @@ use tokio::time::Instant;
 const COMMANDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1 << 20;
 
+/// How much of a batch these commands take, in bytes. Short commands count as longer, since their number is limited too.
+pub(super) fn room_for(commands: usize, bytes: usize) -> usize {
+    bytes.max(commands.max(1) * (BYTES_MAX / COMMANDS_MAX))
+}
+
 /// Invariant: once the batch is closed, `own` holds exactly the commands of `waiters`, in the same order.
 pub(super) struct Batch {
     builder: BatchBuilder,
@@ -28,7 +33,9 @@ pub(super) struct Batch {
     pub(super) deadline: Instant,
     /// Whether this member failed to replicate the batch while it led.
     pub(super) was_stuck_here: bool,
-    /// What the commands of busy connections cost, and may cost ([`crate::pacing`]).
+    /// Whether the batch has commands that must stay in order with those of other batches.
+    pub(super) has_internal: bool,
+    /// What the commands of a flood cost, and may cost ([`crate::pacing`]).
     pub(super) busy_cost: usize,
     pub(super) busy_limit: Option<usize>,
     /// The limit that the other members get with their replies.
@@ -102,36 +109,33 @@ impl Batch {
             begun: now,
             deadline: now,
             was_stuck_here: false,
+            has_internal: false,
             busy_cost: 0,
             busy_limit: None,
             limit_for_others: None,
         }
     }
 
-    fn has_room(&self, commands: usize, bytes: usize) -> bool {
+    pub(super) fn has_room(&self, commands: usize, bytes: usize) -> bool {
         self.builder.len() + self.forwarded_size.0 + commands <= COMMANDS_MAX
             && self.builder.bytes() + self.forwarded_size.1 + bytes <= BYTES_MAX
     }
 
-    pub(super) fn is_full(&self) -> bool {
-        !self.has_room(1, 1)
+    /// A flood's first write fits however large it is, unless the limit is zero.
+    pub(super) fn allows(&self, busy_cost: usize) -> bool {
+        self.busy_limit.is_none_or(|limit| {
+            self.busy_cost + busy_cost <= limit || (self.busy_cost == 0 && limit > 0)
+        })
     }
 
-    /// The first busy command always fits, however large it is.
-    pub(super) fn allows(&self, busy_cost: usize) -> bool {
-        busy_cost == 0
-            || self.busy_cost == 0
-            || self
-                .busy_limit
-                .is_none_or(|limit| self.busy_cost + busy_cost <= limit)
+    /// The size of this closed batch.
+    pub(super) fn bytes(&self) -> usize {
+        self.own.len() + self.forwarded_size.1
     }
 
     /// Whether this closed batch would noticeably delay the ones behind it.
     pub(super) fn is_large(&self) -> bool {
-        self.own.len() > BYTES_MAX / 8
-            || self
-                .busy_limit
-                .is_some_and(|limit| self.busy_cost > limit / 2)
+        self.own.len() > BYTES_MAX / 8 || self.busy_cost > 0
     }
 
     /// The number of commands.
@@ -165,19 +169,7 @@ impl Batch {
     }
 
     /// Adds all commands of another member's batch.
-    ///
-    /// Returns the call if it doesn't fit. An empty batch accepts a call of any size.
-    pub(super) fn splice(&mut self, call: ForwardCall) -> Result<(), ForwardCall> {
-        let fits = self.has_room(call.commands, call.batch.len()) && self.allows(call.busy_cost);
-        if self.is_awaited() && !fits {
-            return Err(call);
-        }
-        self.squeeze_in(call);
-        Ok(())
-    }
-
-    /// Like [`Self::splice`], even if the batch is full.
-    pub(super) fn squeeze_in(&mut self, call: ForwardCall) {
+    pub(super) fn splice(&mut self, call: ForwardCall) {
         if member_waits(&call, self.begun) {
             self.deadline = self.deadline.max(call.deadline);
             self.forwarded_size.0 += call.commands;
@@ -195,7 +187,7 @@ impl Batch {
 
     /// This member's commands and their stamp, followed by those of other members.
     pub(super) fn encode(&mut self, stamp: Option<Stamp>) -> Bytes {
-        let mut builder = BatchBuilder::with_capacity(self.own.len() + self.forwarded_size.1);
+        let mut builder = BatchBuilder::with_capacity(self.bytes());
         builder.splice(&self.own, self.waiters.len());
         if let Some(stamp) = stamp {
             builder.stamp(stamp);
@@ -375,7 +367,7 @@ mod tests {
 
     fn splice(batch: &mut Batch, revisions: &[i64]) -> ForwardReceiver {
         let (call, member) = call(revisions, batch.begun);
-        assert!(batch.splice(call).is_ok());
+        batch.splice(call);
         member
     }
 
@@ -542,20 +534,5 @@ mod tests {
         assert!(batch.close());
         batch.answer(Err(NodeError::TimeoutLeaderFail));
         assert_eq!(there.try_recv().unwrap(), Err(ProposeFailure::Unknown));
-    }
-
-    #[test]
-    fn forwarded_call_that_does_not_fit_goes_into_the_next_batch() {
-        let now = Instant::now();
-        let mut batch = Batch::new(now);
-        let many: Vec<i64> = (0..1000).collect();
-        let _there = splice(&mut batch, &many);
-        assert!(!batch.is_full());
-        let (more, _waits) = call(&many, now);
-        let more = batch.splice(more).unwrap_err();
-        let mut next = Batch::new(now);
-        assert!(next.splice(more).is_ok());
-        assert!(next.close());
-        assert_eq!(next.commands(), 1000);
     }
 }

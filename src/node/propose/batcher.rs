@@ -1,113 +1,164 @@
-//! The worker's end of the command queue: forms batches and sends them to the leader.
+//! The task that takes batches from the scheduler, whenever there is room in flight, and sends them to the leader.
 
 use super::batch::Batch;
-use super::in_flight::InFlight;
-use super::intake::Intake;
+use super::in_flight::{Flight, InFlight, Path, Slot};
 use super::router::Router;
+use super::scheduler::{Opening, Scheduler};
 use crate::availability::AvailabilityWatch;
-use quorate_raft::{LeaderWatch, Links};
+use crate::replica::Replica;
+use parking_lot::Mutex;
+use quorate_raft::{FORWARDS_MAX, ForwardCall, LeaderWatch, Links};
 use std::collections::VecDeque;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
 
-/// How often to poll for a new leader. A member whose disk hangs gets no notification of one.
+/// How often to poll for a new leader, and for its distance. A member whose disk hangs gets no notification of one.
 const LEADER_CHECK: Duration = Duration::from_millis(250);
 /// Maximum number of held batches. Beyond it, commands stay in the queue.
 const HELD_MAX: usize = 16;
+/// The most that is in flight between distant members. This allows 270 MB/s at a round trip of 30 ms.
+const IN_FLIGHT_BYTES: usize = 8 << 20;
 
 pub(crate) struct Batcher {
-    intake: Intake,
+    scheduler: Arc<Mutex<Scheduler>>,
+    /// Gets a signal after one of this member's commands was queued.
+    arrivals: mpsc::Receiver<()>,
+    calls: mpsc::Receiver<ForwardCall>,
+    replica: Arc<Replica>,
     router: Router,
     leaders: LeaderWatch,
     in_flight: InFlight,
     /// What is left of batches whose clients were rejected. These wait their turn, because lease checkpoints rely on a leader
     /// proposing its commands in order.
     held: VecDeque<Batch>,
-    was_last_large: bool,
+    path: Path,
+    path_checked: Instant,
 }
 
 impl Batcher {
-    pub(super) fn new(intake: Intake, availability: Arc<AvailabilityWatch>, links: Links) -> Self {
+    pub(super) fn new(
+        scheduler: Arc<Mutex<Scheduler>>,
+        arrivals: mpsc::Receiver<()>,
+        calls: mpsc::Receiver<ForwardCall>,
+        availability: Arc<AvailabilityWatch>,
+        links: Links,
+    ) -> Self {
         Self {
-            intake,
+            scheduler,
+            arrivals,
+            calls,
+            replica: availability.replica.clone(),
             leaders: availability.replica.leader_watch(),
             router: Router::new(availability, links),
             in_flight: InFlight::default(),
             held: VecDeque::new(),
-            was_last_large: false,
+            path: Path::default(),
+            path_checked: Instant::now(),
         }
     }
 
     /// Runs until every [`super::Proposer`] is dropped.
     pub(crate) async fn run(mut self) {
-        loop {
-            self.in_flight.follow(self.leaders.hint());
-            if !self.in_flight.has_free_slot() {
-                self.wait_for_slot().await;
-                continue;
+        // Forwarded batches don't count here, because other members could keep this one busy forever.
+        while !self.arrivals.is_closed()
+            || self.scheduler.lock().own_commands() + self.held.len() > 0
+        {
+            let now = Instant::now();
+            self.observe(now);
+            match self.in_flight.slot(&self.path, now) {
+                Slot::Free(opening) => match self
+                    .held
+                    .pop_front()
+                    .or_else(|| self.next_batch(opening, now))
+                {
+                    Some(batch) => self.in_flight.begin(
+                        Flight::of(&batch, opening, now),
+                        self.router.clone().propose(batch),
+                    ),
+                    None => self.wait(true, None).await,
+                },
+                Slot::At(time) => self.wait(false, Some(time)).await,
+                Slot::Taken if self.router.is_cut_off() && self.held.len() < HELD_MAX => {
+                    self.reject_clients(now).await;
+                }
+                Slot::Taken => self.wait(false, None).await,
             }
-            let next = match self.held.pop_front() {
-                None => self.intake.next(self.in_flight.leads()).await,
-                held => held,
-            };
-            let Some(batch) = next else {
-                break;
-            };
-            self.was_last_large = batch.is_large();
-            // The wait for a batch can be long, so the leader may have changed.
-            self.in_flight.follow(self.leaders.hint());
-            self.in_flight.begin(self.router.clone().propose(batch));
         }
         // Finish the batches in flight, which can hold commands from other members.
         while !self.in_flight.is_idle() {
-            self.wait_for_event().await;
+            self.wait(false, None).await;
             self.in_flight.follow(self.leaders.hint());
         }
     }
 
-    /// Like [`Self::wait_for_event`], but small commands needn't wait behind the large batches that are in flight.
-    async fn let_small_ones_pass(&mut self) {
+    fn observe(&mut self, now: Instant) {
+        self.in_flight.follow(self.leaders.hint());
+        if now - self.path_checked >= LEADER_CHECK {
+            self.path_checked = now;
+            self.path.distance = self.replica.consensus.write_distance();
+            self.path.bytes_max = self.replica.memory.budget().buffer(IN_FLIGHT_BYTES);
+            self.replica.pacing.set_distance(self.path.distance);
+        }
+        self.path.busy_limit = self.replica.pacing.batch_limit(self.in_flight.leads());
+        self.path.is_in_doubt = self.router.is_cut_off() || !self.held.is_empty();
+    }
+
+    fn next_batch(&mut self, opening: Opening, now: Instant) -> Option<Batch> {
+        // The batch answers this signal.
+        self.arrivals.try_recv().ok();
+        while self.takes_calls()
+            && let Ok(call) = self.calls.try_recv()
+        {
+            self.receive(call);
+        }
+        self.scheduler.lock().next_batch(opening, now)
+    }
+
+    fn takes_calls(&self) -> bool {
+        self.scheduler.lock().forwarded_batches() < FORWARDS_MAX
+    }
+
+    fn receive(&self, call: ForwardCall) {
+        if call.has_delayed_client {
+            self.replica.pacing.report_delayed_client();
+        }
+        self.scheduler.lock().receive(call);
+    }
+
+    /// A member that is cut off keeps rejecting the commands in its queue. Otherwise they would time out behind batches
+    /// that are stuck on a dead link.
+    async fn reject_clients(&mut self, now: Instant) {
+        let Some(mut batch) = self.next_batch(Opening::default(), now) else {
+            return self.wait(true, None).await;
+        };
+        batch.reject_clients();
+        if batch.is_awaited() {
+            self.held.push_back(batch);
+        }
+    }
+
+    /// Waits until a batch completes or leadership may have changed. Can also wait for a new write, or for a time.
+    async fn wait(&mut self, for_writes: bool, until: Option<Instant>) {
+        let is_idle = for_writes && self.in_flight.is_idle();
+        // A closed channel is always ready, which would make the loop spin while its last commands wait.
+        let for_own = is_idle || (for_writes && !self.arrivals.is_closed());
+        let for_calls = for_writes && self.takes_calls();
+        let timer = async {
+            match until {
+                Some(time) => sleep_until(time).await,
+                None => pending().await,
+            }
+        };
         tokio::select! {
-            // A member that has just become the leader must propose its commands in order.
             biased;
             () = self.in_flight.next_completion() => {}
-            () = self.leaders.changed(LEADER_CHECK) => {}
-            Some(batch) = self.intake.next_small() => self.in_flight.overtake(self.router.clone().propose(batch)),
-        }
-    }
-
-    /// Like [`Self::wait_for_event`], but a member that is cut off keeps rejecting the commands in its queue. Otherwise they
-    /// would time out behind batches that are stuck on a dead link.
-    async fn wait_for_slot(&mut self) {
-        if self.was_last_large
-            && self.in_flight.can_overtake()
-            && self.held.is_empty()
-            && !self.router.is_cut_off()
-        {
-            return self.let_small_ones_pass().await;
-        }
-        if !self.router.is_cut_off() || self.held.len() >= HELD_MAX {
-            return self.wait_for_event().await;
-        }
-        tokio::select! {
-            () = self.in_flight.next_completion() => {}
-            () = self.leaders.changed(LEADER_CHECK) => {}
-            Some(mut batch) = self.intake.next(false) => {
-                if self.router.is_cut_off() {
-                    batch.reject_clients();
-                }
-                if batch.is_awaited() {
-                    self.held.push_back(batch);
-                }
-            }
-        }
-    }
-
-    /// Waits until a batch completes or leadership may have changed.
-    async fn wait_for_event(&mut self) {
-        tokio::select! {
-            () = self.in_flight.next_completion() => {}
-            () = self.leaders.changed(LEADER_CHECK) => {}
+            _ = self.arrivals.recv(), if for_own => {}
+            Some(call) = self.calls.recv(), if for_calls => self.receive(call),
+            () = timer => {}
+            () = self.leaders.changed(LEADER_CHECK), if !is_idle => {}
         }
     }
 }

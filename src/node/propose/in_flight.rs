@@ -1,28 +1,88 @@
-//! Limits the number of batches in flight.
+//! Decides when the next batch can be sent.
+//!
+//! Between near members, a leader has one entry in flight, because larger entries cost less CPU time per write. Between
+//! distant members, a write would then wait half a round trip for its turn. So more batches are sent, evenly spaced.
 
+use super::batch::Batch;
+use super::scheduler::Opening;
 use quorate_raft::LeaderHint;
+use std::collections::BTreeMap;
 use std::future::{Future, pending};
+use std::time::Duration;
 use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
 
 /// Maximum number of batches in flight from a follower to the leader. More than one is allowed because commands that
 /// wait behind an unanswered batch miss the leader's next entry. With 64 callers, an entry holds 21 commands at a limit
 /// of one, and 27 at a limit of four (`docs/decisions.md`).
 const FORWARDS_AT_ONCE: usize = 4;
-const OVERTAKERS_MAX: usize = 2;
+/// The number of small batches that a follower can send past large ones.
+const OVERTAKERS_MAX: usize = 4;
+/// Members count as distant from this round trip on.
+const DISTANT: Duration = Duration::from_millis(3);
+/// Each millisecond of distance allows one more batch in flight, up to these numbers. Followers get fewer, because they
+/// all share the leader's [`quorate_raft::FORWARDS_MAX`].
+const EXTRA_ENTRIES_MAX: u32 = 32;
+const EXTRA_FORWARDS_MAX: u32 = 16;
 /// Maximum number of batches that can wait for former leaders before new batches are held back.
-const FORMER_LEADER_BATCHES_MAX: usize = 16;
+const FORMER_LEADER_BATCHES_MAX: usize = 16 + EXTRA_ENTRIES_MAX as usize;
+
+/// What is known about the way from this member to a quorum.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Path {
+    /// How long a write travels on the network.
+    pub(super) distance: Duration,
+    /// With this many bytes in flight, distance allows only small batches.
+    pub(super) bytes_max: usize,
+    /// See [`crate::pacing::Pacing::batch_limit`].
+    pub(super) busy_limit: Option<usize>,
+    /// The member is cut off, or has just been. It sends few batches, since queued commands can be rejected safely.
+    pub(super) is_in_doubt: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Slot {
+    Free(Opening),
+    /// A slot opens at this time.
+    At(Instant),
+    /// A batch must complete first.
+    Taken,
+}
+
+/// One batch in flight.
+pub(super) struct Flight {
+    begun: Instant,
+    bytes: usize,
+    busy_cost: usize,
+    has_internal: bool,
+    is_large: bool,
+    /// An overtaker takes no regular slot, so that small batches can't keep large ones waiting.
+    overtakes: bool,
+}
+
+impl Flight {
+    pub(super) fn of(batch: &Batch, opening: Opening, now: Instant) -> Self {
+        Self {
+            begun: now,
+            bytes: batch.bytes(),
+            busy_cost: batch.busy_cost,
+            has_internal: batch.has_internal,
+            is_large: batch.is_large(),
+            overtakes: opening.is_small,
+        }
+    }
+}
 
 /// Counts batches per leader. A former leader responds if it transferred leadership, but never if it was cut off.
 /// Either way, its batches keep waiting and don't count against the limit for the new leader.
 pub(super) struct InFlight {
     /// The last known leader.
     leader: LeaderHint,
-    /// The number of leader changes so far.
-    era: u64,
-    /// The tasks of all batches. Each returns the era in which it began, unless it is an overtaker.
-    batches: JoinSet<Option<u64>>,
-    overtakers: usize,
-    in_current_era: usize,
+    /// The tasks of all batches. Each returns the number of its batch.
+    batches: JoinSet<u64>,
+    /// The batches for the last known leader, by number.
+    current: BTreeMap<u64, Flight>,
+    last_number: u64,
     /// Whether this member has just lost leadership, and none of its batches has completed since. Its link may be the
     /// reason. Then every batch behind a lost one would be lost too, whereas queued commands can be rejected safely.
     is_probing: bool,
@@ -32,23 +92,21 @@ impl Default for InFlight {
     fn default() -> Self {
         Self {
             leader: LeaderHint::Unknown,
-            era: 0,
             batches: JoinSet::new(),
-            in_current_era: 0,
-            overtakers: 0,
+            current: BTreeMap::new(),
+            last_number: 0,
             is_probing: false,
         }
     }
 }
 
 impl InFlight {
-    /// Starts a new era if the leader has changed. An unknown leader is not a change, because the same one may return.
+    /// Notices a change of leader. An unknown leader is not a change, because the same one may return.
     pub(super) fn follow(&mut self, leader: LeaderHint) {
         if leader != self.leader && leader != LeaderHint::Unknown {
             self.is_probing = self.leader == LeaderHint::Me;
             self.leader = leader;
-            self.era += 1;
-            self.in_current_era = 0;
+            self.current.clear();
         }
     }
 
@@ -56,66 +114,100 @@ impl InFlight {
         self.leader == LeaderHint::Me
     }
 
-    /// Whether another batch can be sent.
-    pub(super) fn has_free_slot(&mut self) -> bool {
+    pub(super) fn slot(&mut self, path: &Path, now: Instant) -> Slot {
         while let Some(done) = self.batches.try_join_next() {
-            self.count(done);
+            self.complete(done);
         }
-        let slots = match self.leader {
-            LeaderHint::Me | LeaderHint::Unknown => 1,
-            LeaderHint::Other(..) if self.is_probing => 1,
-            LeaderHint::Other(..) => FORWARDS_AT_ONCE,
+        let (regular, overtakers, extra_max) = match self.leader {
+            LeaderHint::Me => (1, 0, EXTRA_ENTRIES_MAX),
+            LeaderHint::Other(..) if !self.is_probing => {
+                (FORWARDS_AT_ONCE, OVERTAKERS_MAX, EXTRA_FORWARDS_MAX)
+            }
+            LeaderHint::Other(..) | LeaderHint::Unknown => (1, 0, 0),
         };
-        let for_former_leaders = self.batches.len() - self.in_current_era - self.overtakers;
-        self.in_current_era < slots && for_former_leaders <= FORMER_LEADER_BATCHES_MAX
+        let count = self.current.len();
+        // A leader's batches can change places if one is tried again, so only one at a time has internal commands.
+        let skips_internal = self.leads() && self.sum(|it| it.has_internal.into()) > 0;
+        if self.batches.len() - count > FORMER_LEADER_BATCHES_MAX
+            || (path.is_in_doubt && count >= regular)
+        {
+            return Slot::Taken;
+        }
+        let free = |is_small, busy_limit| {
+            Slot::Free(Opening {
+                is_small,
+                skips_internal,
+                busy_limit,
+            })
+        };
+        let overtaking = self.sum(|it| it.overtakes.into());
+        if count - overtaking < regular {
+            return free(false, path.busy_limit);
+        }
+        let extra =
+            u32::try_from(path.distance.as_millis()).map_or(extra_max, |it| it.min(extra_max));
+        if path.distance >= DISTANT
+            && count < regular + extra as usize
+            && let Some((_, last)) = self.current.last_key_value()
+        {
+            // Without the spacing, a burst would take all slots at once, and the next write would wait a round trip.
+            let due = last.begun + path.distance / extra;
+            // A paced flood gets no more in flight than it would have in the regular slots.
+            let left = |limit: usize| {
+                limit.min(
+                    limit
+                        .saturating_mul(regular)
+                        .saturating_sub(self.sum(|it| it.busy_cost)),
+                )
+            };
+            return match now < due {
+                true => Slot::At(due),
+                false => free(
+                    self.sum(|it| it.bytes) >= path.bytes_max,
+                    path.busy_limit.map(left),
+                ),
+            };
+        }
+        match overtaking < overtakers && self.sum(|it| it.is_large.into()) > 0 {
+            true => free(true, None),
+            false => Slot::Taken,
+        }
     }
 
-    /// Whether a small batch can be sent although all slots are taken.
-    pub(super) fn can_overtake(&self) -> bool {
-        matches!(self.leader, LeaderHint::Other(..))
-            && !self.is_probing
-            && self.overtakers < OVERTAKERS_MAX
+    fn sum(&self, size: fn(&Flight) -> usize) -> usize {
+        self.current.values().map(size).sum()
     }
 
     /// Whether no batch is in flight to the current leader.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_current_era == 0
+        self.current.is_empty()
     }
 
-    pub(super) fn begin(&mut self, carried: impl Future<Output = ()> + Send + 'static) {
-        let era = self.era;
-        self.in_current_era += 1;
+    pub(super) fn begin(
+        &mut self,
+        flight: Flight,
+        carried: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.last_number += 1;
+        let number = self.last_number;
+        self.current.insert(number, flight);
         self.batches.spawn(async move {
             carried.await;
-            Some(era)
-        });
-    }
-
-    /// Takes no regular slot, so that small batches can't keep large ones waiting.
-    pub(super) fn overtake(&mut self, carried: impl Future<Output = ()> + Send + 'static) {
-        self.overtakers += 1;
-        self.batches.spawn(async move {
-            carried.await;
-            None
+            number
         });
     }
 
     /// Waits until a batch completes. Never returns if none is in flight.
     pub(super) async fn next_completion(&mut self) {
         match self.batches.join_next().await {
-            Some(done) => self.count(done),
+            Some(done) => self.complete(done),
             None => pending().await,
         }
     }
 
-    fn count(&mut self, done: Result<Option<u64>, JoinError>) {
+    fn complete(&mut self, done: Result<u64, JoinError>) {
         match done {
-            Ok(None) => self.overtakers -= 1,
-            Ok(Some(era)) if era == self.era => {
-                self.in_current_era -= 1;
-                self.is_probing = false;
-            }
-            Ok(_) => {}
+            Ok(number) => self.is_probing &= self.current.remove(&number).is_none(),
             // Batch tasks are never aborted, so this one panicked.
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }
@@ -133,11 +225,83 @@ mod tests {
         LeaderHint::Other(node, MemberNode::default())
     }
 
+    impl InFlight {
+        fn has_free_slot(&mut self) -> bool {
+            self.slot(&Path::default(), Instant::now()) != Slot::Taken
+        }
+    }
+
+    const MILLISECOND: Duration = Duration::from_millis(1);
+    const FAR: Path = Path {
+        distance: Duration::from_millis(30),
+        bytes_max: 1000,
+        busy_limit: None,
+        is_in_doubt: false,
+    };
+
+    fn flight(now: Instant) -> Flight {
+        Flight::of(&Batch::new(now), Opening::default(), now)
+    }
+
+    #[tokio::test]
+    async fn distant_leader_spreads_its_entries_over_one_round_trip() {
+        let (mut in_flight, mut now) = (InFlight::default(), Instant::now());
+        in_flight.follow(LeaderHint::Me);
+        in_flight.begin(flight(now), pending());
+        assert_eq!(
+            in_flight.slot(
+                &Path {
+                    is_in_doubt: true,
+                    ..FAR
+                },
+                now
+            ),
+            Slot::Taken
+        );
+        for _ in 0..30 {
+            assert_eq!(in_flight.slot(&FAR, now), Slot::At(now + MILLISECOND));
+            now += MILLISECOND;
+            assert_eq!(in_flight.slot(&FAR, now), Slot::Free(Opening::default()));
+            in_flight.begin(flight(now), pending());
+        }
+        assert_eq!(in_flight.slot(&FAR, now), Slot::Taken);
+        in_flight.follow(other(2));
+        assert!(
+            in_flight.has_free_slot(),
+            "the lost entries must not block the next leader's"
+        );
+    }
+
+    #[tokio::test]
+    async fn extra_entries_share_the_limits_and_keep_internal_commands_in_order() {
+        let (mut in_flight, now) = (InFlight::default(), Instant::now());
+        in_flight.follow(LeaderHint::Me);
+        in_flight.begin(
+            Flight {
+                bytes: 1000,
+                busy_cost: 70,
+                has_internal: true,
+                ..flight(now)
+            },
+            pending(),
+        );
+        let path = Path {
+            busy_limit: Some(100),
+            ..FAR
+        };
+        let rest = Opening {
+            is_small: true,
+            skips_internal: true,
+            busy_limit: Some(30),
+        };
+        assert_eq!(in_flight.slot(&path, now + MILLISECOND), Slot::Free(rest));
+    }
+
     /// Starts a batch that completes when the returned sender is used or dropped.
     fn begin(in_flight: &mut InFlight) -> oneshot::Sender<()> {
         assert!(in_flight.has_free_slot());
         let (answer, answered) = oneshot::channel();
-        in_flight.begin(async { drop(answered.await) });
+        in_flight.begin(flight(Instant::now()), async { drop(answered.await) });
         answer
     }
 
@@ -191,7 +355,7 @@ mod tests {
         loop {
             eras += 1;
             in_flight.follow(other(eras));
-            // Losing the leader starts no new era, because the same leader may return.
+            // Losing the leader frees no slot, because the same leader may return.
             in_flight.follow(LeaderHint::Unknown);
             let more = fill(&mut in_flight);
             if more.is_empty() {

@@ -1,4 +1,4 @@
-//! The write path. All queued commands become one log entry, and the leader normally has one entry in flight.
+//! The write path. All queued commands become one log entry, and a leader near its followers has one entry in flight.
 //!
 //! ```text
 //! Writes::propose ───queue──> batcher ──one batch──> consensus (this member leads)
@@ -24,20 +24,19 @@
 //! | [`api`] | [`Writes`] |
 //! | [`alarms`] | alarms and the quota: what they refuse, and how an alarm is raised |
 //! | [`proposer`] [`command_size`] | the callers' end of the queue; the size of a queued command |
-//! | [`backlog`] | whose command goes next, and whose is rejected |
-//! | [`batcher`] [`intake`] [`batch`] | forming batches from the queues |
+//! | [`scheduler`] | whose command goes next, and whose is rejected |
+//! | [`batcher`] [`batch`] | the task that forms batches; one batch and its callers |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
 
 mod alarms;
 mod api;
-mod backlog;
 mod batch;
 mod batcher;
 mod command_size;
 mod in_flight;
-mod intake;
 mod proposer;
 mod router;
+mod scheduler;
 
 pub use api::Writes;
 pub(super) use proposer::Proposer;

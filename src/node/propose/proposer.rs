@@ -1,13 +1,12 @@
 //! The callers' end of the command queue.
 
-use super::backlog::{BYTES_MAX, Backlog, COMMANDS_MAX, Proposal};
 use super::batch::IfCutOff;
 use super::batcher::Batcher;
 use super::command_size::command_bytes;
-use super::intake::Intake;
+use super::scheduler::{BYTES_MAX, COMMANDS_MAX, Proposal, Scheduler};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
-use crate::pacing::Pacing;
+use crate::pacing::{Pacing, Sender};
 use parking_lot::Mutex;
 use quorate_base::fair_queue::flow;
 use quorate_base::memory::Memory;
@@ -20,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 #[derive(Clone)]
 pub(crate) struct Proposer {
     /// The batcher owns it, so that the callers hear when that stops.
-    backlog: Weak<Mutex<Backlog>>,
+    scheduler: Weak<Mutex<Scheduler>>,
     arrived: mpsc::Sender<()>,
     memory: Arc<Memory>,
     pacing: Arc<Pacing>,
@@ -36,30 +35,34 @@ impl Proposer {
     ) -> (Self, Batcher) {
         let (forward, forwarded) = mpsc::channel(FORWARDS_MAX);
         peers.set_forward_calls(forward);
-        let (backlog, (arrived, arrivals)) = (Arc::default(), mpsc::channel(1));
+        let (scheduler, (arrived, arrivals)) = (Arc::default(), mpsc::channel(1));
         let proposer = Self {
-            backlog: Arc::downgrade(&backlog),
+            scheduler: Arc::downgrade(&scheduler),
             arrived,
             memory: availability.replica.memory.clone(),
             pacing: availability.replica.pacing.clone(),
         };
-        let intake = Intake::new(backlog, arrivals, forwarded, proposer.pacing.clone());
-        (proposer, Batcher::new(intake, availability, links))
+        (
+            proposer,
+            Batcher::new(scheduler, arrivals, forwarded, availability, links),
+        )
     }
 
     /// The number of queued commands, and the limit without the slots for urgent ones.
     pub(crate) fn waiting(&self) -> (usize, usize) {
         (
-            self.backlog.upgrade().map_or(0, |it| it.lock().len()),
+            self.scheduler
+                .upgrade()
+                .map_or(0, |it| it.lock().own_commands()),
             COMMANDS_MAX,
         )
     }
 
-    /// The total size of the clients' queued commands.
+    /// The total size of this member's queued commands.
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.backlog
+        self.scheduler
             .upgrade()
-            .map_or(0, |it| it.lock().clients.cost())
+            .map_or(0, |it| it.lock().own_bytes())
     }
 
     /// Queues one command and waits for its reply.
@@ -83,19 +86,18 @@ impl Proposer {
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
         let flow = flow(caller.name().unwrap_or(""), remote);
-        let pending = (!remote.is_empty()).then(|| self.pacing.begin_write(flow[2], bytes));
-        let is_busy = pending.as_ref().is_some_and(|it| it.is_busy);
+        let mut pending = (!remote.is_empty()).then(|| self.pacing.begin_write(flow[2], bytes));
         let proposal = Proposal {
             caller,
             command,
             bytes,
-            busy_cost: if is_busy { bytes } else { 0 },
+            sender: pending.as_ref().map_or(Sender::Quiet, |it| it.sender),
             deadline,
             if_cut_off,
             reply,
         };
         let bytes_max = self.memory.budget().proposals(BYTES_MAX);
-        self.backlog
+        self.scheduler
             .upgrade()
             .ok_or(NodeError::Stopped)?
             .lock()
@@ -103,6 +105,9 @@ impl Proposer {
         // This fails if the batcher has yet to see an earlier signal.
         self.arrived.try_send(()).ok();
         let outcome = timeout_at(deadline, outcome).await?;
+        if let Some(pending) = &mut pending {
+            pending.is_answered = matches!(outcome, Ok(Ok(_) | Err(NodeError::TooManyRequests)));
+        }
         outcome.unwrap_or(Err(NodeError::Stopped))
     }
 }

@@ -247,8 +247,6 @@ impl Router {
         };
         *self.blocked.lock() = None;
         let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
-        self.pacing()
-            .set_round_trip(self.links.peers().of(leader).round_trip());
         let outruns_leader = async {
             match receipt {
                 Some(receipt) => receipt.outruns_leader().await,

@@ -33,6 +33,8 @@ const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
 const QUEUED_MAX: usize = 32_768;
 const REMEMBERED_MAX: usize = 4096;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+/// Restarted API servers page through fewer long lists than this at once, on each member.
+const CROWD: usize = 8;
 const REST_MAX: Duration = Duration::from_millis(100);
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -42,6 +44,8 @@ type Kind = (Flow, usize);
 #[derive(Default)]
 struct Queued {
     reads: FairQueue<(Kind, Job)>,
+    /// How many of the reads follow a long list from the same connection.
+    repeated: usize,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
 }
@@ -64,12 +68,20 @@ impl Queued {
             }
             _ => kind.1,
         };
+        self.repeated += usize::from(cost > LIST_COST);
         self.reads.push(&kind.0, cost, (kind, job));
     }
 
-    /// Whether every connection in the queue has several reads there.
+    /// Whether every connection in the queue has several reads there, or a crowd keeps repeating its lists.
     fn has_only_floods(&self) -> bool {
         self.reads.has_several_in_each_flow()
+            || (self.repeated >= CROWD && self.repeated == self.reads.len())
+    }
+
+    fn pop(&mut self) -> Option<(usize, (Kind, Job))> {
+        let (cost, read) = self.reads.pop(usize::MAX)?;
+        self.repeated -= usize::from(cost > LIST_COST);
+        Some((cost, read))
     }
 
     fn charge(&mut self, kind: Kind, paid: usize, cost: usize) {
@@ -164,7 +176,7 @@ fn run_next(
         pacing,
     }: &Shared,
 ) {
-    let Some((paid, (kind, job))) = queued.lock().reads.pop(usize::MAX) else {
+    let Some((paid, (kind, job))) = queued.lock().pop() else {
         return;
     };
     let may_rest = paid >= LIST_COST && pacing.as_ref().is_some_and(|it| it.applies_to(kind.0[2]));
@@ -270,7 +282,7 @@ mod tests {
 
     /// Runs one read, which its client then repeats.
     fn serve(queued: &mut Queued, cost: usize) -> Kind {
-        let (paid, (kind, job)) = queued.reads.pop(usize::MAX).unwrap();
+        let (paid, (kind, job)) = queued.pop().unwrap();
         queued.charge(kind, paid, cost);
         queued.push(kind, job);
         kind

@@ -56,6 +56,23 @@ impl Consensus {
         reports.filter(|(_, report)| report.has_leader).collect()
     }
 
+    /// Estimates how long a write through this member travels on the network: one round trip to the leader, and one to
+    /// the nearest majority. It is zero if either doesn't respond.
+    pub fn write_distance(&self) -> Duration {
+        let status = self.status();
+        let distance = |node| match node == status.id {
+            true => Some(Duration::ZERO),
+            false => self.peers().distance(node),
+        };
+        let mut voters = Vec::from_iter(status.voters.iter().copied().filter_map(distance));
+        voters.sort_unstable();
+        let legs = status
+            .leader
+            .and_then(distance)
+            .zip(voters.get(status.voters.len() / 2));
+        legs.map_or(Duration::ZERO, |(leader, majority)| leader + *majority)
+    }
+
     /// The log write delay of the fastest majority of voters. It is zero if recent delays aren't known for a majority,
     /// so that a partitioned member doesn't wait for an election that can't happen.
     pub(super) fn majority_write_delay(&self, voters: &[NodeId]) -> Duration {

@@ -144,6 +144,13 @@ impl PeerTable {
         self.read(node, PeerState::is_responding)
     }
 
+    /// The shortest recent round trip to a peer; `None` if it isn't responding.
+    pub(crate) fn distance(&self, node: NodeId) -> Option<Duration> {
+        self.read(node, |it, now| {
+            it.is_responding(now).then(|| it.round_trip.distance())
+        })
+    }
+
     /// How long a peer has been connected; `None` if it is not.
     pub fn connected_for(&self, node: NodeId) -> Option<Duration> {
         self.read(node, PeerState::connected_for)

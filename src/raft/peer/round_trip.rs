@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// A delay counts as persistent once this many consecutive samples have shown it.
 const SAMPLES: usize = 4;
+/// On a busy machine most samples include a wait for a processor, but not this many in a row.
+const DISTANCE_SAMPLES: usize = 32;
 /// A single sample counts as no more than this.
 const PEAK_MAX: Duration = Duration::from_secs(1);
 /// Samples expire when the peer has been silent for this long.
@@ -16,7 +18,8 @@ const LIFETIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(super) struct RoundTrip {
-    recent: [Duration; SAMPLES],
+    /// Newest first.
+    recent: [Option<Duration>; DISTANCE_SAMPLES],
     /// The fading peak of recent samples, as of `updated`.
     peak: Duration,
     updated: Option<Instant>,
@@ -26,14 +29,20 @@ impl RoundTrip {
     pub(super) fn record(&mut self, sample: Duration, now: Instant) {
         self.peak = self.faded_peak(now).max(sample.min(PEAK_MAX));
         self.recent.rotate_right(1);
-        self.recent[0] = sample;
+        self.recent[0] = Some(sample);
         self.updated = Some(now);
     }
 
     pub(super) fn estimate(&self, now: Instant) -> Duration {
-        let lasting = self.recent.into_iter().min();
+        let lasting = self.recent.into_iter().take(SAMPLES).min().flatten();
         let lasting = lasting.filter(|_| self.age(now) < LIFETIME);
         self.faded_peak(now).max(lasting.unwrap_or_default())
+    }
+
+    /// The part of the round trip that is spent on the wire, and not in queues. It is zero until that is known.
+    pub(super) fn distance(&self) -> Duration {
+        let shortest = self.recent.into_iter().flatten().min();
+        self.recent[SAMPLES - 1].and(shortest).unwrap_or_default()
     }
 
     fn faded_peak(&self, now: Instant) -> Duration {
