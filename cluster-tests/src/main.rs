@@ -136,6 +136,13 @@ struct BenchArguments {
     /// In the `load` scenario, run only these loads, given as CALL:CLIENTS (for example put:64,get:256).
     #[arg(long, value_delimiter = ',')]
     loads: Vec<String>,
+    /// In the `control-plane` scenario, try only these numbers of nodes, given as [STORE:]NODES (for example
+    /// 4000,quorate:12000).
+    #[arg(long, value_delimiter = ',')]
+    nodes: Vec<bench::scenario::Size>,
+    /// Run each of --nodes for twenty minutes instead of three.
+    #[arg(long, requires = "nodes", conflicts_with = "quick")]
+    full_length: bool,
     /// The directory for the table of results.
     #[arg(long, default_value = "target/bench")]
     dir: PathBuf,
@@ -159,6 +166,8 @@ impl BenchArguments {
             },
             peer_binary: self.peer_bin,
             loads: self.loads,
+            sizes: self.nodes,
+            is_full_length: self.full_length,
             dir: self.dir,
         }
     }

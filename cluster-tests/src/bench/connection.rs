@@ -61,6 +61,10 @@ impl Connection {
             skips_verification: true,
             ..ClientTlsSettings::default()
         };
+        Self::dial_with(settings, address).await
+    }
+
+    pub async fn dial_with(settings: ClientTlsSettings, address: &str) -> Result<Self> {
         let tls = ClientTls::new(settings, Worker::inline());
         let stream = tls
             .over(Env::real().network)

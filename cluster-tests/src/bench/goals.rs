@@ -161,7 +161,7 @@ pub const GOALS: &[Goal] = &[
     goal(27, "Go client, put c=256, rate", ANY, TimesAtLeast(3.0)),
     goal(27, "Go client, get c=256, rate", ANY, TimesAtLeast(3.0)),
     goal(28, "put of 10 kB c=64, rate", ANY, TimesAtLeast(2.5)),
-    goal(29, "Kubernetes mix c=64, rate", ANY, TimesAtLeast(3.0)),
+    goal(29, "control plane, nodes", ANY, TimesAtLeast(3.0)),
     goal(
         30,
         "list of 10 kB, rate",
@@ -191,5 +191,35 @@ pub const GOALS: &[Goal] = &[
         "flood of lists, quiet p99",
         TimesAtMost(1.0),
         AtMost(50.0),
+    ),
+    goal(
+        31,
+        "flood of small puts from 200 connections, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
+    goal(
+        31,
+        "flood of large puts from 200 connections, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
+    goal(
+        31,
+        "flood of lists from 50 connections, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
+    goal(
+        32,
+        "30 ms apart, put c=1, p50",
+        TimesAtMost(1.0),
+        TimesAtMost(1.0),
+    ),
+    goal(
+        32,
+        "30 ms apart, 1000 puts/s, p50",
+        TimesAtMost(1.0),
+        TimesAtMost(1.0),
     ),
 ];

@@ -112,11 +112,13 @@ impl Keys {
 }
 
 /// Retries transient errors, which is safe for these puts. For example, a saturated disk can cause a leader change.
-async fn put_all(kv: &mut KvClient<Connection>, request: TxnRequest) -> Result<()> {
+/// Returns the revision of the puts.
+pub async fn put_all(kv: &mut KvClient<Connection>, request: TxnRequest) -> Result<i64> {
     let begun = Instant::now();
     loop {
-        let Err(status) = kv.txn(request.clone()).await else {
-            return Ok(());
+        let status = match kv.txn(request.clone()).await {
+            Ok(done) => return Ok(done.into_inner().header.unwrap_or_default().revision),
+            Err(status) => status,
         };
         let passes = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
         if !passes || begun.elapsed() > FILL_TIMEOUT {

@@ -10,12 +10,14 @@
 //! | [`scenario`] | the measurements, with one kind of load per file |
 //! | [`setup`] | starts the servers, and measures their CPU time, memory and fsyncs |
 //! | [`connection`] | the client's bare HTTP/2 connection |
+//! | [`certificates`] | mutual TLS for a cluster and its clients |
 //! | [`load`], [`open`] | callers in a closed loop, and at a fixed rate |
 //! | [`empty`] | the third system: a server that responds immediately, as the ceiling |
 //! | [`figures`], [`goals`] | the results and the goals |
 //! | [`report`] | the table |
 //! | [`damage`] | a benchmark of its own, which counts what becomes of damaged members |
 
+mod certificates;
 pub mod connection;
 pub mod damage;
 pub mod empty;
@@ -29,7 +31,7 @@ pub mod setup;
 
 use anyhow::{Context as _, Result, ensure};
 use figures::Collection;
-use scenario::{EtcdCapacity, Scenario};
+use scenario::{EtcdCapacity, Scenario, Size};
 use setup::Setup;
 use std::fmt;
 use std::path::PathBuf;
@@ -67,6 +69,9 @@ pub struct Plan {
     pub peer_binary: Option<PathBuf>,
     /// The closed-loop loads to run, as `call:clients`. Empty means all.
     pub loads: Vec<String>,
+    /// The sizes of control plane to try. Empty means a search for the largest.
+    pub sizes: Vec<Size>,
+    pub is_full_length: bool,
     /// The directory for the report and the temporary data.
     pub dir: PathBuf,
 }
@@ -82,6 +87,8 @@ impl Plan {
             duration: self.duration,
             quick: self.quick,
             loads: self.loads.clone(),
+            sizes: self.sizes.clone(),
+            is_full_length: self.is_full_length,
             etcd_capacity,
             dir: self.dir.clone(),
         }

@@ -184,6 +184,8 @@ mod tests {
     #[test]
     fn report_lists_failures_next_to_results() {
         let plan = Plan {
+            sizes: Vec::new(),
+            is_full_length: false,
             rounds: 1,
             duration: Duration::from_secs(1),
             quick: true,

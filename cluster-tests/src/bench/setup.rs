@@ -1,9 +1,10 @@
 //! Starts a system's servers, and reads their resource use from the kernel.
 
 use super::System;
+use super::certificates;
 use super::connection::Connection;
 use super::load::{Caller, Keys, Outcome, approximate, closed_loop};
-use super::scenario::EtcdCapacity;
+use super::scenario::{EtcdCapacity, Size};
 use crate::cluster::layout::Layout;
 use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster, Spec};
 use crate::cluster::process::{self, Process, own_cpu_time};
@@ -11,6 +12,8 @@ use crate::cluster::program::Program;
 use crate::metrics::metric;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate::tls::ClientTlsSettings;
+use quorate_proto::etcdserverpb::StatusRequest;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,6 +30,9 @@ pub struct Setup {
     pub quick: bool,
     /// The closed-loop loads to run, as `call:clients`. Empty means all.
     pub loads: Vec<String>,
+    /// The sizes of control plane to try. Empty means a search for the largest.
+    pub sizes: Vec<Size>,
+    pub is_full_length: bool,
     pub etcd_capacity: EtcdCapacity,
     pub dir: PathBuf,
 }
@@ -46,29 +52,58 @@ impl Setup {
         flags: &[&str],
         environment: Vec<(String, String)>,
     ) -> Result<Running> {
+        let spec = Spec {
+            environment,
+            ..self.spec(nodes, flags)?
+        };
+        match self.system {
+            System::Quorate | System::Etcd => Running::start(spec).await,
+            System::Empty => empty_handlers(nodes, spec.layout, &spec.dir).await,
+        }
+    }
+
+    /// Like `start`, with mutual TLS on every port.
+    pub async fn start_with_tls(&self, nodes: usize, flags: &[&str]) -> Result<Running> {
+        let mut spec = self.spec(nodes, flags)?;
+        let tls = Some(certificates::issue(&mut spec)?);
+        let mut cluster = Cluster::prepare(spec).await?;
+        cluster.start_with_tls()?;
+        let mut running = Running {
+            servers: Servers::Cluster(Box::new(cluster)),
+            leader: 0,
+            tls,
+        };
+        running.leader = until_ok("a leader", CLUSTER_TIMEOUT, async || {
+            let mut leader = None;
+            for node in running.nodes() {
+                let mut member = running.connect(node).await?.maintenance();
+                let status = member.status(StatusRequest {}).await?.into_inner();
+                ensure!(status.leader != 0, "n{node} has no leader");
+                if status.leader == status.header.unwrap_or_default().member_id {
+                    leader = Some(node);
+                }
+            }
+            leader.context("no member leads")
+        })
+        .await?;
+        Ok(running)
+    }
+
+    /// Describes a new cluster, and erases the data of the last one.
+    pub fn spec(&self, nodes: usize, flags: &[&str]) -> Result<Spec> {
         let dir = self.dir.join("data");
         if dir.exists() {
             std::fs::remove_dir_all(&dir).context("erase old data")?;
         }
-        let layout = Layout::claim()?;
         let program = match self.system {
             System::Quorate => Program::Quorate,
             System::Etcd => Program::Etcd,
-            System::Empty => return empty_handlers(nodes, layout, &dir).await,
+            System::Empty => Program::Other,
         };
-        let spec = Spec {
+        Ok(Spec {
             binary: self.binary.clone(),
             flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
-            environment,
-            ..Spec::new(program, nodes, layout, dir)
-        };
-        let mut cluster = Cluster::start(spec).await?;
-        let all: Vec<usize> = cluster.nodes().collect();
-        cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
-        let leader = cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
-        Ok(Running {
-            servers: Servers::Cluster(Box::new(cluster)),
-            leader,
+            ..Spec::new(program, nodes, Layout::claim()?, dir)
         })
     }
 }
@@ -93,6 +128,7 @@ async fn empty_handlers(nodes: usize, layout: Layout, dir: &Path) -> Result<Runn
     Ok(Running {
         servers: Servers::Empty(handlers),
         leader: 1,
+        tls: None,
     })
 }
 
@@ -109,6 +145,8 @@ pub struct Running {
     servers: Servers,
     /// The leader when the servers were started.
     pub leader: usize,
+    /// What a client needs if the servers require TLS.
+    pub tls: Option<ClientTlsSettings>,
 }
 
 impl Drop for Running {
@@ -126,6 +164,18 @@ impl Drop for Running {
 }
 
 impl Running {
+    pub async fn start(spec: Spec) -> Result<Self> {
+        let mut cluster = Cluster::start(spec).await?;
+        let all: Vec<usize> = cluster.nodes().collect();
+        cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
+        let leader = cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
+        Ok(Self {
+            servers: Servers::Cluster(Box::new(cluster)),
+            leader,
+            tls: None,
+        })
+    }
+
     pub fn cluster(&mut self) -> Result<&mut Cluster> {
         match &mut self.servers {
             Servers::Cluster(cluster) => Ok(cluster),
@@ -161,7 +211,11 @@ impl Running {
     }
 
     pub async fn connect(&self, node: usize) -> Result<Connection> {
-        Connection::dial(&self.address(node)?).await
+        let address = self.address(node)?;
+        match self.tls.clone() {
+            Some(tls) => Connection::dial_with(tls, &address).await,
+            None => Connection::dial(&address).await,
+        }
     }
 
     /// Where a member listens for clients.
@@ -266,6 +320,22 @@ impl Running {
     /// One member's resident memory in megabytes.
     pub fn resident_mb(&mut self, node: usize) -> Result<f64> {
         Ok(approximate(process::resident_bytes(self.process(node)?)?) / 1e6)
+    }
+
+    /// The size of the first leader's data directory. `du` counts hard links once, and prints a total even if files vanish.
+    pub fn disk_bytes(&mut self) -> Result<u64> {
+        let leader = self.leader;
+        let dir = self.cluster()?.data_dir(leader);
+        let output = std::process::Command::new("du")
+            .arg("-sB1")
+            .arg(dir)
+            .output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        text.split('\t')
+            .next()
+            .unwrap_or("")
+            .parse()
+            .context("read the output of du")
     }
 
     /// The total number of log fsyncs on all members. An empty handler has none.

@@ -180,6 +180,18 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts every prepared member with `https` URLs. The cluster's own clients and observers can't reach them.
+    pub fn start_with_tls(&mut self) -> Result<()> {
+        let all: Vec<usize> = self.nodes().collect();
+        for &node in &all {
+            let plain = arguments(&self.spec, node, &all, "new");
+            let secure = plain.iter().map(|it| it.replace("http://", "https://"));
+            self.member(node)?.set_arguments(secure.collect());
+            self.member(node)?.start()?;
+        }
+        Ok(())
+    }
+
     /// Restarts all members with one more flag than they were founded with.
     pub async fn restart_with(&mut self, flag: &str) -> Result<()> {
         if let Some((_, error)) = self.terminate_all(CLUSTER_TIMEOUT).await.pop() {

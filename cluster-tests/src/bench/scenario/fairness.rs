@@ -7,10 +7,22 @@ use crate::bench::setup::Setup;
 use anyhow::Result;
 
 const QUIET: &str = "-retry -callers=3 -connections=3 -interval=20ms";
-const FLOODS: [(&str, &str); 3] = [
+const FLOODS: [(&str, &str); 6] = [
     ("small puts", "-callers=5000"),
     ("large puts", "-callers=200 -value-bytes=200000"),
     ("lists", "-callers=50 -call=list"),
+    (
+        "small puts from 200 connections",
+        "-callers=5000 -connections=200",
+    ),
+    (
+        "large puts from 200 connections",
+        "-callers=200 -value-bytes=200000 -connections=200",
+    ),
+    (
+        "lists from 50 connections",
+        "-callers=50 -call=list -connections=50",
+    ),
 ];
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {

@@ -1,34 +1,15 @@
-//! What Kubernetes' API servers do: guarded updates of 1 to 20 kB, a watcher each, and paged lists.
+//! Row 28 in `bench/goals.rs`: puts of the size of Kubernetes' objects.
 
-use super::watch::{wait_for_events, watch};
-use crate::bench::connection::Connection;
 use crate::bench::figures::{Figures, Unit};
-use crate::bench::load::{Call, Caller, Keys, KvCaller, closed_loop, put_op};
-use crate::bench::setup::{Measured, Setup};
+use crate::bench::load::{Call, Keys, KvCaller, closed_loop};
+use crate::bench::setup::Setup;
 use anyhow::Result;
-use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::response_op::Response;
-use quorate_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use tonic::Status;
 
 pub(super) const OBJECTS: Keys = Keys {
     count: 2_000,
     value_bytes: 10_240,
 };
 const CLIENTS: usize = 64;
-const WATCHERS: usize = 3;
-const PAGE_KEYS: i64 = 500;
-const PAGES: usize = 4;
-/// One update in this many is followed by a list.
-const UPDATES_PER_LIST: u32 = 2_000;
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
@@ -39,126 +20,13 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let connections = servers
         .connections(&servers.leader_first(), CLIENTS)
         .await?;
-    let mut add = |name: &str, it: &Measured| {
-        figures.add(
-            format!("{name}, rate"),
-            Unit::PerSecond,
-            it.outcome.per_second(),
-        );
-        figures.add(
-            format!("{name}, p99"),
-            Unit::Millis,
-            it.outcome.quantile_ms(0.99),
-        );
-        figures.add(format!("{name}, servers"), Unit::Micros, it.servers_us);
-    };
     let writers = KvCaller::many(&connections, Call::Put, OBJECTS, CLIENTS);
     let (writers, _) = closed_loop(writers, Setup::WARM_UP).await?;
-    add(
-        "put of 10 kB c=64",
-        &servers.measured(writers, setup.duration).await?.1,
-    );
-
-    let controllers = Controller::many(&connections, OBJECTS, CLIENTS);
-    let (controllers, _) = closed_loop(controllers, Setup::WARM_UP).await?;
-    let received = Arc::new(AtomicU64::new(0));
-    let _watchers = watch(&connections, WATCHERS, &received).await?;
-    let (_, mix) = servers.measured(controllers, setup.duration).await?;
-    wait_for_events(&received, mix.outcome.latencies_us.len() * WATCHERS as u64).await?;
-    add("Kubernetes mix c=64", &mix);
+    let (_, puts) = servers.measured(writers, setup.duration).await?;
+    let mut add =
+        |what: &str, unit, value| figures.add(format!("put of 10 kB c=64, {what}"), unit, value);
+    add("rate", Unit::PerSecond, puts.outcome.per_second());
+    add("p99", Unit::Millis, puts.outcome.quantile_ms(0.99));
+    add("servers", Unit::Micros, puts.servers_us);
     Ok(figures)
-}
-
-/// Updates its own share of the objects. Each call is one successful update.
-pub(super) struct Controller {
-    kv: KvClient<Connection>,
-    keys: Keys,
-    share: std::ops::Range<u64>,
-    revisions: BTreeMap<u64, i64>,
-    random: StdRng,
-}
-
-impl Controller {
-    pub(super) fn many(connections: &[Connection], keys: Keys, count: usize) -> Vec<Self> {
-        let each = keys.count / count as u64;
-        let numbered = (0..count as u64).zip(connections.iter().cycle());
-        let controllers = numbered.map(|(number, connection)| Self {
-            kv: connection.kv(),
-            keys,
-            share: number * each..(number + 1) * each,
-            revisions: BTreeMap::new(),
-            random: StdRng::seed_from_u64(number),
-        });
-        controllers.collect()
-    }
-
-    /// Returns whether the guard held. Either way, it learns the object's revision.
-    async fn update(&mut self, number: u64, value: Bytes) -> Result<bool, Status> {
-        let (key, known) = (
-            self.keys.key(number),
-            self.revisions.entry(number).or_default(),
-        );
-        let get = RangeRequest {
-            key: key.clone(),
-            ..RangeRequest::default()
-        };
-        let request = TxnRequest {
-            compare: vec![Compare {
-                key: key.clone(),
-                target: CompareTarget::Mod.into(),
-                target_union: Some(TargetUnion::ModRevision(*known)),
-                ..Compare::default()
-            }],
-            success: vec![put_op(key, value)],
-            failure: vec![RequestOp {
-                request: Some(Request::RequestRange(get)),
-            }],
-        };
-        let mut response = self.kv.txn(request).await?.into_inner();
-        *known = match response.responses.pop().and_then(|it| it.response) {
-            Some(Response::ResponseRange(range)) => {
-                range.kvs.first().map_or(0, |kv| kv.mod_revision)
-            }
-            _ => response.header.unwrap_or_default().revision,
-        };
-        Ok(response.succeeded)
-    }
-
-    async fn list(&mut self) -> Result<(), Status> {
-        let mut request = RangeRequest {
-            key: "bench/".into(),
-            range_end: "bench0".into(),
-            limit: PAGE_KEYS,
-            ..RangeRequest::default()
-        };
-        for _ in 0..PAGES {
-            let page = self.kv.range(request.clone()).await?.into_inner();
-            let last = page
-                .kvs
-                .last()
-                .ok_or_else(|| Status::data_loss("a page is empty"))?;
-            request.key = [&last.key[..], &[0]].concat().into();
-            if request.revision == 0 {
-                request.revision = page.header.unwrap_or_default().revision;
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Caller for Controller {
-    async fn call(&mut self) -> Result<(), Status> {
-        let number = self.random.random_range(self.share.clone());
-        let value_bytes = self.random.random_range(1_000..=20_000);
-        let value = Keys {
-            value_bytes,
-            ..self.keys
-        }
-        .value(&mut self.random);
-        while !self.update(number, value.clone()).await? {}
-        if self.random.random_ratio(1, UPDATES_PER_LIST) {
-            self.list().await?;
-        }
-        Ok(())
-    }
 }

@@ -1,8 +1,11 @@
 //! The scenarios, with one kind of load per file. The numbers are rows in `goals.rs`.
 
 mod archive;
+mod control_plane;
+mod controller;
 mod cores;
 mod crowd;
+mod distance;
 mod failover;
 mod fairness;
 mod go_client;
@@ -25,6 +28,7 @@ mod steady;
 mod upkeep;
 mod watch;
 
+pub use control_plane::Size;
 pub use latency::EtcdCapacity;
 
 use super::System;
@@ -70,12 +74,16 @@ pub enum Scenario {
     Archive,
     /// The overhead of scrubbing, and a repair of 2 GB (rows 25 and 26).
     Repair,
-    /// Puts of 10 kB, and a mix of guarded updates, watchers and paged lists (rows 28 and 29).
+    /// Puts of 10 kB (row 28).
     Kubernetes,
+    /// The largest Kubernetes cluster that the store carries (row 29). Runs only if it is named.
+    ControlPlane,
     /// Lists and old watches of 5 to 100 kB (row 30).
     LargeReads,
     /// A quiet client beside a flood (row 31).
     Fairness,
+    /// Puts at the leader of members that are 30 ms apart (row 32).
+    Distance,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
     Crowd,
     /// A million keys or 125 MB changed by one call, on members with 256 MiB. Runs only if it is named.
@@ -92,7 +100,7 @@ impl fmt::Display for Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Load,
         Self::GoClient,
         Self::Latency,
@@ -112,6 +120,7 @@ impl Scenario {
         Self::Kubernetes,
         Self::LargeReads,
         Self::Fairness,
+        Self::Distance,
     ];
     /// The scenarios that fit in three minutes.
     pub const QUICK: [Self; 4] = [Self::Load, Self::Watch, Self::Lease, Self::Failover];
@@ -120,7 +129,7 @@ impl Scenario {
     pub fn runs_once(self) -> bool {
         matches!(
             self,
-            Self::Join | Self::Repair | Self::Growth | Self::Sizing
+            Self::Join | Self::Repair | Self::Growth | Self::Sizing | Self::ControlPlane
         )
     }
 
@@ -163,6 +172,8 @@ impl Scenario {
             Self::Secured => secured::measure(setup).await,
             Self::Pages => pages::measure(setup).await,
             Self::Kubernetes => kubernetes::measure(setup).await,
+            Self::ControlPlane => Box::pin(control_plane::measure(setup)).await,
+            Self::Distance => distance::measure(setup).await,
             Self::Crowd => crowd::measure(setup).await,
             Self::HugeChanges => huge_changes::measure(setup).await,
             Self::Sizing => sizing::measure(setup).await,

@@ -1,8 +1,9 @@
-//! The sizing table in docs/operations.md. Each row loads objects of 10 kB, and replaces a member under the
-//! [Kubernetes mix](super::kubernetes). The last row needs about 35 GB of disk, and `--quick` skips it.
+//! The sizing table in docs/operations.md. Each row loads objects of 10 kB, and replaces a member beside
+//! [updates and lists](super::controller). The last row needs about 35 GB of disk, and `--quick` skips it.
 
+use super::controller::Controller;
 use super::join::join;
-use super::kubernetes::{Controller, OBJECTS};
+use super::kubernetes::OBJECTS;
 use super::limited;
 use super::watch::watch;
 use crate::bench::figures::{Figures, Unit};
@@ -42,7 +43,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             servers
                 .fill(keys, keys.count - OBJECTS_PER_GIGABYTE)
                 .await?;
-            disk = disk.max(disk_bytes(&mut servers)?);
+            disk = disk.max(servers.disk_bytes()?);
             compact(&servers).await?;
         }
         let (kept, begun) = (servers.leader_first(), Instant::now());
@@ -72,7 +73,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         add(
             "disk",
             Unit::Megabytes,
-            approximate(disk.max(disk_bytes(&mut servers)?)) / 1e6,
+            approximate(disk.max(servers.disk_bytes()?)) / 1e6,
         );
         add("replacing a member", Unit::Seconds, took.as_secs_f64());
         add("updates", Unit::Times, load.count());
@@ -132,20 +133,4 @@ async fn replace(servers: &mut Running, old: usize, keys: Keys) -> Result<()> {
     let found = servers.connect(new).await?.kv().range(request).await?;
     ensure!(found.into_inner().count == 1, "the new member lacks a key");
     Ok(())
-}
-
-/// The size of the first leader's data directory. `du` counts hard links once, and prints a total even if files vanish.
-fn disk_bytes(servers: &mut Running) -> Result<u64> {
-    let leader = servers.leader;
-    let dir = servers.cluster()?.data_dir(leader);
-    let output = std::process::Command::new("du")
-        .arg("-sB1")
-        .arg(dir)
-        .output()?;
-    let text = String::from_utf8_lossy(&output.stdout);
-    text.split('\t')
-        .next()
-        .unwrap_or("")
-        .parse()
-        .context("read the output of du")
 }

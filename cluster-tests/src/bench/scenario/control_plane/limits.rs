@@ -1,0 +1,104 @@
+//! The latencies of a run, and the limits that each minute must keep. Times count from when a request was due.
+
+use super::requests::Resource;
+use anyhow::{Result, ensure};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// An API server's cache waits this long to become fresh.
+pub(super) const SLOWEST: Duration = Duration::from_secs(3);
+pub(super) const LIST: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Measure {
+    Write,
+    Get,
+    /// From a write to its event.
+    Event,
+}
+
+impl Measure {
+    fn p99_max(self) -> Duration {
+        Duration::from_millis(if self == Self::Event { 250 } else { 100 })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Latencies {
+    minute: BTreeMap<(Measure, Resource), Vec<Duration>>,
+    /// How many requests exceeded the limit for their p99, by the second of the run in which they were due.
+    slow: BTreeMap<u64, u32>,
+    /// The highest p99 of any resource in any judged minute.
+    pub(super) worst: BTreeMap<Measure, Duration>,
+}
+
+impl Latencies {
+    pub(super) fn record(
+        &mut self,
+        measure: Measure,
+        resource: Resource,
+        due: Duration,
+        now: Duration,
+    ) {
+        let took = now.saturating_sub(due);
+        if took > measure.p99_max() {
+            *self.slow.entry(due.as_secs()).or_default() += 1;
+        }
+        self.minute
+            .entry((measure, resource))
+            .or_default()
+            .push(took);
+    }
+
+    /// Judges what was recorded since the last call.
+    pub(super) fn end_minute(&mut self) -> Result<()> {
+        let mut misses = Vec::new();
+        for ((measure, resource), mut times) in std::mem::take(&mut self.minute) {
+            times.sort_unstable();
+            let (p99, slowest) = (times[times.len() * 99 / 100], times[times.len() - 1]);
+            let worst = self.worst.entry(measure).or_default();
+            *worst = p99.max(*worst);
+            if p99 > measure.p99_max() || slowest > SLOWEST {
+                misses.push(format!(
+                    "{measure:?} of {resource:?}: p99 {p99:.0?}, slowest {slowest:.0?}"
+                ));
+            }
+        }
+        let slow = std::mem::take(&mut self.slow);
+        ensure!(
+            misses.is_empty(),
+            "{}; slow requests by second: {slow:?}",
+            misses.join("; ")
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quick_leases_do_not_hide_slow_pods_or_one_long_stall() {
+        let passes = |resource, millis| {
+            let mut all = Latencies::default();
+            (0..1000).for_each(|_| {
+                all.record(
+                    Measure::Write,
+                    Resource::Leases,
+                    Duration::ZERO,
+                    Duration::ZERO,
+                );
+            });
+            all.record(
+                Measure::Write,
+                resource,
+                Duration::ZERO,
+                Duration::from_millis(millis),
+            );
+            all.end_minute().is_ok()
+        };
+        assert!(passes(Resource::Leases, 3000) && passes(Resource::Pods, 100));
+        assert!(!passes(Resource::Leases, 3001) && !passes(Resource::Pods, 101));
+    }
+}
