@@ -91,6 +91,7 @@ part_seeds() {
     "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
     "$LAB" sim --seeds 4..7 --life-story
     "$LAB" sim --seeds 0..2 --accidents
+    "$TARGET/debug/quorate-sim" distance --round-trip-ms 80 --seconds 3
 }
 
 needs_machines() {

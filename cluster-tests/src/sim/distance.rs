@@ -1,23 +1,32 @@
-//! Checks that an idle cluster with high latency between its members keeps its leader.
+//! Checks that an idle cluster with high latency between its members keeps its leader, and that a write then takes one
+//! round trip.
 //!
-//! No client writes, because acknowledged entries would hide lost heartbeats.
+//! No client writes at first, because acknowledged entries would hide lost heartbeats.
 
 use super::channels;
 use super::simulated_cluster::SimulatedCluster;
-use super::world::{Setup, World};
+use super::world::{Setup, World, client_url};
 use crate::cluster::link_state::{LinkState, LinkStates};
 use crate::cluster::members::{ClusterMembers, wait_serving};
+use crate::dial;
 use crate::observe::STATUS_TIMEOUT;
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
+use futures_util::future::try_join_all;
+use quorate_proto::etcdserverpb::PutRequest;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use tonic::transport::Endpoint;
 
 const NODES: [usize; 3] = [1, 2, 3];
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 const JITTER_US: u64 = 4000;
+/// The most that jitter and disks add to a write.
+const WRITE_OVERHEAD: Duration = Duration::from_millis(25);
+const WRITES: u32 = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct Distance {
@@ -67,13 +76,16 @@ impl Distance {
         channels::connect_through(Arc::new(world.network()))?;
         let (sender, mut verdict) = oneshot::channel();
         let watch = watch_leader(world.cluster(), Duration::from_secs(self.seconds));
-        world.set_laboratory(async move { drop(sender.send(watch.await)) });
+        let round_trip = Duration::from_millis(self.round_trip_ms.into());
+        let check = async move { time_writes(watch.await?, round_trip).await };
+        world.set_laboratory(async move { drop(sender.send(check.await)) });
         while !world.tick()? {}
         verdict.try_recv()?
     }
 }
 
-async fn watch_leader(mut cluster: SimulatedCluster, time: Duration) -> Result<()> {
+/// Returns the leader.
+async fn watch_leader(mut cluster: SimulatedCluster, time: Duration) -> Result<usize> {
     wait_serving(&mut cluster, &NODES, BOOTSTRAP_TIMEOUT).await?;
     let observers = NODES.iter().map(|node| cluster.observer(*node));
     let mut observers = observers.collect::<Result<Vec<_>>>()?;
@@ -94,5 +106,38 @@ async fn watch_leader(mut cluster: SimulatedCluster, time: Duration) -> Result<(
             );
         }
     }
+    for (node, observer) in NODES.into_iter().zip(&mut observers) {
+        if observer.observe(false, STATUS_TIMEOUT).await?.member_id == first.leader {
+            return Ok(node);
+        }
+    }
+    bail!("no member is the leader {:x}", first.leader)
+}
+
+/// Starts ten writes per round trip. With one entry in flight, the slowest would take nearly two round trips.
+async fn time_writes(leader: usize, round_trip: Duration) -> Result<()> {
+    let kv = KvClient::new(dial::lazily(&Endpoint::from_shared(client_url(leader))?));
+    let put = async |number| {
+        sleep(round_trip / 10 * number).await;
+        let begun = Instant::now();
+        kv.clone()
+            .put(PutRequest {
+                key: "k".into(),
+                ..PutRequest::default()
+            })
+            .await?;
+        anyhow::Ok(begun.elapsed())
+    };
+    // The first one also connects.
+    put(0).await?;
+    let slowest = try_join_all((0..WRITES).map(put))
+        .await?
+        .into_iter()
+        .max()
+        .unwrap_or_default();
+    ensure!(
+        slowest < round_trip * 9 / 8 + WRITE_OVERHEAD,
+        "a write took {slowest:?}"
+    );
     Ok(())
 }
