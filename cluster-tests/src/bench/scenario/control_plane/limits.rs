@@ -55,7 +55,10 @@ impl Latencies {
         let mut misses = Vec::new();
         for ((measure, resource), mut times) in std::mem::take(&mut self.minute) {
             times.sort_unstable();
-            let (p99, slowest) = (times[times.len() * 99 / 100], times[times.len() - 1]);
+            let (p99, slowest) = (
+                times[(times.len() * 99).div_ceil(100) - 1],
+                times[times.len() - 1],
+            );
             let worst = self.worst.entry(measure).or_default();
             *worst = p99.max(*worst);
             if p99 > measure.p99_max() || slowest > SLOWEST {

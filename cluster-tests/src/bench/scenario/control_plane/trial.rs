@@ -44,10 +44,11 @@ impl Length {
         end: 1200,
         compact_every: 300,
     };
+    /// As at full length, the warm-up includes the first compaction, which has the whole bulk load to go through.
     pub(super) const SEARCH: Self = Self {
-        warm_up: 30,
-        list_at: 46,
-        end: 150,
+        warm_up: 60,
+        list_at: 86,
+        end: 180,
         compact_every: 40,
     };
     pub(super) const QUICK: Self = Self {
