@@ -565,6 +565,7 @@ impl OpenMember {
             .with_slow_apply(self.config.warning_apply_duration);
         let parts = Parts {
             log: self.log.clone(),
+            log_reader: self.env.threads.worker("raft-log-read")?,
             applier,
             committed,
             pins: self.peers.pins.clone(),

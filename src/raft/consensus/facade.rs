@@ -20,6 +20,7 @@ use crate::apply::phase::ApplyPhase;
 use crate::apply::proposals::{Proposals, Receipt};
 use crate::failure::{FirstFailure, Stopped};
 use crate::log::SegmentedLog;
+use crate::peer::append::read_ahead::ReadAhead;
 use crate::peer::identity::Pins;
 use crate::peer::links::Links;
 use crate::peer::meters::PeerTable;
@@ -33,7 +34,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::raft::{AppendEntriesRequest, ClientWriteResult};
 use openraft::{Raft, ServerState};
-use quorate_base::env::Randomness;
+use quorate_base::env::{Randomness, Worker};
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{NodeId, Position};
 use quorate_store::mvcc::feature_level;
@@ -77,6 +78,8 @@ pub type Proposed = Result<AppliedBatch, ProposeFailure>;
 /// The components of a member's consensus. The caller has already opened them.
 pub struct Parts {
     pub log: SegmentedLog,
+    /// Reads old entries for followers that are far behind.
+    pub log_reader: Worker,
     pub applier: Applier,
     /// A position that is known to be committed. The log is replayed up to it without waiting for a leader.
     pub committed: Option<Position>,
@@ -132,16 +135,8 @@ pub(super) struct Inner {
 impl Consensus {
     /// Builds and runs Raft on the current runtime. Returns once Raft reports the stored term, log and members.
     pub async fn start(parts: Parts) -> io::Result<Self> {
-        let Parts {
-            log,
-            applier,
-            committed,
-            pins,
-            links,
-            timers,
-            randomness,
-            snapshot_entries,
-        } = parts;
+        let (log, applier, links, timers) = (parts.log, parts.applier, parts.links, parts.timers);
+        let (pins, committed, randomness) = (parts.pins, parts.committed, parts.randomness);
         let config = openraft_config::of(timers).validate();
         let config = config.map_err(io::Error::other)?;
         let (store, applied, installs) = (applier.store(), applier.applied(), applier.installs());
@@ -157,11 +152,21 @@ impl Consensus {
             applier.snapshots(),
             store.clone(),
             log.clone(),
-            snapshot_entries,
+            parts.snapshot_entries,
         );
         let (resets, progress) = (stream_resets.clone(), applied.clone());
-        let networks =
-            PeerNetworks::new(links.clone(), election.clone(), progress, resets, refresher);
+        let read_ahead = ReadAhead {
+            log: log.clone(),
+            worker: parts.log_reader,
+        };
+        let networks = PeerNetworks::new(
+            links.clone(),
+            election.clone(),
+            progress,
+            resets,
+            refresher,
+            read_ahead,
+        );
         let log_store = LogStore::new(log.clone(), committed, election.clone(), failure.clone());
         let (me, config) = (pins.me().node, Arc::new(config));
         let raft = Raft::new(me, config, networks, log_store, applier);

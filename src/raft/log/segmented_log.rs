@@ -362,6 +362,11 @@ impl SegmentedLog {
         self.read_locked(inner, from, to_exclusive, bytes_max)
     }
 
+    /// Whether this entry is in the log, but not in its cache.
+    pub(crate) fn is_only_on_disk(&self, index: u64) -> bool {
+        matches!(self.shared.inner.lock().index.get(index), Some((_, Err(_))))
+    }
+
     /// Like [`Self::read`], but also works after the log has failed.
     pub(super) fn read_locked(
         &self,

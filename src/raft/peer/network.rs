@@ -7,6 +7,7 @@
 //! * `pre_vote` is a real call. openraft's default implementation grants it without asking.
 
 use super::append::acknowledged::Acknowledged;
+use super::append::read_ahead::ReadAhead;
 use super::links::{Links, PeerLinks};
 use super::meters::PeerMeter;
 use crate::consensus::election::state::ElectionState;
@@ -54,6 +55,7 @@ pub(crate) struct PeerNetwork {
     pub(super) reset: Arc<Notify>,
     pub(super) acknowledged: Acknowledged,
     pub(super) refresher: Refresher,
+    pub(super) read_ahead: ReadAhead,
     /// The next snapshot to send was just built. It isn't refreshed again, however much the log has grown since.
     pub(super) is_snapshot_fresh: bool,
 }

@@ -1,6 +1,7 @@
 //! Creates the [`PeerNetwork`]s that openraft asks for, one per peer and purpose.
 
 use super::append::acknowledged::AcknowledgedByPeer;
+use super::append::read_ahead::ReadAhead;
 use super::links::Links;
 use super::network::PeerNetwork;
 use crate::consensus::election::state::ElectionState;
@@ -37,6 +38,7 @@ pub(crate) struct PeerNetworks {
     resets: StreamResets,
     acknowledged: AcknowledgedByPeer,
     refresher: Refresher,
+    read_ahead: ReadAhead,
 }
 
 impl PeerNetworks {
@@ -46,6 +48,7 @@ impl PeerNetworks {
         applied: watch::Receiver<u64>,
         resets: StreamResets,
         refresher: Refresher,
+        read_ahead: ReadAhead,
     ) -> Self {
         Self {
             links,
@@ -54,6 +57,7 @@ impl PeerNetworks {
             resets,
             acknowledged: AcknowledgedByPeer::default(),
             refresher,
+            read_ahead,
         }
     }
 
@@ -70,6 +74,7 @@ impl PeerNetworks {
             reset: self.resets.signal(target),
             acknowledged: self.acknowledged.of(target),
             refresher: self.refresher.clone(),
+            read_ahead: self.read_ahead.clone(),
             is_snapshot_fresh: false,
         }
     }

@@ -116,7 +116,10 @@ impl PeerNetwork {
             )));
         }
         let (vote, acknowledged) = (first.vote, self.acknowledged.clone());
-        let all = stream::iter([first]).chain(input);
+        let all = self
+            .read_ahead
+            .clone()
+            .of(stream::iter([first]).chain(input));
         // HTTP/2 polls for more requests nine times per entry, mostly finding none, and each poll makes openraft check
         // four channels. `select_all` only polls a stream that has signaled a wakeup.
         let requests = NoticeFilter::new(stream::select_all([all]))
