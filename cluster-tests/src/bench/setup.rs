@@ -272,13 +272,24 @@ impl Running {
         const SECOND: Duration = Duration::from_secs(1);
         const RESTING: Duration = Duration::from_millis(100);
         until_ok("the servers to rest", CLUSTER_TIMEOUT * 10, async || {
-            let before = self.spent()?.servers;
+            let before = self.spent_in_background()?;
             tokio::time::sleep(SECOND).await;
-            let busy = self.spent()?.servers - before;
+            let busy = self.spent_in_background()?.saturating_sub(before);
             ensure!(busy < RESTING, "{busy:?} of CPU time in a second");
             Ok(())
         })
         .await
+    }
+
+    /// The members' CPU time without Quorate's main thread. That thread does no background work, and on a slow virtual
+    /// machine its heartbeats and timers alone would keep three members from counting as idle.
+    fn spent_in_background(&mut self) -> Result<Duration> {
+        let mut spent = self.spent()?.servers;
+        for node in self.nodes() {
+            let main = self.spent_by_thread(node)?.remove("quorate");
+            spent = spent.saturating_sub(main.unwrap_or_default());
+        }
+        Ok(spent)
     }
 
     /// The CPU time that the members and the client have used so far.
