@@ -78,6 +78,9 @@ impl Batcher {
                         Flight::of(&batch, opening, now),
                         self.router.clone().propose(batch),
                     ),
+                    // The urgent writes' callers had left, and the flood may still have a free slot.
+                    None if self.path.has_urgent_beside_flood
+                        && !self.scheduler.lock().has_urgent_beside_flood() => {}
                     None => self.wait(true, None).await,
                 },
                 Slot::At(time) => self.wait(false, Some(time)).await,
@@ -103,6 +106,7 @@ impl Batcher {
             self.replica.pacing.set_distance(self.path.distance);
         }
         self.path.busy_limit = self.replica.pacing.batch_limit(self.in_flight.leads());
+        self.path.has_urgent_beside_flood = self.scheduler.lock().has_urgent_beside_flood();
         self.path.is_in_doubt = self.router.is_cut_off() || !self.held.is_empty();
     }
 

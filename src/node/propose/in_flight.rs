@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// wait behind an unanswered batch miss the leader's next entry. With 64 callers, an entry holds 21 commands at a limit
 /// of one, and 27 at a limit of four (`docs/decisions.md`).
 const FORWARDS_AT_ONCE: usize = 4;
-/// The number of small batches that a follower can send past large ones.
+/// The number of small batches that a follower can send past large ones, or past a flood.
 const OVERTAKERS_MAX: usize = 4;
 /// Members count as distant from this round trip on.
 const DISTANT: Duration = Duration::from_millis(3);
@@ -36,6 +36,8 @@ pub(super) struct Path {
     pub(super) bytes_max: usize,
     /// See [`crate::pacing::Pacing::batch_limit`].
     pub(super) busy_limit: Option<usize>,
+    /// Urgent writes are queued, and so are those of a flood.
+    pub(super) has_urgent_beside_flood: bool,
     /// The member is cut off, or has just been. It sends few batches, since queued commands can be rejected safely.
     pub(super) is_in_doubt: bool,
 }
@@ -141,6 +143,10 @@ impl InFlight {
             })
         };
         let overtaking = self.sum(|it| it.overtakes.into());
+        // The leader paces a forwarded batch as a whole, so an urgent write goes apart from a flood if it can.
+        if path.has_urgent_beside_flood && overtaking < overtakers {
+            return free(true, None);
+        }
         if count - overtaking < regular {
             return free(false, path.busy_limit);
         }
@@ -236,6 +242,7 @@ mod tests {
         distance: Duration::from_millis(30),
         bytes_max: 1000,
         busy_limit: None,
+        has_urgent_beside_flood: false,
         is_in_doubt: false,
     };
 
@@ -295,6 +302,25 @@ mod tests {
             busy_limit: Some(30),
         };
         assert_eq!(in_flight.slot(&path, now + MILLISECOND), Slot::Free(rest));
+    }
+
+    #[tokio::test]
+    async fn follower_sends_urgent_writes_apart_from_a_flood_without_starving_it() {
+        let (mut in_flight, now) = (InFlight::default(), Instant::now());
+        in_flight.follow(other(2));
+        let path = Path {
+            has_urgent_beside_flood: true,
+            ..Path::default()
+        };
+        let small = Opening {
+            is_small: true,
+            ..Opening::default()
+        };
+        for _ in 0..OVERTAKERS_MAX {
+            assert_eq!(in_flight.slot(&path, now), Slot::Free(small));
+            in_flight.begin(Flight::of(&Batch::new(now), small, now), pending());
+        }
+        assert_eq!(in_flight.slot(&path, now), Slot::Free(Opening::default()));
     }
 
     /// Starts a batch that completes when the returned sender is used or dropped.

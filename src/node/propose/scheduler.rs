@@ -148,6 +148,11 @@ impl Scheduler {
         self.queues.iter().map(FairQueue::len).sum::<usize>() - self.own_commands()
     }
 
+    pub(super) fn has_urgent_beside_flood(&self) -> bool {
+        let has = |class: Class| !self.queues[class as usize].is_empty();
+        has(Class::Flood) && URGENT.into_iter().any(has)
+    }
+
     fn own(&self, classes: &[Class], size: Size) -> usize {
         classes
             .iter()
