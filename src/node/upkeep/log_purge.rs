@@ -184,7 +184,10 @@ impl LogPurge {
             Kick::Stuck => stuck,
             Kick::All => laggards(status, target),
         };
-        for node in kicked {
+        // A follower that is receiving a snapshot has no stream of entries.
+        let has_stream =
+            |node: &NodeId| consensus.peers().of(*node).snapshots_sent.in_flight.value() == 0;
+        for node in kicked.into_iter().filter(has_stream) {
             tracing::warn!(
                 peer = format!("{node:x}"),
                 pinned,

@@ -29,7 +29,7 @@ pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
     let Some(most) = frame.of.iter().map(|it| cluster.votes_around(it)).max() else {
         return Some(Finding {
             headline: "This member is joining, and doesn't know the others yet.".to_owned(),
-            evidence: "It has received no data from a leader.".to_owned(),
+            evidence: "It has not yet applied any data from a leader. Copying a large state can take minutes.".to_owned(),
             next: "Run `quorate doctor` on another member.".to_owned(),
             ..cluster.finding(Kind::MemberBehind, Severity::Degraded, &[])
         });
