@@ -9,7 +9,7 @@ const LIMIT_MIN: usize = 16 << 10;
 /// At this limit, even the followers' batches are full.
 const LIMIT_MAX: usize = 8 << 20;
 const TARGET_MIN: Duration = Duration::from_millis(6);
-/// This leaves a flood about half of its throughput, at worst.
+/// This leaves a flood about half of its throughput, before its rests.
 const TARGET_PER_FIXED_TIME: u32 = 2;
 /// The lowest limit grows with the fixed time, so that a slow and uneven disk still carries 4 MB/s.
 const MILLIS_PER_LIMIT_MIN: u128 = 4;
@@ -20,6 +20,9 @@ const PROBE_TIME: Duration = Duration::from_millis(80);
 const PAUSE_PER_PROBE: u32 = 24;
 /// One stall must not leave a wrong measurement in place for long.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// A flood rests for this multiple of the time by which its entry has missed the target.
+const REST_PER_EXCESS: u32 = 2;
+const REST_MAX: Duration = Duration::from_millis(30);
 /// A follower has four batches in flight.
 const BATCHES_PER_ENTRY: usize = 4;
 
@@ -56,6 +59,19 @@ impl EntryLimit {
         self.limit / BATCHES_PER_ENTRY
     }
 
+    fn target(&self) -> Duration {
+        TARGET_MIN.max(self.fixed[0].min(self.fixed[1]) * TARGET_PER_FIXED_TIME)
+    }
+
+    /// How long the flood must wait after an entry. The limit reacts slowly, and can't split a large write. A rest gives
+    /// the followers and the disks time to catch up at once.
+    pub(super) fn rest_after(&self, cost: usize, took: Duration) -> Duration {
+        match cost > self.limit / 2 {
+            true => (took.saturating_sub(self.target()) * REST_PER_EXCESS).min(REST_MAX),
+            false => Duration::ZERO,
+        }
+    }
+
     pub(super) fn measure(&mut self, cost: usize, took: Duration) {
         if self.until_probe.is_zero() {
             return self.probe(took);
@@ -63,8 +79,7 @@ impl EntryLimit {
         self.until_probe = self
             .until_probe
             .saturating_sub(took.min(PAUSE_MAX / PAUSE_PER_PROBE));
-        let fixed = self.fixed[0].min(self.fixed[1]);
-        let target = TARGET_MIN.max(fixed * TARGET_PER_FIXED_TIME);
+        let target = self.target();
         // The steps are small, so that one slow sync changes little.
         if took > target && cost > LIMIT_MIN {
             self.limit -= self.limit / if took > target * 2 { 4 } else { 10 };
@@ -132,6 +147,16 @@ mod tests {
                 );
             }
         }
+    }
+
+    #[test]
+    fn flood_rests_only_after_a_full_entry_that_was_slower_than_the_disk() {
+        let (mut limit, millis) = (EntryLimit::default(), Duration::from_millis);
+        let rests = [(FULL, 6), (FULL, 10), (FULL, 5000), (100, 10)]
+            .map(|(cost, took)| limit.rest_after(cost, millis(took)));
+        assert_eq!(rests, [0, 8, 30, 0].map(millis));
+        flood(&mut limit, 100_000, 20_000);
+        assert_eq!(limit.rest_after(LIMIT_MAX, millis(120)), Duration::ZERO);
     }
 
     #[test]

@@ -27,6 +27,7 @@ struct State {
     /// When a follower last reported a delayed client.
     reported: Option<Instant>,
     entries: EntryLimit,
+    rest_end: Option<Instant>,
     from_leader: Option<usize>,
 }
 
@@ -92,6 +93,7 @@ impl Pacing {
     /// What a flood's commands may cost in this member's next batch.
     pub(crate) fn batch_limit(&self, leads: bool) -> Option<usize> {
         match leads {
+            true if self.rest_end(Instant::now()).is_some() => Some(0),
             true => self.is_needed().then(|| self.0.lock().entries.next()),
             false => {
                 let state = self.0.lock();
@@ -101,11 +103,19 @@ impl Pacing {
         }
     }
 
+    /// The time until which the leader proposes nothing for a flood, if that is after `now`.
+    pub(crate) fn rest_end(&self, now: Instant) -> Option<Instant> {
+        self.0.lock().rest_end.filter(|it| *it > now)
+    }
+
     /// Learns from an entry that the leader has applied. Returns the limit for the followers' batches.
     pub(crate) fn measure_entry(&self, busy_cost: usize, took: Duration) -> Option<usize> {
         self.is_needed().then(|| {
-            let entries = &mut self.0.lock().entries;
+            let State {
+                entries, rest_end, ..
+            } = &mut *self.0.lock();
             if busy_cost > 0 {
+                *rest_end = Some(Instant::now() + entries.rest_after(busy_cost, took));
                 entries.measure(busy_cost, took);
             }
             entries.for_followers()

@@ -81,7 +81,7 @@ impl Batcher {
                     // The urgent writes' callers had left, and the flood may still have a free slot.
                     None if self.path.has_urgent_beside_flood
                         && !self.scheduler.lock().has_urgent_beside_flood() => {}
-                    None => self.wait(true, None).await,
+                    None => self.wait(true, self.replica.pacing.rest_end(now)).await,
                 },
                 Slot::At(time) => self.wait(false, Some(time)).await,
                 Slot::Taken if self.router.is_cut_off() && self.held.len() < HELD_MAX => {
@@ -148,7 +148,7 @@ impl Batcher {
     async fn wait(&mut self, for_writes: bool, until: Option<Instant>) {
         let is_idle = for_writes && self.in_flight.is_idle();
         // A closed channel is always ready, which would make the loop spin while its last commands wait.
-        let for_own = is_idle || (for_writes && !self.arrivals.is_closed());
+        let for_own = (is_idle && until.is_none()) || (for_writes && !self.arrivals.is_closed());
         let for_calls = for_writes && self.takes_calls();
         let timer = async {
             match until {
