@@ -1,10 +1,12 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
 use super::queue::{LIST_COST, ReadQueue, Wait};
+use super::repeats::Repeats;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::disk_budget::DiskBudget;
 use crate::replica::Replica;
+use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Threads, Worker};
 use quorate_base::fair_queue::flow;
@@ -19,6 +21,7 @@ pub struct Reads {
     pub(super) disk_budget: Arc<DiskBudget>,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
+    pub(super) repeats: Mutex<Repeats>,
     /// The thread that reads leases and tokens, which must not wait behind lists.
     pub(crate) own_reader: Worker,
     /// The thread that reads for watchers, so that they and lists don't wait for each other.
@@ -39,6 +42,7 @@ impl Reads {
                 threads.worker("readers")?,
                 availability.replica.pacing.clone(),
             ),
+            repeats: Mutex::default(),
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,
         })

@@ -25,6 +25,8 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const PAGE_COST: usize = QUANTUM / 8;
 /// The estimate for any other read.
 pub(super) const LIST_COST: usize = 2 * QUANTUM;
+/// The estimate for a [repeated](super::repeats) list. It differs only so that the queue can recognize those.
+pub(super) const REPEATED_LIST_COST: usize = LIST_COST + 1;
 /// A turn lasts about a millisecond.
 const COST_PER_MICROSECOND: usize = QUANTUM / 1000;
 /// A client shouldn't pay for a hung disk.
@@ -33,8 +35,8 @@ const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
 const QUEUED_MAX: usize = 32_768;
 const REMEMBERED_MAX: usize = 4096;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
-/// Restarted API servers page through fewer long lists than this at once, on each member.
-const CROWD: usize = 8;
+/// A list that takes less work is no flood, however many clients poll it.
+const LONG_LIST: Duration = Duration::from_millis(4);
 const REST_MAX: Duration = Duration::from_millis(100);
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -44,7 +46,7 @@ type Kind = (Flow, usize);
 #[derive(Default)]
 struct Queued {
     reads: FairQueue<(Kind, Job)>,
-    /// How many of the reads follow a long list from the same connection.
+    /// How many of the reads are repeated lists.
     repeated: usize,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
@@ -68,19 +70,20 @@ impl Queued {
             }
             _ => kind.1,
         };
-        self.repeated += usize::from(cost > LIST_COST);
+        self.repeated += usize::from(kind.1 == REPEATED_LIST_COST);
         self.reads.push(&kind.0, cost, (kind, job));
     }
 
-    /// Whether every connection in the queue has several reads there, or a crowd keeps repeating its lists.
-    fn has_only_floods(&self) -> bool {
+    /// Whether every connection in the queue has several reads there, or only repeated lists wait after a long one. An
+    /// empty queue counts then too, because a flood's lists pile up elsewhere if sending is slower than reading.
+    fn has_only_floods(&self, follows_long_repeat: bool) -> bool {
         self.reads.has_several_in_each_flow()
-            || (self.repeated >= CROWD && self.repeated == self.reads.len())
+            || (follows_long_repeat && self.repeated == self.reads.len())
     }
 
     fn pop(&mut self) -> Option<(usize, (Kind, Job))> {
         let (cost, read) = self.reads.pop(usize::MAX)?;
-        self.repeated -= usize::from(cost > LIST_COST);
+        self.repeated -= usize::from(read.0.1 == REPEATED_LIST_COST);
         Some((cost, read))
     }
 
@@ -190,9 +193,10 @@ fn run_next(
     if let Some(waited) =
         waited_before.and_then(|before| time_waited_for_cpu()?.checked_sub(before))
     {
+        let is_long_repeat = kind.1 == REPEATED_LIST_COST && took >= waited + LONG_LIST;
         arrived.wait_while_for(
             &mut queued.lock(),
-            |it| it.has_only_floods(),
+            |it| it.has_only_floods(is_long_repeat),
             rest_after(took, waited),
         );
     }
@@ -259,11 +263,23 @@ mod tests {
             .map(|(took, waited)| rest_after(millis(took), millis(waited)));
         assert_eq!(rests, [0, 8, 60, 100].map(millis));
         let mut queued = Queued::default();
-        assert!(!queued.has_only_floods());
+        assert!(!queued.has_only_floods(false));
         for (id, rests) in [(1, false), (1, true), (2, false), (2, true)] {
             queued.push(([0, 0, id], LIST_COST), Box::new(|| ()));
-            assert_eq!(queued.has_only_floods(), rests);
+            assert_eq!(queued.has_only_floods(false), rests);
         }
+    }
+
+    #[test]
+    fn rest_after_a_repeated_list_lasts_until_another_read_arrives() {
+        let mut queued = Queued::default();
+        assert!(queued.has_only_floods(true));
+        for (id, cost, rests) in [(1, REPEATED_LIST_COST, true), (2, LIST_COST, false)] {
+            queued.push(([0, 0, id], cost), Box::new(|| ()));
+            assert_eq!(queued.has_only_floods(true), rests);
+        }
+        while queued.pop().is_some() {}
+        assert!(queued.has_only_floods(true));
     }
 
     const QUIET: Kind = ([0, 0, 99], PAGE_COST);

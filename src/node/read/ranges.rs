@@ -1,7 +1,7 @@
 //! Ranges and read-only transactions. Each result comes with the reservation that covers it until it is sent.
 
 use super::api::{Reads, read_error};
-use super::queue::LIST_COST;
+use super::queue::{LIST_COST, REPEATED_LIST_COST};
 use super::read_cost::{estimate, is_short};
 use super::turn::ReadLimits;
 use crate::NodeError;
@@ -10,6 +10,7 @@ use quorate_base::types::{RangeQuery, RangeResult, Revision};
 use quorate_store::mvcc::{RequestError, Store};
 use quorate_store::state_machine::command::Txn;
 use quorate_store::state_machine::{Caller, Reply, read_only_txn, verdict};
+use tokio::time::Instant;
 
 impl Reads {
     /// Reads a range, after a barrier unless it is `serializable`. The result, the returned revision and the
@@ -33,7 +34,12 @@ impl Reads {
             }
         }
         let caller = caller.clone();
-        let cost = estimate(&query);
+        let cost = match estimate(&query) {
+            LIST_COST if self.repeats.lock().count(&query.range, Instant::now()) => {
+                REPEATED_LIST_COST
+            }
+            cost => cost,
+        };
         // Boxed, so that it doesn't enlarge the future of every get.
         Box::pin(self.in_turn(limits, cost, move |store, allowance| {
             read_range(store, &caller, &query, allowance, false)
