@@ -37,7 +37,7 @@ const REMEMBERED_MAX: usize = 4096;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 /// A list that takes less work is no flood, however many clients poll it.
 const LONG_LIST: Duration = Duration::from_millis(4);
-const REST_MAX: Duration = Duration::from_millis(100);
+const REST_MAX: Duration = Duration::from_millis(200);
 
 type Job = Box<dyn FnOnce() + Send>;
 /// A client and an estimate. The estimate keeps a client's pages apart from its lists.
@@ -205,8 +205,8 @@ fn run_next(
 /// How long to rest after a read that `waited` for a processor. With a free one, resting would help nobody. The rest is
 /// limited by the read's own work, so that a busy neighbor can't make lists much slower still.
 fn rest_after(took: Duration, waited: Duration) -> Duration {
-    (waited * 8)
-        .min(took.saturating_sub(waited) * 6)
+    (waited * 16)
+        .min(took.saturating_sub(waited) * 10)
         .min(REST_MAX)
 }
 
@@ -261,7 +261,7 @@ mod tests {
         let millis = Duration::from_millis;
         let rests = [(10, 0), (11, 1), (90, 80), (900, 400)]
             .map(|(took, waited)| rest_after(millis(took), millis(waited)));
-        assert_eq!(rests, [0, 8, 60, 100].map(millis));
+        assert_eq!(rests, [0, 16, 100, 200].map(millis));
         let mut queued = Queued::default();
         assert!(!queued.has_only_floods(false));
         for (id, rests) in [(1, false), (1, true), (2, false), (2, true)] {
