@@ -20,6 +20,11 @@ fn dump() -> Option<Mutex<BufWriter<File>>> {
     Some(Mutex::new(BufWriter::new(file)))
 }
 
+/// Creates the file for the events, if one is asked for. Its path can be relative to the current directory.
+pub fn open_dump() {
+    DUMP.get_or_init(dump);
+}
+
 /// A handle. Clones update the same trace, which needs no lock because a simulation has one thread.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {

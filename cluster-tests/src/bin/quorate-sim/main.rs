@@ -21,6 +21,7 @@ use cluster_tests::sim::process::{self, CANARY, Scratch};
 use cluster_tests::sim::run_seed::simulate;
 use cluster_tests::sim::summary::Summary;
 use cluster_tests::sim::text;
+use cluster_tests::sim::trace;
 use cluster_tests::sim::world::Setup;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -29,6 +30,10 @@ use std::thread;
 /// Members allocate as they do in production, which also saves a twentieth of the time.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Every process has this same name for its own directory. Members store and send paths in their error messages, so different
+/// names would make two runs of a seed differ.
+const ROOT: &str = "/proc/self/cwd";
 
 #[derive(Parser)]
 #[command(name = "quorate-sim", version)]
@@ -99,17 +104,14 @@ fn main() -> Result<ExitCode> {
             seeded(seed, move || play(seed, &run))
         }
         Command::Fairness { seed } => seeded(seed, move || {
-            let files = scratch()?;
-            let outcome = cluster_tests::sim::fairness::simulate(seed, &files.0, shim::set_clock);
-            shim::clock_off();
-            outcome?;
+            in_scratch(|| {
+                cluster_tests::sim::fairness::simulate(seed, ROOT.as_ref(), shim::set_clock)
+            })?;
             println!("no client starved: seed {seed}");
             Ok(ExitCode::SUCCESS)
         }),
         Command::Distance(distance) => seeded(distance.seed, move || {
-            let files = scratch()?;
-            let outcome = distance.simulate(&files.0, shim::set_clock);
-            shim::clock_off();
+            let outcome = in_scratch(|| distance.simulate(ROOT.as_ref(), shim::set_clock));
             outcome.with_context(|| format!("{distance:?}"))?;
             println!("kept its leader: {distance:?}");
             Ok(ExitCode::SUCCESS)
@@ -163,24 +165,27 @@ fn canary() -> Option<String> {
     std::env::var(CANARY).ok().filter(|name| !name.is_empty())
 }
 
-fn scratch() -> Result<Scratch> {
+/// Runs a simulation whose members have their files in [`ROOT`].
+fn in_scratch<T>(simulation: impl FnOnce() -> Result<T>) -> Result<T> {
     let files = Scratch(process::scratch(std::process::id()));
     std::fs::create_dir_all(&files.0).context("a place for the members' files")?;
-    Ok(files)
+    let before = std::env::current_dir()?;
+    trace::open_dump();
+    std::env::set_current_dir(&files.0)?;
+    let outcome = simulation();
+    shim::clock_off();
+    std::env::set_current_dir(before)?;
+    outcome
 }
 
 fn one(seed: u64, run: &Run) -> Result<ExitCode> {
-    let files = scratch()?;
-    let (plan, setup) = run.plan(seed, &files.0)?;
+    let (plan, setup) = run.plan(seed, ROOT.as_ref())?;
     if run.tell {
         for line in text::plan(&plan, &setup) {
             println!("{line}");
         }
     }
-    let outcome = simulate(&plan, setup, shim::set_clock);
-    shim::clock_off();
-    drop(files);
-    let outcome = outcome?;
+    let outcome = in_scratch(|| simulate(&plan, setup, shim::set_clock))?;
     let recording = &outcome.recording;
     let mut findings = judge(recording);
     findings.extend(outcome.archive);
@@ -204,15 +209,12 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
 }
 
 fn one_story(seed: u64, run: &Run) -> Result<ExitCode> {
-    let files = scratch()?;
     let play = if run.args.accidents {
         accidents::play
     } else {
         story::play
     };
-    let played = play(seed, &files.0, shim::set_clock);
-    shim::clock_off();
-    drop(files);
+    let played = in_scratch(|| play(seed, ROOT.as_ref(), shim::set_clock));
     let (mut summary, lines) = played?;
     (summary.asked_seconds, summary.cpu_ms) = (run.seconds, cpu_time_ms());
     if run.tell {

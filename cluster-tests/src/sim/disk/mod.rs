@@ -115,7 +115,7 @@ impl SimDisk {
         if fs::read_dir(root)?.next().is_some() {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
-        let root = root.canonicalize()?;
+        let root = root.to_owned();
         fs::create_dir(root.join(MEMBER))?;
         let name = root.file_name().unwrap_or_default().to_string_lossy();
         let shadow = Shadow::new(&root, &root.with_file_name(format!(".{name}-durable")))?;
@@ -202,7 +202,7 @@ impl SimDisk {
         let watch = inner.watch.lock();
         drop({ watch }.take());
         fs::create_dir_all(next_root)?;
-        let root = next_root.canonicalize()?;
+        let root = next_root.to_owned();
         let memory = inner.memory.take_over();
         let memory = unseen(|| image(&mut self.shadow(), memory, &root))?;
         Ok(Self::boot(Inner {

@@ -29,8 +29,10 @@ thread_local! {
 
 #[derive(Clone)]
 struct Watched {
-    /// The canonical path.
+    /// As the member names it.
     root: PathBuf,
+    /// As the kernel names it.
+    canonical_root: PathBuf,
     shadow: Arc<Mutex<Shadow>>,
     faults: Arc<DiskFaults>,
 }
@@ -46,6 +48,7 @@ impl Watch {
     ) -> Self {
         let watched = Watched {
             root: root.to_owned(),
+            canonical_root: root.canonicalize().unwrap_or_else(|_| root.to_owned()),
             shadow: shadow.clone(),
             faults: faults.clone(),
         };
@@ -144,7 +147,7 @@ fn access(operation: Operation, fd: i32, bytes: u64) -> Result<(), i32> {
 
 impl Watched {
     fn inject(&self, operation: Operation, path: &Path, bytes: u64) -> Result<(), i32> {
-        let inner = path.strip_prefix(&self.root).unwrap_or(path);
+        let inner = path.strip_prefix(&self.canonical_root).unwrap_or(path);
         let name = inner.to_string_lossy();
         self.faults.inject_engine(operation, &name, bytes)
     }
@@ -161,6 +164,8 @@ fn watched(fd: i32) -> Option<(Watched, PathBuf)> {
     }
     let path = fs::read_link(proc_path(fd)).ok()?;
     let disks = DISKS.read();
-    let disk = disks.iter().find(|disk| path.starts_with(&disk.root))?;
+    let disk = disks
+        .iter()
+        .find(|disk| path.starts_with(&disk.canonical_root))?;
     Some((disk.clone(), path))
 }
