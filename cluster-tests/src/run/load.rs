@@ -5,6 +5,7 @@ use crate::feature::Feature;
 use crate::history::recorder::Recorder;
 use crate::wait::{Attempt, until};
 use crate::workload::client::{ClientContext, Members};
+use crate::workload::tempo::Tempo;
 use crate::workload::{self, Workload, observer, users};
 use anyhow::Result;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ impl Load {
             seed: plan.seed,
             lacks: plan.lacks.clone(),
             auth_lock: Arc::default(),
+            tempo: Tempo::default(),
         };
         Ok(Self {
             watching: ClientContext {

@@ -27,7 +27,10 @@ pub(super) async fn work(mut context: ClientContext, padding_max: u64) {
     let mut channels: BTreeMap<usize, Channel> = BTreeMap::new();
     let (mut puts, mut random) = (JoinSet::new(), context.random("plain-client"));
     for count in 0_usize.. {
-        if !context.sleep(Instant::now() + PERIOD).await {
+        if !context
+            .sleep(Instant::now() + PERIOD * context.tempo.stretch())
+            .await
+        {
             break;
         }
         let members = context.members.all();

@@ -50,10 +50,14 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         world.setup().has_undo_client,
         world.setup().auto_compaction_s,
     );
+    let has_lulls = world.setup().has_lulls;
     let bucket = world.bucket().map(|it| it.for_operator(plan.seed));
     let extend = move |load: &mut Load| {
         logs::run_is_at(load.recorder().now());
         let context = &load.context;
+        if has_lulls {
+            context.tempo.allow_lulls();
+        }
         load.clients
             .spawn(go_client::work(network, context.clone()));
         load.clients

@@ -9,6 +9,7 @@
 //! | faults | about three from the catalogue; one run in three adds combinations, and one in three kills at marks |
 //! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
 //! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
+//! | lulls | in seven runs of eight, unless the rate is given, clients send fewer calls while nothing changes |
 //! | links | one data center (up to 6 ms), or in one run in ten, several cities (up to 45 ms) |
 //! | disks | 50 us to 5 ms per job, or in one run in ten, up to 25 ms; one in eight has no hard links |
 //! | timers | an election timeout of 300 ms, less often 500 or 1000; always 1000 between cities |
@@ -108,6 +109,8 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     setup.archive =
         (wishes.archive || streams.has(4, "archive")).then(|| ArchiveSettings::draw(seed));
     setup.flags = flags(streams, &nemeses, &workloads);
+    let is_steady = wishes.rate.is_some() || streams.has(8, "steady");
+    setup.has_lulls = !is_steady;
     if nemeses.iter().any(|name| name == DIVERGE) {
         // Catching up through a snapshot would undo the fault.
         setup.snapshot_count = 500;
@@ -117,6 +120,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     {
         // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
         setup.snapshot_count = setup.snapshot_count.min(10 + setup.snapshot_count % 40);
+        setup.has_lulls = false;
     }
     let entries = (u64::from(rate) / 2 + OTHER_ENTRIES) * nodes as u64;
     setup.snapshot_count = setup.snapshot_count.max(entries / SNAPSHOTS_A_SECOND);

@@ -55,6 +55,8 @@ pub struct Setup {
     pub padding_bytes_max: u64,
     /// Whether a client has accidents and undoes them.
     pub has_undo_client: bool,
+    /// Whether clients send fewer calls while nothing changes.
+    pub has_lulls: bool,
     /// The size of the Raft log's segments. `None` is the usual one.
     pub segment_bytes: Option<u32>,
     /// Some initial members, and the feature level that they report. Each of their restarts may upgrade them.

@@ -16,6 +16,7 @@ use crate::judge::watch;
 use crate::wait::{Attempt, until, until_ok};
 use crate::workload::client::{ClientContext, Members};
 use crate::workload::observer;
+use crate::workload::tempo::Tempo;
 use crate::workload::watcher::{self, Watch};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ pub async fn run(plan: &Plan) -> Result<String> {
         stop: stopped,
         seed: plan.seed,
         auth_lock: Arc::default(),
+        tempo: Tempo::default(),
     };
     let recorder = context.recorder.clone();
     let mut names = Vec::new();

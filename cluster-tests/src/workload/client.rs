@@ -1,5 +1,6 @@
 //! A rate-limited client that sends one operation at a time, and records each operation with its outcome.
 
+use super::tempo::Tempo;
 use super::wire::perform_in_time;
 use crate::caller::Caller;
 use crate::feature::Feature;
@@ -21,6 +22,8 @@ use tonic::{Code, Status};
 pub const DEADLINE: Duration = Duration::from_millis(1500);
 /// The pause after an error, so that a client doesn't retry immediately.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
+/// The most that a lull delays a call.
+const LULL_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The members that clients know. The set changes as members are added and removed.
 #[derive(Clone, Debug, Default)]
@@ -95,6 +98,7 @@ pub struct ClientContext {
     /// When this becomes true, clients finish their current operation and stop.
     pub stop: watch::Receiver<bool>,
     pub seed: u64,
+    pub tempo: Tempo,
     pub lacks: Vec<Feature>,
     /// Must be held while changing users or roles.
     pub auth_lock: Arc<tokio::sync::Mutex<()>>,
@@ -196,8 +200,17 @@ impl Client {
         let now = Instant::now();
         // Don't make up for time lost to a slow call, because that would cause bursts of load.
         self.next = (self.next + self.pace).max(now);
-        let next = self.next;
-        self.context.sleep(next).await
+        let latest = self.next + LULL_DELAY_MAX;
+        while self.context.sleep(self.next).await {
+            if !self.context.tempo.is_lull()
+                || self.pace.is_zero()
+                || self.next + self.pace > latest
+            {
+                return true;
+            }
+            self.next += self.pace;
+        }
+        false
     }
 
     /// The connection to the current member.

@@ -19,6 +19,7 @@ pub mod probe;
 pub mod register;
 pub mod serializable;
 pub mod set;
+pub mod tempo;
 pub mod users;
 pub mod watch;
 pub mod watcher;

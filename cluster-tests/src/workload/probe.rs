@@ -18,6 +18,8 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_millis(40);
 /// Below this many operations per second, probes come half as often, so that they don't dominate a simulation's cost.
 const LIGHT_RATE: u32 = 150;
+/// A lull slows the probes only up to this size, because `liveness-answers` needs one on each member every second.
+const STRETCHED_MEMBERS_MAX: usize = 5;
 /// The workload name under which probes are recorded.
 pub const PROBE: &str = "probe";
 
@@ -31,7 +33,9 @@ pub async fn work(mut context: ClientContext, rate: u32) {
     let mut member_clients: BTreeMap<String, MemberClient> = BTreeMap::new();
     let mut next = Instant::now();
     for count in 0_usize.. {
-        next = (next + period).max(Instant::now());
+        let is_small = context.members.all().len() <= STRETCHED_MEMBERS_MAX;
+        let stretch = if is_small { context.tempo.stretch() } else { 1 };
+        next = (next + period * stretch).max(Instant::now());
         if !context.sleep(next).await {
             break;
         }

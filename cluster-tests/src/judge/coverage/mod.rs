@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The minimum number of acknowledged writes before the first fault.
 pub const CALM_WRITES: usize = 50;
 /// The minimum number of acknowledged writes during a fault that leaves a majority.
-const FAULT_WRITES: usize = 10;
+pub const FAULT_WRITES: usize = 10;
 /// The minimum number of successful operations for each workload.
 const WORKLOAD_ANSWERS: usize = 10;
 /// A leader must be replaced if a fault hits it for more than this many election timeouts.

@@ -5,6 +5,7 @@
 //! ends, whatever happened in between.
 
 mod doctor;
+mod lulls;
 mod recovery;
 
 use super::api_faults::{ApiFault, ApiFaults};
@@ -28,6 +29,7 @@ use crate::schedule::{LastAct, Schedule, Step};
 use crate::workload::client::ClientContext;
 use crate::workload::{observer, watcher};
 use anyhow::{Context as _, Result};
+use lulls::Lulls;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,6 +136,7 @@ pub struct ScheduleRunner {
     roll_call: JoinSet<()>,
     /// Whether the last act has yet to ask `doctor`.
     trusts_doctor: bool,
+    lulls: Lulls,
     errors: Vec<String>,
 }
 
@@ -160,6 +163,7 @@ impl ScheduleRunner {
             time_unit_ms: None,
             roll_call: JoinSet::new(),
             trusts_doctor: false,
+            lulls: Lulls::default(),
             errors: Vec::new(),
         }
     }
@@ -251,6 +255,7 @@ impl ScheduleRunner {
             self.follow_traps(schedule.steps.len() + 1).await;
             self.observe_new_members(watchers).await;
             self.update_cluster().await;
+            self.set_tempo(steps.peek().map(|it| it.1), elapsed);
             let done =
                 self.active.is_empty() && !self.operator.is_busy() && self.roll_call.is_empty();
             let over = Duration::from_millis(schedule.ends_ms) <= elapsed;
@@ -277,6 +282,22 @@ impl ScheduleRunner {
         if let Err(error) = self.operator.outcome().await {
             self.record_error(format!("{error:#}"));
         }
+    }
+
+    /// Lulls occur only during faults. `elapsed` is the schedule's time.
+    fn set_tempo(&mut self, next: Option<&Step>, elapsed: Duration) {
+        let left = |ms: u64, gone: Duration| Duration::from_millis(ms).saturating_sub(gone);
+        let ends = self
+            .active
+            .iter()
+            .map(|it| left(it.step.for_ms, it.begun.elapsed()));
+        let until_next = next.map_or(Duration::MAX, |it| left(it.at_ms, elapsed));
+        let quiet_for = ends.min().unwrap_or_default().min(until_next);
+        let (recorder, leadership) = (&self.context.recorder, *self.leader.borrow());
+        let is_lull = self
+            .lulls
+            .is_lull(&recorder.notes(), leadership, recorder.now(), quiet_for);
+        self.context.tempo.set_lull(is_lull);
     }
 
     fn has_recovered(&self) -> bool {

@@ -9,6 +9,7 @@ use crate::run::progress::Silent;
 use crate::schedule::effect::Skew;
 use crate::schedule::fault::{Corruption, DiskFault, Shape, Store, Who};
 use crate::workload::client::Members;
+use crate::workload::tempo::Tempo;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
@@ -155,6 +156,7 @@ async fn runner(mock: &MockCluster) -> ScheduleRunner {
         stop: watch::channel(false).1,
         seed: 1,
         auth_lock: Arc::default(),
+        tempo: Tempo::default(),
     };
     let sampler = Sampler::start(&target, &recorder).await.unwrap();
     ScheduleRunner::new(&target, &context, sampler, 1)

@@ -63,7 +63,10 @@ pub(super) async fn work(network: Arc<dyn Network>, mut context: ClientContext) 
         tasks.spawn(streams::hold_lease(client.clone()));
     }
     let mut random = context.random("go-client");
-    while context.sleep(Instant::now() + PERIOD).await {
+    while context
+        .sleep(Instant::now() + PERIOD * context.tempo.stretch())
+        .await
+    {
         let client = client.clone();
         if random.random() {
             tasks.spawn(async move { client.put().await });

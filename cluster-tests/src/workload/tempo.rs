@@ -1,0 +1,31 @@
+//! Tells the clients whether there is a lull, in which they skip some of their calls.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Tempo {
+    has_lulls: Arc<AtomicBool>,
+    is_lull: Arc<AtomicBool>,
+}
+
+impl Tempo {
+    /// Without this, the load is steady.
+    pub fn allow_lulls(&self) {
+        self.has_lulls.store(true, Ordering::Relaxed);
+    }
+
+    pub fn set_lull(&self, is_lull: bool) {
+        self.is_lull.store(is_lull, Ordering::Relaxed);
+    }
+
+    pub fn is_lull(&self) -> bool {
+        self.has_lulls.load(Ordering::Relaxed) && self.is_lull.load(Ordering::Relaxed)
+    }
+
+    /// The factor for the interval of a client that measures liveness. It is small, because judges need its calls.
+    pub fn stretch(&self) -> u32 {
+        1 + u32::from(self.is_lull())
+    }
+}
