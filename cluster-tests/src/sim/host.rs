@@ -79,6 +79,8 @@ impl Host {
             // This can't fail, because the receiver lives as long as the software.
             self.jumps.send(TICK * self.missed).unwrap_or_default();
             self.missed = 0;
+            // The jump ends the step that it happens in, so it needs one of its own.
+            self.ahead += 1000;
         }
         self.ahead += 1000 + self.rate_per_mille;
         while self.ahead >= 1000 && !self.ended {
@@ -86,6 +88,14 @@ impl Host {
             self.ended = self.sim.step().map_err(|error| error.to_string())?;
         }
         Ok(self.ended)
+    }
+
+    /// Skips a tick unless its timers would be more than `slack_ms` late. Returns whether it did.
+    pub fn doze(&mut self, slack_ms: u32) -> bool {
+        // Skipped ticks don't drift.
+        let dozes = self.missed < slack_ms && self.rate_per_mille == 0;
+        self.missed += u32::from(dozes);
+        dozes
     }
 
     /// Skips a tick.
@@ -96,5 +106,18 @@ impl Host {
     /// Makes the clock run this many thousandths too fast, or too slow if negative.
     pub fn set_clock_rate(&mut self, per_mille: i64) {
         self.rate_per_mille = per_mille.clamp(-900, 1000);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dozing_delays_a_timer_by_the_slack_but_does_not_slow_the_clock() {
+        let mut host = Host::start("n1", 1, async { tokio::time::sleep(TICK * 1000).await });
+        assert_eq!(host.tick(), Ok(false));
+        let end = (1..2000).find(|_| !host.doze(10) && host.tick().unwrap());
+        assert!((1000..=1011).contains(&end.unwrap()), "{end:?}");
     }
 }

@@ -45,10 +45,13 @@ pub(super) struct Member {
     /// The CPU limit, in percent.
     share: Option<u32>,
     pub(super) knobs: Knobs,
+    pub(super) timer_slack_ms: u32,
 }
 
 struct Process {
     host: Host,
+    /// Each disk job holds a clone while it waits.
+    disk_jobs: Arc<()>,
     stop: watch::Sender<bool>,
     /// The error that the process exited with.
     exit_error: Arc<Mutex<Option<String>>>,
@@ -83,12 +86,13 @@ fn crash(
 }
 
 /// Waits for the latency of one disk job, and then for as long as the disk hangs.
-fn disk_delay(disk: SimDisk) -> BoxFuture<'static, ()> {
+fn disk_delay(disk: SimDisk, job: Option<Arc<()>>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let usual = disk.pause();
         if !usual.is_zero() {
             sleep(usual).await;
         }
+        drop(job);
         while disk.faults().hangs() {
             sleep(POLL_INTERVAL).await;
         }
@@ -112,6 +116,7 @@ impl Member {
             rate_per_mille: 0,
             share: None,
             knobs: Knobs::default(),
+            timer_slack_ms: 0,
         }
     }
 
@@ -149,7 +154,9 @@ impl Member {
         let has_tiny_steps: bool = StdRng::seed_from_u64(seed).random();
         self.knobs.step_bytes = has_tiny_steps.then_some(TINY_STEP_BYTES);
         let disk = self.disk.clone();
-        let pause: Pause = Arc::new(move || disk_delay(disk.clone()));
+        let disk_jobs = Arc::new(());
+        let jobs = Arc::downgrade(&disk_jobs);
+        let pause: Pause = Arc::new(move || disk_delay(disk.clone(), jobs.upgrade()));
         let mut env = member(
             fabric,
             self.node,
@@ -173,6 +180,7 @@ impl Member {
         self.share = None;
         self.process = Some(Process {
             host,
+            disk_jobs,
             stop,
             exit_error,
             left: Arc::default(),
@@ -187,6 +195,10 @@ impl Member {
         };
         if now % PERIOD_US >= PERIOD_US * share / 100 {
             process.host.miss();
+            return Ok(None);
+        }
+        let is_idle = !fabric.take_news(self.node) && Arc::strong_count(&process.disk_jobs) == 1;
+        if is_idle && process.host.doze(self.timer_slack_ms) {
             return Ok(None);
         }
         let _turn = logs::Turn::of(self.node);

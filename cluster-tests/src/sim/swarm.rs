@@ -9,7 +9,7 @@
 //! | faults | about three from the catalogue; one run in three adds combinations, and one in three kills at marks |
 //! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
 //! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
-//! | lulls | in seven runs of eight, unless the rate is given, clients send fewer calls while nothing changes |
+//! | lulls | in seven runs of eight, unless the rate is given, clients send fewer calls while nothing changes, and idle members skip ticks |
 //! | links | one data center (up to 6 ms), or in one run in ten, several cities (up to 45 ms) |
 //! | disks | 50 us to 5 ms per job, or in one run in ten, up to 25 ms; one in eight has no hard links |
 //! | timers | an election timeout of 300 ms, less often 500 or 1000; always 1000 between cities |
@@ -51,6 +51,9 @@ const AMIDST_SNAPSHOTS: &str = "snapshot-";
 const SNAPSHOTS_A_SECOND: u64 = 4;
 /// The entries per second that the probes and the models of applications add to the workloads'.
 const OTHER_ENTRIES: u64 = 30;
+
+/// A fifth of the shortest heartbeat interval.
+const TIMER_SLACK_MS: u32 = 10;
 
 /// The feature levels of the released versions that have users. The first has no archive.
 const RELEASED_LEVELS: [u32; 4] = [6, 8, 9, 13];
@@ -111,6 +114,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     setup.flags = flags(streams, &nemeses, &workloads);
     let is_steady = wishes.rate.is_some() || streams.has(8, "steady");
     setup.has_lulls = !is_steady;
+    setup.timer_slack_ms = if is_steady { 0 } else { TIMER_SLACK_MS };
     if nemeses.iter().any(|name| name == DIVERGE) {
         // Catching up through a snapshot would undo the fault.
         setup.snapshot_count = 500;

@@ -57,6 +57,8 @@ pub struct Setup {
     pub has_undo_client: bool,
     /// Whether clients send fewer calls while nothing changes.
     pub has_lulls: bool,
+    /// How many ticks in a row a member can skip while it has no traffic and no disk job. Its timers are that much late.
+    pub timer_slack_ms: u32,
     /// The size of the Raft log's segments. `None` is the usual one.
     pub segment_bytes: Option<u32>,
     /// Some initial members, and the feature level that they report. Each of their restarts may upgrade them.
@@ -474,6 +476,7 @@ impl World {
         disk.faults()
             .set_lacks_hard_links(self.setup.lacks_hard_links);
         let mut member = Member::new(node, seed, disk, self.now.clone());
+        member.timer_slack_ms = self.setup.timer_slack_ms;
         member.knobs = Knobs {
             feature_level: (self.setup.old_levels.iter())
                 .find_map(|(old, level)| (*old == node).then_some(*level)),

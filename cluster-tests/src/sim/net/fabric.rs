@@ -51,6 +51,8 @@ pub(super) struct State {
     free_at: BTreeMap<(usize, usize), u64>,
     pub(super) pending_connects: Vec<PendingConnect>,
     pub(super) listeners: BTreeMap<String, Listener>,
+    /// The hosts that something has reached since they last asked.
+    pub(super) reached: BTreeSet<usize>,
     /// The machines that are powered off.
     pub(super) off: BTreeSet<usize>,
 }
@@ -72,6 +74,7 @@ impl Fabric {
             free_at: BTreeMap::new(),
             pending_connects: Vec::new(),
             listeners: BTreeMap::new(),
+            reached: BTreeSet::new(),
             off: BTreeSet::new(),
         })))
     }
@@ -157,6 +160,11 @@ impl Fabric {
             gone.collect::<Vec<Listener>>()
         });
         drop(dropped);
+    }
+
+    /// Whether the host has received data or a connection, or room to send, since the last call.
+    pub fn take_news(&self, host: usize) -> bool {
+        self.lock().reached.remove(&host)
     }
 
     /// Marks a machine as powered on.
@@ -265,6 +273,9 @@ impl Fabric {
             if answer.is_none() {
                 pipe.reader = Some(waker.clone());
             } else if pipe.window() > 0 {
+                state
+                    .reached
+                    .extend(pipe.writer.as_ref().map(|_| pipe.from));
                 wakers.extend(pipe.writer.take());
             }
             answer
@@ -382,6 +393,8 @@ impl State {
                 break;
             }
             pipe.arrive(heard);
+            self.reached.insert(to);
+            self.reached.extend(pipe.writer.as_ref().map(|_| from));
             wakers.extend(pipe.reader.take());
             if pipe.window() > 0 {
                 wakers.extend(pipe.writer.take());
@@ -405,6 +418,7 @@ impl State {
         };
         if pipe.lags() && back().cut != Some(Cut::Drop) {
             pipe.acknowledge();
+            self.reached.insert(pipe.from);
             wakers.extend(pipe.writer.take());
         }
         if pipe.is_idle() {
@@ -419,6 +433,7 @@ impl State {
         for number in [Some(number), back].into_iter().flatten() {
             if let Some(pipe) = self.pipes.get_mut(&number) {
                 pipe.sever(io::ErrorKind::ConnectionReset);
+                self.reached.insert(pipe.to);
                 wakers.extend(pipe.wakers());
             }
             self.tidy(number);

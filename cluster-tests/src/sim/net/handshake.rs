@@ -81,6 +81,7 @@ impl State {
                 self.pending_connects.push(attempt);
                 continue;
             }
+            self.reached.extend([attempt.from, attempt.to]);
             match attempt.answer.take() {
                 Some(answer) => {
                     let peer = attempt.address.clone();

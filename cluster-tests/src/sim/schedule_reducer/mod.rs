@@ -181,7 +181,8 @@ async fn plainer(
     mut case: Case,
     fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
 ) -> Result<Case> {
-    let changes: [fn(&mut Setup); 9] = [
+    let changes: [fn(&mut Setup); 10] = [
+        |it| it.timer_slack_ms = 0,
         |it| it.has_lulls = false,
         |it| it.archive = None,
         |it| it.piece_bytes_max = None,
