@@ -3,7 +3,8 @@
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
 use super::kind::{
-    AT_MARKS, DIVERGE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS, StepPattern,
+    AT_MARKS, DIVERGE, EVERY_STATE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS,
+    RUNNING_SNAPSHOT, StepPattern,
 };
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
@@ -383,14 +384,18 @@ pub const CATALOGUE: &[Nemesis] = &[
             how: Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
         }
     })),
+    simulated(nemesis(RUNNING_SNAPSHOT, SERVES, |random| {
+        Fault::DamageRunning {
+            what: Store::Snapshot,
+            how: Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
+        }
+    })),
     simulated(nemesis("damage-sector", SERVES, |_| Fault::BadSector)),
     lasting(
-        simulated(nemesis("damage-every-state", NO_MAJORITY, |_| {
-            Fault::Damage {
-                who: Who::All,
-                what: Store::State,
-                how: Corruption::Flip,
-            }
+        simulated(nemesis(EVERY_STATE, NO_MAJORITY, |_| Fault::Damage {
+            who: Who::All,
+            what: Store::State,
+            how: Corruption::Flip,
         })),
         300..600,
     ),

@@ -14,6 +14,10 @@ pub const DIVERGE: &str = "damage-silently";
 
 pub const OLD_DISK: &str = "damage-old-disk";
 
+pub const EVERY_STATE: &str = "damage-every-state";
+
+pub const RUNNING_SNAPSHOT: &str = "damage-running-snapshot";
+
 pub const OVER_QUOTA: &str = "over-quota";
 
 /// The fault that sets [traps](super::marks::Trap).

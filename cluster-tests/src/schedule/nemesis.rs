@@ -2,7 +2,8 @@
 
 pub use super::catalogue::CATALOGUE;
 pub use super::kind::{
-    AT_MARKS, DAMAGE, DIVERGE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS, StepPattern,
+    AT_MARKS, DAMAGE, DIVERGE, EVERY_STATE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS,
+    RUNNING_SNAPSHOT, StepPattern,
 };
 
 /// The nemeses that suit a cluster of this size. `simulated` includes those that only a simulation supports.

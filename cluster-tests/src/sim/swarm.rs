@@ -29,7 +29,9 @@ use super::world::Setup;
 use crate::schedule::Schedule;
 use crate::schedule::fault::{Fault, Store};
 use crate::schedule::generate::{Pace, ScheduleSpec};
-use crate::schedule::nemesis::{self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, Nemesis, OVER_QUOTA};
+use crate::schedule::nemesis::{
+    self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, Nemesis, OVER_QUOTA, RUNNING_SNAPSHOT,
+};
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::Result;
@@ -57,6 +59,7 @@ const TIMER_SLACK_MS: u32 = 10;
 
 /// The feature levels of the released versions that have users. The first has no archive.
 const RELEASED_LEVELS: [u32; 4] = [6, 8, 9, 13];
+const SEGMENT_BYTES_MIN: u32 = 16 << 10;
 /// More than the workloads write in a run.
 const QUOTA_BYTES: u64 = 6 << 20;
 
@@ -115,17 +118,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     let is_steady = wishes.rate.is_some() || streams.has(8, "steady");
     setup.has_lulls = !is_steady;
     setup.timer_slack_ms = if is_steady { 0 } else { TIMER_SLACK_MS };
-    if nemeses.iter().any(|name| name == DIVERGE) {
-        // Catching up through a snapshot would undo the fault.
-        setup.snapshot_count = 500;
-    } else if nemeses
-        .iter()
-        .any(|name| name.starts_with(AMIDST_SNAPSHOTS))
-    {
-        // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
-        setup.snapshot_count = setup.snapshot_count.min(10 + setup.snapshot_count % 40);
-        setup.has_lulls = false;
-    }
+    suit_faults(&mut setup, &nemeses, streams);
     let entries = (u64::from(rate) / 2 + OTHER_ENTRIES) * nodes as u64;
     setup.snapshot_count = setup.snapshot_count.max(entries / SNAPSHOTS_A_SECOND);
     let spec = ScheduleSpec {
@@ -148,6 +141,33 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
         setup,
     };
     Ok((schedule, settings))
+}
+
+/// Changes the settings under which a fault would test little.
+fn suit_faults(setup: &mut Setup, nemeses: &[String], streams: Streams) {
+    let has = |prefix: &str| nemeses.iter().any(|name| name.starts_with(prefix));
+    if has(DIVERGE) {
+        // Catching up through a snapshot would undo the fault.
+        setup.snapshot_count = 500;
+    } else if has(AMIDST_SNAPSHOTS) {
+        // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
+        setup.snapshot_count = setup.snapshot_count.min(10 + setup.snapshot_count % 40);
+        setup.has_lulls = false;
+    } else if has(RUNNING_SNAPSHOT) {
+        // There must be a snapshot, and the next one must not replace it before the damage is found.
+        setup.snapshot_count = 100 + setup.snapshot_count % 50;
+    }
+    if has(EVERY_STATE) && !streams.has(4, "whole-log") {
+        // Members that have their whole log just replay it.
+        setup.segment_bytes = Some(SEGMENT_BYTES_MIN);
+        setup.snapshot_count = setup.snapshot_count.min(40);
+        setup.padding_bytes_max = setup
+            .padding_bytes_max
+            .max(2 * u64::from(SEGMENT_BYTES_MIN));
+        if streams.has(2, "archive-as-last-copy") {
+            setup.archive = Some(ArchiveSettings::draw(streams.0));
+        }
+    }
 }
 
 /// The place in [`RELEASED_LEVELS`] of the oldest one that a run can use. Only the last has a second copy of the vote, and
@@ -309,7 +329,7 @@ fn setup(streams: Streams) -> Setup {
         has_undo_client: streams.has(4, "undo-client"),
         segment_bytes: streams
             .one_in(2, "segments")
-            .map(|mut it| 16_384 << it.random_range(0..5)),
+            .map(|mut it| SEGMENT_BYTES_MIN << it.random_range(0..5)),
         auto_compaction_s: streams
             .one_in(4, "auto-compaction")
             .map(|mut it| it.random_range(8..16)),
