@@ -6,7 +6,7 @@ use super::minimize::FailingRun;
 use super::process::Simulator;
 use super::regressions::{self, Regressions};
 use super::summary::Summary;
-use super::sweep::{DETERMINISM, Sweep, SweepResult};
+use super::sweep::{DETERMINISM, Sweep, SweepResult, is_story};
 use crate::report::text::counted;
 use crate::run::command::duration;
 use crate::schedule::marks::MARKS;
@@ -70,7 +70,7 @@ pub struct Arguments {
 
 const REPORTS: &str = "target/sim";
 /// A sweep of this many unrestricted seeds must have reached every coverage mark.
-const LONG_SWEEP_RUNS: u64 = 1500;
+const LONG_SWEEP_RUNS: u64 = 800;
 
 /// The first seed and the exclusive end, if any.
 type Seeds = (u64, Option<u64>);
@@ -149,13 +149,12 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
         introduce(&sweep, &simulator, &ledger);
     }
     let swept = sweep.run(&simulator, &mut ledger).await?;
-    // A story has no schedule to shrink.
-    if !arguments.shrink_budget.is_zero()
-        && !swept.interrupted
-        && !arguments.args.life_story
-        && !arguments.args.accidents
-    {
-        for failure in firsts(&swept.failures) {
+    if !arguments.shrink_budget.is_zero() && !swept.interrupted {
+        // A story has no schedule to shrink.
+        for failure in firsts(&swept.failures)
+            .into_iter()
+            .filter(|it| !is_story(&it.wishes))
+        {
             shrink(arguments, &sweep, &simulator, failure).await?;
         }
     }
@@ -356,6 +355,16 @@ mod tests {
         let many = many.sweep().unwrap();
         assert!(!many.verbose && many.jobs == 3);
         assert_eq!(many.run_of(20).seconds, 300);
+        assert!(is_story(&many.run_of(27).wishes) && many.run_of(28).wishes.is_empty());
+        assert!(
+            line("--seed 27")
+                .unwrap()
+                .sweep()
+                .unwrap()
+                .run_of(27)
+                .wishes
+                .is_empty()
+        );
         assert_eq!(many.run_of(21).seconds, 30);
         assert!(line("--seeds 0..").unwrap().sweep().is_err());
         assert!(line("--seeds 0.. --budget 5m").unwrap().sweep().is_ok());

@@ -16,6 +16,8 @@ use tokio::task::JoinSet;
 
 /// Seeds that are a multiple of this get a long run. That is 5% of them.
 const LONG_EVERY: u64 = 20;
+/// In an unrestricted sweep, the seeds at these places between two long runs play a story. Only stories restore clusters.
+const STORIES: [(u64, &str); 2] = [(7, "--accidents"), (13, "--life-story")];
 /// The interval between progress lines when the output is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const ERASE_LINE: &str = "\r\x1b[2K";
@@ -73,6 +75,11 @@ struct Progress {
 impl Sweep {
     pub fn run_of(&self, seed: u64) -> Run {
         let long = self.long_seconds > 0 && seed.is_multiple_of(LONG_EVERY);
+        let mut wishes = self.wishes.clone();
+        if wishes.is_empty() && !self.verbose {
+            let story = STORIES.iter().find(|(at, _)| seed % LONG_EVERY == *at);
+            wishes.extend(story.map(|(_, flag)| (*flag).to_owned()));
+        }
         Run {
             seed,
             seconds: if long {
@@ -80,7 +87,7 @@ impl Sweep {
             } else {
                 self.seconds
             },
-            wishes: self.wishes.clone(),
+            wishes,
         }
     }
 
@@ -223,6 +230,12 @@ impl Sweep {
             println!("  report:  {}", report.display());
         }
     }
+}
+
+pub fn is_story(wishes: &[String]) -> bool {
+    STORIES
+        .iter()
+        .any(|(_, flag)| wishes.iter().any(|it| it == flag))
 }
 
 /// Returns whether two runs of one seed are identical. If not, marks the first as failed.
