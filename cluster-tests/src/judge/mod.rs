@@ -55,6 +55,7 @@ pub mod withheld;
 pub mod model_store;
 
 use crate::history::recording::Recording;
+use crate::history::request::DEADLINE;
 use case::Case;
 use finding::Finding;
 
@@ -95,10 +96,13 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
     let case = Case::new(recording);
     let mut findings: Vec<Finding> = JUDGES.iter().flat_map(|judge| judge(&case)).collect();
     findings.push(coverage::judges(recording, &findings));
-    if liveness::has_no_copy(recording) {
+    if let Some(lost) = liveness::lost_copies(recording) {
+        // The damage can't explain a call that was over before it.
+        let is_earlier = |at: u64| at + DEADLINE.as_secs() * 1_000_000 < lost.since;
         for finding in findings
             .iter_mut()
             .filter(|it| it.judge.starts_with("liveness") || it.judge == "coverage-faults")
+            .filter(|it| !it.violations.iter().any(|it| it.at.is_some_and(is_earlier)))
         {
             *finding = Finding::not_applicable(&finding.judge, &finding.promise, liveness::NO_COPY);
         }

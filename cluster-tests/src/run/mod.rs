@@ -138,7 +138,7 @@ pub async fn run_with(
         ..about
     };
     let mut recording = recorded(plan, &load.context, about, final_states);
-    if liveness::has_no_copy(&recording) {
+    if liveness::lost_copies(&recording).is_some() {
         // Such a cluster can't be examined at the end. Its responses are still judged, and its members must stay up.
         let about = &mut recording.about;
         about.trouble.retain(|it| it.contains(ENDED_BY_ITSELF));

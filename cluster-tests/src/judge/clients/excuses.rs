@@ -24,8 +24,7 @@ const LEADERLESS_MAX: u64 = 3 * SECOND;
 pub(super) struct Excuse {
     from: u64,
     to: u64,
-    /// Whether lost leases and ended watches are allowed in this period, in addition to failed requests.
-    is_total: bool,
+    allows: fn(Kind) -> bool,
 }
 
 impl Excuse {
@@ -33,7 +32,7 @@ impl Excuse {
         Self {
             from,
             to,
-            is_total: true,
+            allows: |_| true,
         }
     }
 
@@ -41,13 +40,12 @@ impl Excuse {
         Self {
             from,
             to,
-            is_total: false,
+            allows: |kind| !matches!(kind, Kind::Lease | Kind::Watch),
         }
     }
 
     pub(super) fn covers(&self, request: &Request) -> bool {
-        let applies = self.is_total || !matches!(request.kind, Kind::Lease | Kind::Watch);
-        applies && self.from <= request.completed && request.invoked <= self.to
+        (self.allows)(request.kind) && self.from <= request.completed && request.invoked <= self.to
     }
 }
 
@@ -57,7 +55,11 @@ pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
         excuses.extend(large_puts(recording, window));
         excuses.extend(slow_failover(recording, window));
         if window.fault == Fault::OverQuota {
-            excuses.push(Excuse::of_requests(window.began, window.ended));
+            excuses.push(Excuse {
+                from: window.began,
+                to: window.ended,
+                allows: |kind| !matches!(kind, Kind::Get | Kind::Lease | Kind::Watch),
+            });
         }
         if window.fault == Fault::Diverge {
             let recovery = liveness::bound(window, recording.election_timeout_us());

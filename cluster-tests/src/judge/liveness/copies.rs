@@ -8,9 +8,16 @@ use crate::schedule::fault::{Fault, Store, Who};
 pub const NO_COPY: &str =
     "no member has an intact state that the damaged members' logs can bring up to date";
 
-/// Whether a majority's states are damaged and unrepaired, and every other member is behind all of their logs.
+pub struct LostCopies {
+    /// When the states were damaged.
+    pub since: u64,
+    /// A state with this index would be enough for a repair.
+    pub needed_index: u64,
+}
+
+/// Returns the loss if a majority's states are damaged and unrepaired, and every other member is behind all of their logs.
 /// A log that was never purged is a copy too, because it can be applied to an empty state.
-pub fn has_no_copy(recording: &Recording) -> bool {
+pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
     let damage = happened(recording).find(|it| {
         matches!(
             it.fault,
@@ -20,10 +27,7 @@ pub fn has_no_copy(recording: &Recording) -> bool {
                 ..
             }
         )
-    });
-    let Some(damage) = damage else {
-        return false;
-    };
+    })?;
     let last = |node: usize| recording.samples.iter().rfind(|it| it.node == node);
     let nodes = recording
         .samples
@@ -41,10 +45,11 @@ pub fn has_no_copy(recording: &Recording) -> bool {
         Fault::Damage { who: Who::All, .. } => damaged.len() > repaired,
         _ => !damaged.is_empty() && repaired == 0,
     };
-    is_majority
-        && damaged
-            .iter()
-            .all(|it| it.purged > newest_intact.unwrap_or(0))
+    let needed_index = damaged.iter().map(|it| it.purged).min()?;
+    (is_majority && needed_index > newest_intact.unwrap_or(0)).then_some(LostCopies {
+        since: damage.began,
+        needed_index,
+    })
 }
 
 #[cfg(test)]
@@ -70,7 +75,7 @@ mod tests {
             last_log: 100,
             ..Sample::default()
         };
-        has_no_copy(&Recording {
+        lost_copies(&Recording {
             windows: vec![Window {
                 step: 0,
                 nemesis: "damage-majority".to_owned(),
@@ -93,6 +98,7 @@ mod tests {
             ],
             ..Recording::default()
         })
+        .is_some()
     }
 
     #[test]

@@ -83,7 +83,10 @@ fn lacks_link_to_leader(recording: &Recording, answer: &RollCallAnswer) -> bool 
     let mut peers = recording.samples.iter().filter(|it| it.at <= at);
     let peer = peers.rfind(|it| it.node != answer.node && answer.core.contains(&it.node));
     let leader = peer.and_then(|peer| recording.samples.iter().find(|it| it.member == peer.leader));
-    let Some(leader) = leader.map(|it| it.node) else {
+    let Some(leader) = leader
+        .map(|it| it.node)
+        .filter(|it| !answer.core.contains(it))
+    else {
         return false;
     };
     let links = recording.links.iter().rfind(|it| it.at <= at);

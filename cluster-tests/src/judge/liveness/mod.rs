@@ -22,7 +22,7 @@ mod copies;
 mod members;
 
 pub use answers::answers;
-pub use copies::{NO_COPY, has_no_copy};
+pub use copies::{LostCopies, NO_COPY, lost_copies};
 pub use members::members;
 
 use super::finding::{Finding, Violation};

@@ -5,6 +5,7 @@
 //! | `bucket` | an in-memory bucket with delays, failures, outages and lost responses |
 //! | `quirks` | what else a bucket does wrong: stalls, short listings and downloads, refused overwrites, 403 for 404 |
 //! | `lag` | once the faults are healed, the archive catches up and stops writing |
+//! | `last_copy` | members can stay damaged only if the archive has no copy for them |
 //! | `restore` | restores a moment, and reads its keys |
 //! | `requests` | an operator who asks for a new base |
 //! | `successor` | a cluster that is restored from the archive, and then writes to the same URL |
@@ -14,6 +15,7 @@
 mod bucket;
 mod judge;
 mod lag;
+pub(super) mod last_copy;
 mod quirks;
 mod requests;
 mod restore;
