@@ -15,21 +15,11 @@ pub async fn metric(address: &str, name: &str) -> Result<u64> {
 
 /// As [`metric`], over a connection that is already open.
 pub async fn metric_over<T: FromStr>(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
     address: &str,
     name: &str,
 ) -> Result<T> {
-    // With HTTP/1.0 there is no chunking, and the server closes the connection after the page.
-    let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
-    stream
-        .write_all(request.as_bytes())
-        .await
-        .context("ask for metrics")?;
-    let mut page = String::new();
-    stream
-        .read_to_string(&mut page)
-        .await
-        .context("read metrics")?;
+    let page = page_over(stream, address, "/metrics").await?;
     let mut lines = page.lines().filter_map(|line| line.split_once(' '));
     let (_, count) = lines
         .find(|(found, _)| *found == name)
@@ -38,4 +28,20 @@ pub async fn metric_over<T: FromStr>(
         .parse()
         .ok()
         .with_context(|| format!("{name} is {count}"))
+}
+
+/// The whole response to a GET request, with its headers.
+pub async fn page_over(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    address: &str,
+    path: &str,
+) -> Result<String> {
+    // With HTTP/1.0 there is no chunking, and the server closes the connection after the page.
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n");
+    let sent = stream.write_all(request.as_bytes()).await;
+    sent.with_context(|| format!("ask for {path}"))?;
+    let mut page = String::new();
+    let read = stream.read_to_string(&mut page).await;
+    read.with_context(|| format!("read {path}"))?;
+    Ok(page)
 }

@@ -6,13 +6,15 @@
 use super::channels;
 use super::disk::DiskImage;
 use super::summary::Summary;
-use super::world::{Setup, World};
+use super::world::{Setup, World, client_url};
 use crate::cluster::link_state::{Cut, LinkStates};
 use crate::cluster::members::ClusterMembers;
+use crate::metrics::page_over;
 use crate::schedule::seconds;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use object_store::memory::InMemory;
+use quorate::env::Network as _;
 use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_server::start::restore::{Restore, restore};
 use rand::rngs::StdRng;
@@ -160,7 +162,30 @@ impl Story {
                 !self.write(late)?,
                 "a second restore serves, although n{first} has newer writes"
             );
+            if self.random.random() {
+                self.keep_own_data([second, late])?;
+            }
         }
+        Ok(())
+    }
+
+    /// Restarts two waiting members with the code that they print.
+    fn keep_own_data(&mut self, nodes: [usize; 2]) -> Result<()> {
+        let (network, url) = (self.world.network(), client_url(nodes[1]));
+        let page = self.world.run(async move {
+            let address = url.trim_start_matches("http://");
+            page_over(network.connect(address).await?, address, "/readyz").await
+        })??;
+        let mut words = page.split_whitespace();
+        let code = words.find_map(|it| it.strip_prefix("--keep-own-data="));
+        let code = code.with_context(|| format!("n{} waits without a code: {page}", nodes[1]))?;
+        self.kill(&nodes)?;
+        self.tell(format!("{nodes:?} start with --keep-own-data={code}"));
+        for node in nodes {
+            self.world
+                .start_with(node, |it| it.keep_own_data = vec![code.to_owned()])?;
+        }
+        ensure!(self.write(nodes[1])?, "the members still wait");
         Ok(())
     }
 
