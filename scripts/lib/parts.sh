@@ -28,9 +28,12 @@ part_format() { cargo fmt --all --check; }
 part build first alone "compiles the server, the laboratory and all tests"
 part_build() { build --tests; }
 
-part tests first alone "runs the unit and integration tests, like cargo test"
+# These tests restart clusters many times, or try every case of a model. They take about half of the time.
+SLOW_TESTS=(durability:: bootstrap:: history::model:: log::tests::crash:: suite_tests:: properties:: key_filter_matches_every_key)
+
+part tests first alone "runs the unit and integration tests, apart from the slow ones"
 prepare_tests() { need openssl; need xz xz-utils; }
-part_tests() { rust_tests; }
+part_tests() { rust_tests "${SLOW_TESTS[@]/#/--skip=}"; }
 
 part partition first alone "checks a cluster under load through partitions, kills, pauses and power cuts"
 part_partition() {
@@ -62,6 +65,10 @@ part_lints() {
     needs_go "the Go clients"
     lint_go
 }
+
+part slow-tests ci alone "runs the Rust tests of recovery and bootstrapping, and the exhaustive ones"
+prepare_slow-tests() { prepare_tests; }
+part_slow-tests() { rust_tests "${SLOW_TESTS[@]}"; }
 
 part bench-faults ci shared "tests how scripts/bench faults computes its figures"
 part_bench-faults() { needs_go "the benchmark"; (cd cluster-tests/clients/go && go test ./faults); }
