@@ -159,7 +159,7 @@ part_simulation() {
     "$OPTIMIZED_LAB" sim --seeds 0..6 --life-story --repeat 2
     "$OPTIMIZED_LAB" sim --seeds 6..50 --life-story
     "$OPTIMIZED_LAB" sim --seeds 0..50 --accidents
-    [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --budget 60m
+    [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000..1800
     [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --life-story --budget 10m
 }
 
