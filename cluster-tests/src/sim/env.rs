@@ -66,7 +66,7 @@ impl Threads for Inline {
     }
 
     fn runtime(&self, name: &str, future: BoxFuture<'static, ()>) -> io::Result<()> {
-        if !matches!(name, "archive" | "archive-check") {
+        if !matches!(name, "archive" | "archive-check" | "restore") {
             let why = format!("a simulated member has one runtime, yet {name} was asked for");
             return Err(io::Error::other(why));
         }

@@ -12,6 +12,7 @@ use crate::run::plan::Plan;
 use crate::run::progress::Silent;
 use crate::run::run_with;
 use crate::run::target_cluster::TargetCluster;
+use crate::schedule::fault::Fault;
 use anyhow::{Context as _, Result, bail};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use std::time::Duration;
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A run counts as hung if it exceeds its schedule by this much, and by [`STEP_OVERTIME_MS`] for each step.
 const OVERTIME_MS: u64 = 240_000;
-/// A step can wait for a recovery.
+/// A step can wait for a recovery. A membership change waits much longer in a cluster that has lost every copy.
 const STEP_OVERTIME_MS: u64 = 15_000;
 
 /// The result of one seed's run.
@@ -78,7 +79,11 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         };
         *place.lock() = Some(recording);
     });
-    let waits_ms = STEP_OVERTIME_MS * plan.schedule.steps.len() as u64;
+    let waits = plan.schedule.steps.iter().map(|step| match step.fault {
+        Fault::Members { .. } => OVERTIME_MS,
+        _ => STEP_OVERTIME_MS,
+    });
+    let waits_ms: u64 = waits.sum();
     let limit_us = (plan.schedule.ends_ms + waits_ms + OVERTIME_MS) * 1000;
     while !world.tick()? {
         if world.now() > limit_us {
