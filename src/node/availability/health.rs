@@ -93,6 +93,9 @@ impl Health {
         let is_new = now == Starting && !seen.is_in_membership;
         let has_leader = is_new || matches!(seen.leader, Leader::Connected | Leader::Me);
         self.symptoms.update(elapsed, &seen.progress, has_leader);
+        if seen.disk.is_low || is_on_standby {
+            self.symptoms.starved = Duration::ZERO;
+        }
         let is_lost = self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
         self.verdict.fault = self.fault(seen, is_lost);
         self.verdict.stuck = self.stuck(seen);
@@ -168,10 +171,13 @@ impl Health {
     }
 
     fn fault(&self, seen: &Observation, is_lost: bool) -> Option<WriteFault> {
+        // The leader needs a moment to learn that a full disk has room again.
+        let patience = match self.relay_cause(seen) {
+            Some(NodeError::DiskFull) => LAG_MAX,
+            _ => LAG_MAX / 2,
+        };
         let is_starved = self.symptoms.lag.waited > lag_max(seen)
-            && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
-            && !seen.disk.is_low
-            && self.relay_cause(seen) != Some(NodeError::DiskFull);
+            && self.symptoms.starved > patience.max(seen.election.timeout);
         if is_lost && seen.leader == Leader::OnlyHeard {
             Some(WriteFault::Disconnected)
         } else if is_starved {
@@ -296,6 +302,8 @@ mod tests {
             ("deletes*99", Starting),
             ("probe starves*22", CutOff),
             ("probe starves+full*99", Relaying),
+            ("probe starves+full*99 starves*20", Relaying),
+            ("probe starves+full*99 starves*21", CutOff),
         ] {
             assert_eq!(after(story).state, state, "{story}");
         }
