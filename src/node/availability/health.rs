@@ -97,6 +97,11 @@ impl Health {
             self.symptoms.starved = Duration::ZERO;
         }
         let is_lost = self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
+        // A short gap between two leaders doesn't reset these, or a member would never notice its lag while leaders keep
+        // changing.
+        if is_lost {
+            (self.symptoms.lag, self.symptoms.starved) = Default::default();
+        }
         self.verdict.fault = self.fault(seen, is_lost);
         self.verdict.stuck = self.stuck(seen);
         // Standby ends when the other members are gone, but the entries that it skipped are still missing then. So it
@@ -287,6 +292,8 @@ mod tests {
             ("probe full well probe", Serving),
             ("probe lags*21", Serving),
             ("probe lags*22", Relaying),
+            ("probe lags*11 alone*5 lags*11", Relaying),
+            ("probe starves*11 alone starves*11", CutOff),
             ("probe lags+long-timeout*31", Serving),
             ("probe lags+long-timeout+slow-disk*22", Relaying),
             ("probe lags*22 probe*6", Relaying),

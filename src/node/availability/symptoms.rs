@@ -43,7 +43,7 @@ impl Symptoms {
         self.missed.update(log.applied, log.leader_applied, passed);
         if !has_leader {
             self.leaderless += passed;
-            (self.lag, self.commit, self.delete, self.starved) = Default::default();
+            (self.commit, self.delete) = Default::default();
             return;
         }
         self.leaderless = Duration::ZERO;
