@@ -62,6 +62,13 @@ impl Source {
 
     async fn rebuild(&self, me: SelfIdentity, dir: Option<PathBuf>) -> anyhow::Result<()> {
         let bucket = Bucket::open(&self.archive.url, self.archive.uses_machine_role, &self.env)?;
+        // A failed download can delay the next one by a day, so one lost request must not fail it. A check stays quick, because
+        // the member doesn't ask its peers meanwhile.
+        let bucket = if dir.is_some() {
+            bucket.patient()
+        } else {
+            bucket
+        };
         if let Some(file) = &self.key_file {
             bucket.set_keys(Keys::from_file(file, &self.env)?);
         }
@@ -88,15 +95,8 @@ impl Source {
             self.progress
                 .set_stage(&format!("repairing its files from the archive: {progress}"));
         };
-        let (machine, _) = rebuild_reporting(
-            &bucket.patient(),
-            line,
-            Goal::Newest,
-            &dir,
-            &self.env,
-            &report,
-        )
-        .await?;
+        let (machine, _) =
+            rebuild_reporting(&bucket, line, Goal::Newest, &dir, &self.env, &report).await?;
         // A restored cluster has the same IDs, but other data directories.
         ensure!(
             machine.store().members().claim(me.node) == Some(me.incarnation),
