@@ -96,15 +96,18 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
     let case = Case::new(recording);
     let mut findings: Vec<Finding> = JUDGES.iter().flat_map(|judge| judge(&case)).collect();
     findings.push(coverage::judges(recording, &findings));
-    if let Some(lost) = liveness::lost_copies(recording) {
-        // The damage can't explain a call that was over before it.
-        let is_earlier = |at: u64| at + DEADLINE.as_secs() * 1_000_000 < lost.since;
-        for finding in findings
-            .iter_mut()
-            .filter(|it| it.judge.starts_with("liveness") || it.judge == "coverage-faults")
-            .filter(|it| !it.violations.iter().any(|it| it.at.is_some_and(is_earlier)))
-        {
-            *finding = Finding::not_applicable(&finding.judge, &finding.promise, liveness::NO_COPY);
+    if let Some(time) = liveness::time_without_copy(recording) {
+        // Calls that began just before the damage, or just before the repair, can fail too.
+        let margin = DEADLINE.as_secs() * 1_000_000;
+        let time = time.start.saturating_sub(margin)..time.end.saturating_add(margin);
+        for finding in &mut findings {
+            let mut times = finding.violations.iter().filter_map(|it| it.at);
+            if (finding.judge.starts_with("liveness") || finding.judge == "coverage-faults")
+                && times.all(|at| time.contains(&at))
+            {
+                *finding =
+                    Finding::not_applicable(&finding.judge, &finding.promise, liveness::NO_COPY);
+            }
         }
     }
     withheld::withhold(&recording.about, &mut findings);

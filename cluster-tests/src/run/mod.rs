@@ -138,6 +138,17 @@ pub async fn run_with(
         ..about
     };
     let mut recording = recorded(plan, &load.context, about, final_states);
+    if let Some(time) = liveness::time_without_copy(&recording) {
+        // Some faults need a working cluster, such as a membership change.
+        let windows = recording.windows.iter();
+        for window in windows.filter(|it| time.contains(&it.began)) {
+            let prefix = format!("step {}, ", window.step);
+            recording
+                .about
+                .trouble
+                .retain(|it| !it.starts_with(&prefix));
+        }
+    }
     if liveness::lost_copies(&recording).is_some() {
         // Such a cluster can't be examined at the end. Its responses are still judged, and its members must stay up.
         let about = &mut recording.about;

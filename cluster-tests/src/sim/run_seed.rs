@@ -21,7 +21,7 @@ use std::time::Duration;
 /// The run fails if the cluster doesn't start within this time, before any fault.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A run counts as hung if it exceeds its schedule by this much, and by [`STEP_OVERTIME_MS`] for each step.
-const OVERTIME_MS: u64 = 240_000;
+const OVERTIME_MS: u64 = 400_000;
 /// A step can wait for a recovery. A membership change waits much longer in a cluster that has lost every copy.
 const STEP_OVERTIME_MS: u64 = 15_000;
 

@@ -4,6 +4,7 @@ use super::happened;
 use crate::history::recording::Recording;
 use crate::history::timeline::Sample;
 use crate::schedule::fault::{Fault, Store, Who};
+use std::ops::Range;
 
 pub const NO_COPY: &str =
     "no member has an intact state that the damaged members' logs can bring up to date";
@@ -52,6 +53,36 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
     })
 }
 
+/// The time in which a connected majority may have no intact state. If all states were damaged and no log was whole, that lasts
+/// until a majority is repaired. The archive can end it, but no time limit applies to a bucket with outages.
+pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
+    if let Some(lost) = lost_copies(recording) {
+        return Some(lost.since..u64::MAX);
+    }
+    let damage = happened(recording).find(|it| {
+        matches!(
+            it.fault,
+            Fault::Damage {
+                who: Who::All,
+                what: Store::State,
+                ..
+            }
+        )
+    })?;
+    let mut repaired = Vec::new();
+    for node in &damage.struck {
+        let mut own = recording.samples.iter().filter(|it| it.node == *node);
+        let repair = own
+            .clone()
+            .find(|it| it.repairs > 0)
+            .map_or(u64::MAX, |it| it.at);
+        let is_purged = own.any(|it| it.at < repair && it.purged > 0);
+        repaired.push(if is_purged { repair } else { damage.began });
+    }
+    repaired.sort_unstable();
+    Some(damage.began..*repaired.get(repaired.len() / 2)?).filter(|it| !it.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,6 +99,10 @@ mod tests {
     }
 
     fn proves_for(who: Who, struck: Vec<usize>, purged: [u64; 3], repairs: u64) -> bool {
+        lost_copies(&damaged(who, struck, purged, repairs)).is_some()
+    }
+
+    fn damaged(who: Who, struck: Vec<usize>, purged: [u64; 3], repairs: u64) -> Recording {
         let sample = |node, purged, repairs| Sample {
             node,
             purged,
@@ -75,7 +110,7 @@ mod tests {
             last_log: 100,
             ..Sample::default()
         };
-        lost_copies(&Recording {
+        Recording {
             windows: vec![Window {
                 step: 0,
                 nemesis: "damage-majority".to_owned(),
@@ -97,8 +132,24 @@ mod tests {
                 sample(3, purged[2], 0),
             ],
             ..Recording::default()
-        })
-        .is_some()
+        }
+    }
+
+    #[test]
+    fn time_without_a_copy_ends_when_a_majority_is_repaired() {
+        let mut recording = damaged(Who::All, vec![1, 2, 3], [50, 50, 50], 0);
+        for (node, at, end) in [(1, 10, u64::MAX), (2, 20, 20), (3, 30, 20)] {
+            recording.samples.push(Sample {
+                node,
+                at,
+                repairs: 1,
+                last_log: 100,
+                ..Sample::default()
+            });
+            assert_eq!(time_without_copy(&recording), Some(1..end));
+        }
+        let whole_logs = damaged(Who::All, vec![1, 2, 3], [50, 0, 0], 0);
+        assert_eq!(time_without_copy(&whole_logs), None);
     }
 
     #[test]

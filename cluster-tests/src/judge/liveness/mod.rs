@@ -22,7 +22,7 @@ mod copies;
 mod members;
 
 pub use answers::answers;
-pub use copies::{LostCopies, NO_COPY, lost_copies};
+pub use copies::{LostCopies, NO_COPY, lost_copies, time_without_copy};
 pub use members::members;
 
 use super::finding::{Finding, Violation};
