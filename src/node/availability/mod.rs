@@ -151,6 +151,13 @@ impl AvailabilityWatch {
         }
     }
 
+    /// Returns shortly after consensus has stopped. Relayed calls must end then, because they delay the member's restart, and
+    /// the quorum may need it.
+    pub async fn must_restart(&self) {
+        self.replica.consensus.stopped().await;
+        sleep(self.election()).await;
+    }
+
     /// Returns once a call has a chance, here or through another member.
     pub async fn finds_a_way(&self) {
         self.wait_for(|it| matches!(it.state, Serving | Relaying) || it.detour.is_some())

@@ -204,6 +204,7 @@ impl EtcdService {
         tokio::select! {
             biased;
             answer = ask => answer,
+            () = self.inner.node.availability.must_restart() => Err(status::connection_lost()),
             () = self.inner.node.availability.abandons(peer), if can_repeat => Err(status::connection_lost()),
         }
     }
