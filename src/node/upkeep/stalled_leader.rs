@@ -10,12 +10,14 @@ use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_proto::peer::MemberReport;
 use quorate_raft::{Consensus, Role, Status, Stopwatch};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A leader gives up leadership if its commit or apply index is stuck for this many election timeouts.
 const STANDSTILL_TIMEOUTS_MAX: u32 = 4;
+/// Followers that have just returned get the time of this many elections to take an entry.
+const LOSSY_ELECTIONS_MAX: u32 = 3;
 /// A large range delete takes seconds on every member, so the leader's apply timeout grows by one second per 16 MiB
 /// being deleted.
 const DELETED_PER_SECOND: u64 = 16 << 20;
@@ -32,9 +34,11 @@ pub(super) struct StalledLeader {
     uncommitted: Standstill,
     /// How long a majority has been unable to call this leader.
     unreachable: Duration,
+    lossy: LossyLinks,
 }
 
 /// The voters' reports, including the leader's own.
+#[derive(Clone)]
 struct Voters<'a> {
     all: &'a [NodeId],
     reports: BTreeMap<NodeId, MemberReport>,
@@ -49,6 +53,7 @@ impl StalledLeader {
             unapplied: Standstill::default(),
             uncommitted: Standstill::default(),
             unreachable: Duration::ZERO,
+            lossy: LossyLinks::default(),
         }
     }
 
@@ -61,7 +66,12 @@ impl StalledLeader {
         // A deposed leader keeps its role until its disk has saved the new vote.
         let is_deposed = status.leader.is_some_and(|it| it != status.id);
         if status.role != Role::Leader || is_deposed {
-            (self.unapplied, self.uncommitted, self.unreachable) = Default::default();
+            (
+                self.unapplied,
+                self.uncommitted,
+                self.unreachable,
+                self.lossy,
+            ) = Default::default();
             refresh_write_delay(consensus, status);
             return Ok(());
         }
@@ -104,6 +114,19 @@ impl StalledLeader {
         // if the followers are waiting for a snapshot from that disk.
         if uncommitted > limit * STANDSTILL_TIMEOUTS_MAX {
             consensus.log().probe_disk();
+        }
+        let has_more = |node| {
+            status
+                .matched
+                .get(&node)
+                .is_some_and(|at| index(*at) > committed)
+        };
+        let is_stuck = !uncommitted.is_zero() && !planted(Canary::UnreachableLeaderStays);
+        let unaffected = self
+            .lossy
+            .update(&voters, me, |node| is_stuck && !has_more(node), passed);
+        if self.lossy.waited > consensus.election_duration() * LOSSY_ELECTIONS_MAX {
+            return Some(("connections", unaffected));
         }
         let pending = consensus.log().oldest_pending().unwrap_or_default();
         // Planted bug: ignore whether the followers can call the leader.
@@ -198,6 +221,40 @@ impl<'a> Voters<'a> {
     }
 }
 
+/// A link that loses large packets seems to work after each new dial, so the leader's links may never fail at the same moment.
+/// While commits are stuck, a failed link therefore counts until its follower has taken an entry.
+#[derive(Default)]
+struct LossyLinks {
+    failed: BTreeSet<NodeId>,
+    /// How long other members have had a majority without these links, while the leader had none.
+    waited: Duration,
+}
+
+impl LossyLinks {
+    /// Returns those other members. `is_awaited` says whether a stuck commit waits for a follower.
+    fn update(
+        &mut self,
+        voters: &Voters<'_>,
+        me: NodeId,
+        is_awaited: impl Fn(NodeId) -> bool,
+        passed: Duration,
+    ) -> Vec<NodeId> {
+        let mut voters = voters.clone();
+        let own = &mut voters.reports.entry(me).or_default().unreachable;
+        self.failed.extend(own.iter());
+        self.failed.retain(|node| is_awaited(*node));
+        own.extend(&self.failed);
+        let is_blocked = !self.failed.is_empty() && !voters.has_majority(me);
+        let able = voters.others(me, |node| is_blocked && voters.has_majority(node));
+        self.waited = if able.is_empty() {
+            Duration::ZERO
+        } else {
+            self.waited + passed
+        };
+        able
+    }
+}
+
 /// A follower that waits for a snapshot writes nothing, so it would keep reporting a hang that has ended. A stalled leader
 /// would then see no healthy majority to hand over to.
 fn refresh_write_delay(consensus: &Consensus, status: &Status) {
@@ -281,6 +338,26 @@ mod tests {
         assert_eq!(with_majority(&[(1, &[]), (2, &[1]), (3, &[1])]), [2, 3]);
         assert_eq!(with_majority(&[(1, &[2, 3]), (2, &[]), (3, &[])]), [2, 3]);
         assert_eq!(with_majority(&[(1, &[]), (2, &[1]), (3, &[])]), [1, 2, 3]);
+    }
+
+    #[test]
+    fn links_that_fail_in_turn_count_together_until_an_entry_gets_through() {
+        let mut lossy = LossyLinks::default();
+        let mut see = |failing: &[NodeId], awaited: &[NodeId]| {
+            let voters = voters(&[1, 2, 3], &[(1, failing), (2, &[]), (3, &[])]);
+            let able = lossy.update(
+                &voters,
+                1,
+                |it| awaited.contains(&it),
+                Duration::from_secs(1),
+            );
+            (able, lossy.waited.as_secs())
+        };
+        assert_eq!(see(&[2], &[2, 3]), (vec![], 0));
+        assert_eq!(see(&[3], &[2, 3]), (vec![2, 3], 1));
+        assert_eq!(see(&[], &[2, 3]), (vec![2, 3], 2));
+        assert_eq!(see(&[], &[3]), (vec![], 0));
+        assert_eq!(see(&[], &[2, 3]), (vec![], 0));
     }
 
     #[test]
