@@ -98,6 +98,10 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let mut recording = recording.context("the laboratory left nothing")??;
     recording.about.old_level = world.setup().old_levels.iter().map(|it| it.1).min();
     recording.about.auto_compaction_ms = compaction_s.map(|it| it * 1000);
+    let losses = world.fabric().first_losses().into_iter();
+    recording.about.first_losses = losses
+        .map(|at| at.saturating_sub(logs::run_began_us()))
+        .collect();
     let ending = world.take_ending();
     let whole = (world.trace().hash(), world.trace().events());
     let (trace, events) = ending.as_ref().map_or(whole, |ending| ending.trace);

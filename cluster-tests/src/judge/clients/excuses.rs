@@ -66,6 +66,9 @@ pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
             excuses.push(Excuse::total(window.began, window.ended + recovery));
         }
     }
+    for &at in &recording.about.first_losses {
+        excuses.push(Excuse::of_requests(at, at + settling(recording, at)));
+    }
     let windows = happened(recording).flat_map(|it| [it.began, it.ended]);
     let links = recording.links.iter().map(|it| it.at);
     let lives = recording.lives.iter().map(|it| it.at);

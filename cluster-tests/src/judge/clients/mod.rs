@@ -11,6 +11,7 @@
 //! | no majority is running, connected in both directions, undamaged and able to write | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
+//! | it is settling after a link has lost its first large packet | requests |
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
 //! | the request was sent to a member that was paused, down, damaged or leaving | requests and leases |
 //! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
@@ -31,7 +32,8 @@ const PROMISE: &str = "While a majority can write, a client that knows all endpo
 pub(super) const RETRANSMISSION_MAX: u64 = 10_000_000;
 /// A kill at a mark is recorded at the next step of the schedule.
 const RECORDING_DELAY: u64 = 30_000;
-/// How long a member can take to find its leader after its links are back.
+/// How long a member can take to find its leader after its links are back, plus an election timeout. TCP repeats a lost
+/// dial after this time.
 const REJOIN: u64 = 1_000_000;
 
 pub fn judge(recording: &Recording) -> Finding {
@@ -73,7 +75,8 @@ pub fn judge(recording: &Recording) -> Finding {
 
 /// Whether the member lacked links to a majority just before this time.
 fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
-    [request.completed, request.completed.saturating_sub(REJOIN)]
+    [0, REJOIN, REJOIN + recording.election_timeout_us()]
+        .map(|ago| request.completed.saturating_sub(ago))
         .into_iter()
         .any(|at| {
             let links = links::BrokenLinks::at(recording, at);

@@ -11,6 +11,8 @@ use crate::schedule::nemesis::TRUST_DOCTOR;
 const JUDGE: &str = "liveness-members";
 const PROMISE: &str =
     "Each member of a healthy majority serves writes, reads, renewals and watches, and catches up.";
+/// A new leader searches for the end of a follower's log, and may then have to offer and send a snapshot.
+const CATCH_UP_ROUND_TRIPS: u64 = 12;
 
 pub fn members(recording: &Recording) -> Finding {
     if recording.roll_calls.is_empty() {
@@ -50,8 +52,21 @@ fn limit(recording: &Recording, asked: u64) -> u64 {
 
 fn is_late(recording: &Recording, answer: &RollCallAnswer) -> bool {
     let limit = limit(recording, answer.asked)
-        + RETRANSMISSION_MAX * u64::from(waited_for_snapshot(recording, answer));
+        + RETRANSMISSION_MAX * u64::from(waited_for_snapshot(recording, answer))
+        + distance(recording, answer);
     answer.error.is_some() || answer.ended - answer.asked > limit
+}
+
+/// The time that catching up spends on a slow link, which the last act has left between the member and a leader outside the core.
+fn distance(recording: &Recording, answer: &RollCallAnswer) -> u64 {
+    let leader = outside_leader(recording, answer).filter(|_| answer.duty == Duty::Converge);
+    let at = answer.asked + limit(recording, answer.asked);
+    let links = recording.links.iter().rfind(|it| it.at <= at);
+    let ways = links.iter().flat_map(|it| &it.ways);
+    let own = ways.filter(|(from, to, _)| {
+        leader.is_some_and(|it| [(*from, *to), (*to, *from)].contains(&(it, answer.node)))
+    });
+    CATCH_UP_ROUND_TRIPS * own.map(|it| it.2.delay_ms * 1000).sum::<u64>()
 }
 
 /// Whether the member caught up through a snapshot, just after its link had lost packets. A transfer outlasts a long silence,
@@ -78,15 +93,20 @@ fn is_excused(recording: &Recording, answer: &RollCallAnswer) -> bool {
         && lacks_link_to_leader(recording, answer)
 }
 
-fn lacks_link_to_leader(recording: &Recording, answer: &RollCallAnswer) -> bool {
+/// The leader at the end of the time limit, unless it is in the core.
+fn outside_leader(recording: &Recording, answer: &RollCallAnswer) -> Option<usize> {
     let at = answer.asked + limit(recording, answer.asked);
     let mut peers = recording.samples.iter().filter(|it| it.at <= at);
     let peer = peers.rfind(|it| it.node != answer.node && answer.core.contains(&it.node));
     let leader = peer.and_then(|peer| recording.samples.iter().find(|it| it.member == peer.leader));
-    let Some(leader) = leader
+    leader
         .map(|it| it.node)
         .filter(|it| !answer.core.contains(it))
-    else {
+}
+
+fn lacks_link_to_leader(recording: &Recording, answer: &RollCallAnswer) -> bool {
+    let at = answer.asked + limit(recording, answer.asked);
+    let Some(leader) = outside_leader(recording, answer) else {
         return false;
     };
     let links = recording.links.iter().rfind(|it| it.at <= at);
@@ -163,6 +183,26 @@ mod tests {
             }],
             ..Recording::default()
         }
+    }
+
+    #[test]
+    fn only_catching_up_with_a_distant_leader_gets_more_time() {
+        let verdict = |duty, took_ms, from| {
+            let mut recording = answered(duty, took_ms, None);
+            let slow = LinkState {
+                delay_ms: 100,
+                ..LinkState::default()
+            };
+            recording.links = vec![LinkChange {
+                at: 0,
+                ways: vec![(from, 1, slow)],
+            }];
+            members(&recording).verdict
+        };
+        assert_eq!(verdict(Duty::Converge, 6500, 3), Verdict::Passed);
+        assert_eq!(verdict(Duty::Converge, 6700, 3), Verdict::Failed);
+        assert_eq!(verdict(Duty::Converge, 6500, 2), Verdict::Failed);
+        assert_eq!(verdict(Duty::Write, 6500, 3), Verdict::Failed);
     }
 
     #[test]

@@ -51,6 +51,9 @@ pub(super) struct State {
     free_at: BTreeMap<(usize, usize), u64>,
     pub(super) pending_connects: Vec<PendingConnect>,
     pub(super) listeners: BTreeMap<String, Listener>,
+    /// The links (from, to) that have lost a packet for its size since they got their limit.
+    choked: BTreeSet<(usize, usize)>,
+    first_losses: Vec<u64>,
     /// The hosts that something has reached since they last asked.
     pub(super) reached: BTreeSet<usize>,
     /// The machines that are powered off.
@@ -74,6 +77,8 @@ impl Fabric {
             free_at: BTreeMap::new(),
             pending_connects: Vec::new(),
             listeners: BTreeMap::new(),
+            choked: BTreeSet::new(),
+            first_losses: Vec::new(),
             reached: BTreeSet::new(),
             off: BTreeSet::new(),
         })))
@@ -105,6 +110,9 @@ impl Fabric {
     pub fn set_links(&self, links: &LinkStates) {
         self.change(|state, wakers| {
             state.links = links.clone();
+            state
+                .choked
+                .retain(|(from, to)| links.link(*from, *to).largest.is_some());
             let reset: Vec<u64> = state
                 .pipes
                 .iter()
@@ -165,6 +173,11 @@ impl Fabric {
     /// Whether the host has received data or a connection, or room to send, since the last call.
     pub fn take_news(&self, host: usize) -> bool {
         self.lock().reached.remove(&host)
+    }
+
+    /// The times at which a link with a size limit first lost a packet.
+    pub fn first_losses(&self) -> Vec<u64> {
+        self.lock().first_losses.clone()
     }
 
     /// Marks a machine as powered on.
@@ -379,6 +392,9 @@ impl State {
             let back = self.links.link_for_connection(to, from, pipe.dialler);
             let silent = self.off.contains(&to) || self.off.contains(&from);
             let lost = silent || self.loses(&link, bytes);
+            if link.largest.is_some_and(|it| bytes > it) && self.choked.insert((from, to)) {
+                self.first_losses.push(now);
+            }
             let heard = back.cut != Some(Cut::Drop);
             let Some(pipe) = self.pipes.get_mut(&number) else {
                 break;
