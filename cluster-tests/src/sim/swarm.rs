@@ -226,6 +226,8 @@ fn rarity(nemesis: &Nemesis) -> u32 {
         OVER_QUOTA => 40,
         // It has sixteen variants, and each reaches other code.
         "damage-running" => 8,
+        // Nothing else makes members raise NOSPACE and clear it themselves.
+        "low-space-all" => 60,
         _ if nemesis.is_half_broken() => 150,
         _ if nemesis.lasts_ms.as_ref().is_some_and(|it| it.start >= 8000) => 40,
         _ => 18,
