@@ -7,15 +7,17 @@ use crate::schedule::Step;
 use crate::schedule::fault::{Fault, Who};
 use crate::schedule::nemesis::TRUST_DOCTOR;
 use crate::schedule::roles::Roles;
-use crate::workload::client::DEADLINE;
 use anyhow::{Context as _, Result};
 use quorate_proto::quorate::DiagnoseRequest;
 use quorate_proto::quorate::insight_client::InsightClient;
 use rand::seq::SliceRandom as _;
+use std::time::Duration;
 use tonic::transport::Endpoint;
 
 /// How `doctor` says that the cluster has a member to spare.
 const SPARE: &str = "You can lose";
+/// The default of `--command-timeout`.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ScheduleRunner {
     /// `core` is the healthy majority of the last act, so the kill makes the cluster depend on the members outside it.
@@ -52,7 +54,7 @@ impl ScheduleRunner {
 
 /// The first lines that `doctor` prints.
 async fn verdict(url: String) -> Result<String> {
-    let endpoint = Endpoint::from_shared(url)?.timeout(2 * DEADLINE);
+    let endpoint = Endpoint::from_shared(url)?.timeout(COMMAND_TIMEOUT);
     let mut client = InsightClient::with_interceptor(dial::lazily(&endpoint), Caller::default());
     let json = client.diagnose(DiagnoseRequest {}).await?.into_inner().json;
     let report: serde_json::Value = serde_json::from_str(&json)?;
