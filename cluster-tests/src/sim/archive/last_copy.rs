@@ -12,22 +12,19 @@ const PROMISE: &str = "Members repair themselves from the archive if it has the 
 pub(in crate::sim) fn judge(world: &World, lost: &LostCopies) -> Result<Finding> {
     let bucket = world.bucket().context("the run has no archive")?;
     let restorer = Restorer::new(bucket.objects.clone(), &world.setup().root)?;
-    let line = restorer.choose(None, Goal::Newest);
-    let restored = line.and_then(|line| restorer.read(line, Goal::Newest, i64::MAX));
-    let (needed, mut violations) = (lost.needed_index, Vec::new());
-    let summary = match restored {
-        Ok((reached, _)) => {
-            let index = reached.point.index;
-            let summary = format!("a repair needs index {needed}, and the archive has {index}");
-            if index >= needed {
-                violations.push(Violation::new(
-                    "No member took the archive's copy",
-                    &summary,
-                ));
-            }
-            summary
-        }
-        Err(error) => format!("the archive has no copy: {error:#}"),
-    };
+    let timelines = restorer.wait(restorer.bucket.timelines())?;
+    if timelines.iter().all(|it| it.first_base.is_none()) {
+        return Ok(Finding::not_applicable(
+            "archive",
+            PROMISE,
+            "it has no base",
+        ));
+    }
+    let line = restorer.choose(None, Goal::Newest)?;
+    let (reached, _) = restorer.read(line, Goal::Newest, i64::MAX)?;
+    let (needed, index) = (lost.needed_index, reached.point.index);
+    let summary = format!("a repair needs index {needed}, and the archive has {index}");
+    let unused = Violation::new("No member took the archive's copy", &summary);
+    let violations = Vec::from_iter((index >= needed).then_some(unused));
     Ok(Finding::of("archive", PROMISE, 1, summary, violations))
 }
