@@ -74,14 +74,16 @@ impl Health {
     /// An older report that a peer has a leader could predate a cluster-wide loss of the leader.
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
         match self.symptoms.leaderless {
-            Duration::ZERO if self.verdict.is_starved() => Duration::MAX,
+            Duration::ZERO if self.seeks_detour() => Duration::MAX,
             leaderless => leaderless.saturating_sub(election_timeout * ELECTIONS_MAX),
         }
     }
 
     /// Whether a detour may be needed soon. Testing the peers early saves a round trip then.
     pub(super) fn seeks_detour(&self) -> bool {
-        !self.symptoms.leaderless.is_zero() || self.verdict.is_starved()
+        !self.symptoms.leaderless.is_zero()
+            || self.verdict.is_starved()
+            || (self.verdict.state == Relaying && self.symptoms.starved > LAG_MAX / 2)
     }
 
     /// Updates the verdict from `seen`. `elapsed` is the time since the previous step, excluding process pauses.
@@ -176,13 +178,13 @@ impl Health {
     }
 
     fn fault(&self, seen: &Observation, is_lost: bool) -> Option<WriteFault> {
-        // The leader needs a moment to learn that a full disk has room again.
-        let patience = match self.relay_cause(seen) {
-            Some(NodeError::DiskFull) => LAG_MAX,
-            _ => LAG_MAX / 2,
-        };
+        // After a full disk, the leader may just be slow to send a snapshot. So the member keeps relaying unless its calls have
+        // another way.
+        let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
+            && (self.symptoms.starved <= LAG_MAX || seen.detour.is_none());
         let is_starved = self.symptoms.lag.waited > lag_max(seen)
-            && self.symptoms.starved > patience.max(seen.election.timeout);
+            && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
+            && !keeps_relaying;
         if is_lost && seen.leader == Leader::OnlyHeard {
             Some(WriteFault::Disconnected)
         } else if is_starved {
@@ -309,8 +311,9 @@ mod tests {
             ("deletes*99", Starting),
             ("probe starves*22", CutOff),
             ("probe starves+full*99", Relaying),
-            ("probe starves+full*99 starves*20", Relaying),
-            ("probe starves+full*99 starves*21", CutOff),
+            ("probe starves+full*99 starves*99", Relaying),
+            ("probe starves+full*99 starves+bridged*20", Relaying),
+            ("probe starves+full*99 starves+bridged*21", CutOff),
         ] {
             assert_eq!(after(story).state, state, "{story}");
         }
