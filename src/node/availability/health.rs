@@ -99,8 +99,6 @@ impl Health {
             self.symptoms.starved = Duration::ZERO;
         }
         let is_lost = self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
-        // A short gap between two leaders doesn't reset these, or a member would never notice its lag while leaders keep
-        // changing.
         if is_lost {
             (self.symptoms.lag, self.symptoms.starved) = Default::default();
         }
@@ -294,8 +292,19 @@ mod tests {
             ("probe full well probe", Serving),
             ("probe lags*21", Serving),
             ("probe lags*22", Relaying),
-            ("probe lags*11 alone*5 lags*11", Relaying),
-            ("probe starves*11 alone starves*11", CutOff),
+            ("probe lags*11 alone*5 lags*21", Serving),
+            (
+                "probe lags*2 alone+lags lags*11 alone+lags*5 lags*11",
+                Relaying,
+            ),
+            (
+                "probe lags*2 alone+lags well lags*11 alone+lags lags*21",
+                Serving,
+            ),
+            (
+                "probe starves*2 alone+starves starves*11 alone+starves starves*11",
+                CutOff,
+            ),
             ("probe lags+long-timeout*31", Serving),
             ("probe lags+long-timeout+slow-disk*22", Relaying),
             ("probe lags*22 probe*6", Relaying),

@@ -36,12 +36,20 @@ pub(super) struct Symptoms {
     pub(super) delete: Wait,
     /// The last log index and the arrival counter, as of the previous update.
     intake: (u64, u64),
+    /// Whether a leader was lost since this member last caught up.
+    has_lost_leader: bool,
 }
 
 impl Symptoms {
     pub(super) fn update(&mut self, passed: Duration, log: &Progress, has_leader: bool) {
         self.missed.update(log.applied, log.leader_applied, passed);
+        self.has_lost_leader &= !self.missed.waited.is_zero();
         if !has_leader {
+            // A dead leader's silence doesn't count against its successor. Later changes reset nothing, or a member would
+            // never notice its lag while leaders keep changing.
+            if !std::mem::replace(&mut self.has_lost_leader, true) {
+                (self.lag, self.starved) = Default::default();
+            }
             self.leaderless += passed;
             (self.commit, self.delete) = Default::default();
             return;
