@@ -16,8 +16,6 @@ use tokio::time::Instant;
 
 /// A leader gives up leadership if its commit or apply index is stuck for this many election timeouts.
 const STANDSTILL_TIMEOUTS_MAX: u32 = 4;
-/// Followers that have just returned get the time of this many elections to take an entry.
-const LOSSY_ELECTIONS_MAX: u32 = 3;
 /// A large range delete takes seconds on every member, so the leader's apply timeout grows by one second per 16 MiB
 /// being deleted.
 const DELETED_PER_SECOND: u64 = 16 << 20;
@@ -125,7 +123,7 @@ impl StalledLeader {
         let unaffected = self
             .lossy
             .update(&voters, me, |node| is_stuck && !has_more(node), passed);
-        if self.lossy.waited > consensus.election_duration() * LOSSY_ELECTIONS_MAX {
+        if !unaffected.is_empty() && self.lossy.waited > consensus.election_duration() {
             return Some(("connections", unaffected));
         }
         let pending = consensus.log().oldest_pending().unwrap_or_default();
@@ -231,7 +229,8 @@ struct LossyLinks {
 }
 
 impl LossyLinks {
-    /// Returns those other members. `is_awaited` says whether a stuck commit waits for a follower.
+    /// Returns those other members, but only while one of the links is failing. A link that has stayed up may just be slow.
+    /// `is_awaited` says whether a stuck commit waits for a follower.
     fn update(
         &mut self,
         voters: &Voters<'_>,
@@ -243,6 +242,7 @@ impl LossyLinks {
         let own = &mut voters.reports.entry(me).or_default().unreachable;
         self.failed.extend(own.iter());
         self.failed.retain(|node| is_awaited(*node));
+        let is_failing = own.iter().any(|node| self.failed.contains(node));
         own.extend(&self.failed);
         let is_blocked = !self.failed.is_empty() && !voters.has_majority(me);
         let able = voters.others(me, |node| is_blocked && voters.has_majority(node));
@@ -251,7 +251,7 @@ impl LossyLinks {
         } else {
             self.waited + passed
         };
-        able
+        if is_failing { able } else { Vec::new() }
     }
 }
 
@@ -355,7 +355,8 @@ mod tests {
         };
         assert_eq!(see(&[2], &[2, 3]), (vec![], 0));
         assert_eq!(see(&[3], &[2, 3]), (vec![2, 3], 1));
-        assert_eq!(see(&[], &[2, 3]), (vec![2, 3], 2));
+        assert_eq!(see(&[], &[2, 3]), (vec![], 2), "the links may be slow");
+        assert_eq!(see(&[2], &[2, 3]), (vec![2, 3], 3));
         assert_eq!(see(&[], &[3]), (vec![], 0));
         assert_eq!(see(&[], &[2, 3]), (vec![], 0));
     }
