@@ -150,7 +150,7 @@ impl Consensus {
         let election = ElectionState::at_start(stored_term, timers.election, was_leader);
         let refresher = Refresher::new(
             applier.snapshots(),
-            store.clone(),
+            &store,
             log.clone(),
             parts.snapshot_entries,
         );

@@ -8,9 +8,12 @@
 use super::snapshots::{Snapshot, Snapshots};
 use crate::apply::handles::SharedStore;
 use crate::log::SegmentedLog;
+use arc_swap::ArcSwap;
 use quorate_base::mark::reached;
 use quorate_base::types::Position;
+use quorate_store::mvcc::Store;
 use std::io;
+use std::sync::{Arc, Weak};
 
 /// A snapshot is outdated once more bytes than this have been logged since it was built. Below that, applying the
 /// entries is faster than building a new snapshot.
@@ -19,7 +22,8 @@ const BYTES_MAX: u64 = 32 << 20;
 #[derive(Clone)]
 pub(crate) struct Refresher {
     snapshots: Snapshots,
-    store: SharedStore,
+    /// Weak, because openraft's calls to a silent peer outlive consensus, and must not keep the state open.
+    store: Weak<ArcSwap<Store>>,
     log: SegmentedLog,
     entries_max: u64,
 }
@@ -28,13 +32,13 @@ impl Refresher {
     /// `snapshot_entries` is the number of entries between regular snapshots.
     pub(crate) fn new(
         snapshots: Snapshots,
-        store: SharedStore,
+        store: &SharedStore,
         log: SegmentedLog,
         snapshot_entries: u64,
     ) -> Self {
         Self {
             snapshots,
-            store,
+            store: Arc::downgrade(store),
             log,
             entries_max: snapshot_entries / 2,
         }
@@ -42,15 +46,18 @@ impl Refresher {
 
     /// Builds a new snapshot if this one is outdated. Returns whether there is a newer one now.
     pub(crate) async fn refresh(&self, snapshot: &Snapshot) -> io::Result<bool> {
+        let Some(store) = self.store.upgrade() else {
+            return Ok(false);
+        };
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let covered = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let since = index(self.log.state().last).saturating_sub(covered);
         if since <= self.log.tail_entries(self.entries_max, BYTES_MAX)
-            || index(self.store.load().applied()) <= covered
+            || index(store.load().applied()) <= covered
         {
             return Ok(false);
         }
-        let newer = self.snapshots.build(self.store.clone()).await?;
+        let newer = self.snapshots.build(store).await?;
         let is_newer = newer.meta.last_log_id > snapshot.meta.last_log_id;
         reached("snapshot-outdated");
         tracing::info!(
@@ -70,7 +77,6 @@ mod tests {
     use quorate_base::env::disk_memory::MemoryDisk;
     use quorate_base::env::{Disk, Env};
     use std::path::Path;
-    use std::sync::Arc;
 
     /// A log with entries 1 to `last`, each with a payload of `bytes` bytes.
     fn log(last: u64, bytes: u64) -> SegmentedLog {
@@ -92,7 +98,7 @@ mod tests {
         let member = Fixture::new();
         let old = member.built(3).await;
         let store = member.applier(9).store();
-        let refresher = Refresher::new(member.snapshots.clone(), store, log, snapshot_entries);
+        let refresher = Refresher::new(member.snapshots.clone(), &store, log, snapshot_entries);
         let refreshed = refresher.refresh(&old).await.unwrap();
         if let Some(newer) = member.snapshots.current().filter(|_| refreshed) {
             assert!(
