@@ -34,6 +34,10 @@ const ABSENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a majority must have space before the alarm is cleared. A member that has just started reports enough space
 /// until it has checked its disk.
 const RECOVERY_MIN: Duration = Duration::from_secs(3);
+/// An alarm is cleared at once if a full peer reports space this soon. That peer probably hadn't noticed the space yet.
+const FALSE_ALARM_MAX: Duration = Duration::from_millis(1500);
+/// Writes use up the reserve while the peers are being asked.
+const RECHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Monitors the disk that holds the data directory.
 pub(super) struct DiskWatch {
@@ -120,7 +124,7 @@ impl DiskWatch {
     ) -> Result<(), NodeError> {
         let consensus = &node.replica.consensus;
         alarm.forget_if_disarmed().await?;
-        let (before, others) = (consensus.disk_space(), Others::of(node));
+        let (before, others) = (consensus.disk_space(), Others::confirmed(node, space).await);
         consensus.set_backlog_room(space.backlog_room);
         consensus.set_spare_disk_bytes(space.free.saturating_sub(space.wanted_for_recovery()));
         // A smaller value can start a snapshot, which must not race another program for the last bytes.
@@ -249,6 +253,8 @@ enum AlarmStep {
 struct Streaks {
     holding_out: Option<Instant>,
     majority_has_space: Option<Instant>,
+    majority_is_full: Option<Instant>,
+    was_false_alarm: bool,
     /// The free space when this member began to wait for offline voters.
     free_before: u64,
 }
@@ -268,6 +274,11 @@ impl Streaks {
         let with_space = others.with_space + usize::from(others.is_voter && plan == Plan::Continue);
         let held_out = lasted(&mut self.holding_out, matches!(plan, Plan::HoldOut { .. }));
         let had_space = lasted(&mut self.majority_has_space, with_space > others.voters / 2);
+        let was_brief = self
+            .majority_is_full
+            .is_some_and(|since| now - since < FALSE_ALARM_MAX);
+        lasted(&mut self.majority_is_full, plan == Plan::RaiseAlarm);
+        self.was_false_alarm = plan == Plan::StandBy && (self.was_false_alarm || was_brief);
         match (plan, had_space) {
             (Plan::RaiseAlarm, _) => AlarmStep::Raise,
             (Plan::HoldOut { runs_low: true }, _)
@@ -275,7 +286,7 @@ impl Streaks {
             {
                 AlarmStep::Raise
             }
-            (_, Some(time)) if time >= RECOVERY_MIN => AlarmStep::Clear,
+            (_, Some(time)) if time >= RECOVERY_MIN || self.was_false_alarm => AlarmStep::Clear,
             (_, Some(_)) => AlarmStep::ClearSoon,
             (_, None) => AlarmStep::Keep,
         }
@@ -283,6 +294,16 @@ impl Streaks {
 }
 
 impl Others {
+    /// Asks the full peers again if their reports would keep this member from standby.
+    async fn confirmed(node: &Node, space: Space) -> Self {
+        let (consensus, known) = (&node.replica.consensus, Self::of(node));
+        if space.plan(consensus.disk_space(), &known).disk_space() != DiskSpace::LowButNeeded {
+            return known;
+        }
+        consensus.recheck_full_peers(RECHECK_TIMEOUT).await;
+        Self::of(node)
+    }
+
     fn of(node: &Node) -> Self {
         let status = node.replica.consensus.status();
         let peers = node.replica.consensus.peers();
@@ -411,6 +432,30 @@ mod tests {
             let plan = space.plan(DiskSpace::LowButNeeded, &others);
             let step = streaks.step(space, plan, &others, start + Duration::from_secs(second));
             assert_eq!(step, expected, "second {second}");
+        }
+    }
+
+    #[test]
+    fn alarm_is_cleared_at_once_only_if_a_peer_had_just_recovered() {
+        for (second, expected) in [(1, AlarmStep::Clear), (2, AlarmStep::ClearSoon)] {
+            let (start, mut streaks) = (Instant::now(), Streaks::default());
+            let mut step = |second, with_space| {
+                let others = Others {
+                    is_voter: true,
+                    voters: 3,
+                    with_space,
+                    offline: 0,
+                };
+                let space = Space {
+                    free: 0,
+                    wanted: 100,
+                    ..Space::default()
+                };
+                let plan = space.plan(DiskSpace::LowButNeeded, &others);
+                streaks.step(space, plan, &others, start + Duration::from_secs(second))
+            };
+            assert_eq!(step(0, 1), AlarmStep::Raise);
+            assert_eq!([step(second, 2), step(second + 1, 2)], [expected; 2]);
         }
     }
 

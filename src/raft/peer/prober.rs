@@ -7,6 +7,7 @@ use super::survey::{Rejection, Seen, ask};
 use crate::consensus::facade::Consensus;
 use crate::consensus::membership::Member;
 use crate::stopwatch::timed;
+use futures_util::future::join_all;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use std::collections::{HashMap, HashSet};
@@ -82,6 +83,21 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             let known = known.or_insert_with(|| Reachability::new(Instant::now()));
             log_probe(&consensus, node, known, failure, round_trip);
         }
+    }
+}
+
+impl Consensus {
+    /// Asks the peers that have reported a full disk whether it is still full, without waiting for the next probe.
+    pub async fn recheck_full_peers(&self, limit: Duration) {
+        let (peers, mut full) = (self.peers(), self.links().to_all());
+        full.retain(|node, _| peers.connected_for(*node).is_some() && !peers.has_disk_space(*node));
+        let calls = full.into_iter().map(|(node, mut links)| async move {
+            let seen = ask(limit, links.control.hello(peer::HelloRequest {})).await;
+            if let Some(answer) = seen.answer() {
+                peers.of(node).state.lock().set_disk(answer.disk());
+            }
+        });
+        join_all(calls).await;
     }
 }
 

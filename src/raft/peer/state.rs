@@ -102,8 +102,12 @@ impl PeerState {
         });
         self.measured(round_trip, answer.report.clone(), now);
         self.answered(now);
+        self.set_disk(answer.disk());
+    }
+
+    pub(super) fn set_disk(&mut self, disk: Disk) {
         if let Some(contact) = &mut self.contact {
-            contact.disk = answer.disk();
+            contact.disk = disk;
         }
     }
 
