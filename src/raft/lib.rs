@@ -59,6 +59,7 @@ pub use consensus::membership::{
     voters_of,
 };
 pub use consensus::read_index::ReadFailure;
+pub use consensus::reports::HUNG_AFTER;
 pub use consensus::single_member::{last_membership, make_single_member};
 pub use consensus::status::{Role, Status};
 pub use describe::account_with_log;

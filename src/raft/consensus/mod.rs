@@ -23,7 +23,7 @@ pub(super) mod membership;
 mod openraft_config;
 mod quorum_round;
 pub(super) mod read_index;
-mod reports;
+pub(crate) mod reports;
 pub(super) mod single_member;
 pub(super) mod status;
 mod stop_reason;

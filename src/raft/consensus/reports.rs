@@ -10,7 +10,7 @@ use std::time::Duration;
 /// waiting for a third member.
 const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// A member whose log writes take this long is as useless to a quorum as an offline one.
-const HUNG_AFTER: Duration = Duration::from_secs(3);
+pub const HUNG_AFTER: Duration = Duration::from_secs(3);
 
 impl Consensus {
     /// This member's own report.

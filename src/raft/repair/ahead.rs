@@ -33,14 +33,21 @@ impl Consensus {
         let offers =
             answers.filter_map(|(node, it)| Some((node, Holdings::from_proto(&it.answer()?))));
         let copies = Copies::from_iter(offers.chain([(me, own)]));
-        let donor = match plan::decide(me, end, &copies, links.member_ids().len()) {
+        let decide = |copies: &Copies| plan::decide(me, end, copies, links.member_ids().len());
+        let step = match decide(&plan::without(&copies, |it| {
+            it != me && self.has_hung_disk(it)
+        })) {
+            Step::Wait => decide(&copies),
+            step => step,
+        };
+        let donor = match step {
             Step::TakeState(donor) => donor,
             Step::Rebuild(_) => return Ok(true),
             Step::Wait => return Ok(false),
         };
         let client = links.to_all().remove(&donor);
         let client = client.ok_or(io::ErrorKind::NotConnected)?.entries;
-        let state = fetch::state(client, snapshots).await?;
+        let state = fetch::state(fetch::Sender { links, node: donor }, client, snapshots).await?;
         reached("state-copied-while-voting");
         let (disk, member_dir) = (snapshots.disk().clone(), member_dir.to_owned());
         let keep = move || fetched::keep(&*disk, &member_dir, donor, &state.dir);

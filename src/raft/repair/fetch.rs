@@ -3,6 +3,7 @@
 use super::files::StateWriter;
 use super::holdings::{Holdings, span_to_proto};
 use super::survey::IntactState;
+use crate::consensus::reports::HUNG_AFTER;
 use crate::log::{LogEntry, Span};
 use crate::peer::links::{Client, Links};
 use crate::peer::survey::{Rejection, Seen, ask};
@@ -16,12 +17,20 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// For a megabyte over a thin link, or a flush on a slow disk. The connection's watchdog notices a dead donor sooner.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
+const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The member that a transfer comes from.
+#[derive(Clone, Copy)]
+pub(super) struct Sender<'a> {
+    pub(super) links: &'a Links,
+    pub(super) node: NodeId,
+}
 
 /// Asks all other members. `term` is that of this member's vote.
 pub(super) async fn holdings(
@@ -87,8 +96,13 @@ pub async fn others_have_quorum(links: &Links) -> bool {
 }
 
 /// Returns at least the first entry of `span`.
-pub(super) async fn entries(mut from: Client, span: Span) -> io::Result<Vec<LogEntry>> {
-    let fetched = within(from.fetch_entries(span_to_proto(span)))
+pub(super) async fn entries(
+    sender: Sender<'_>,
+    mut from: Client,
+    span: Span,
+) -> io::Result<Vec<LogEntry>> {
+    let fetched = sender
+        .answer(from.fetch_entries(span_to_proto(span)))
         .await?
         .into_inner()
         .entries;
@@ -108,7 +122,11 @@ pub(super) async fn entries(mut from: Client, span: Span) -> io::Result<Vec<LogE
 }
 
 /// Durably copies a member's state into a temporary directory, and verifies it there.
-pub(super) async fn state(mut from: Client, snapshots: &Snapshots) -> io::Result<IntactState> {
+pub(super) async fn state(
+    sender: Sender<'_>,
+    mut from: Client,
+    snapshots: &Snapshots,
+) -> io::Result<IntactState> {
     let (worker, disk, dir) = (
         snapshots.worker(),
         snapshots.disk().clone(),
@@ -116,10 +134,11 @@ pub(super) async fn state(mut from: Client, snapshots: &Snapshots) -> io::Result
     );
     let mut writer = StateWriter::new(disk.clone(), worker.clone(), dir.clone());
     let received = async {
-        let mut pieces = within(from.fetch_state(peer::FetchStateRequest {}))
+        let mut pieces = sender
+            .answer(from.fetch_state(peer::FetchStateRequest {}))
             .await?
             .into_inner();
-        let mut next = within(pieces.message()).await?;
+        let mut next = sender.answer(pieces.message()).await?;
         let (disk, dir, bytes) = (
             disk.clone(),
             dir.clone(),
@@ -128,7 +147,7 @@ pub(super) async fn state(mut from: Client, snapshots: &Snapshots) -> io::Result
         worker.run(move || prepare(&*disk, &dir, bytes)).await??;
         while let Some(piece) = next {
             writer.append(piece.name, piece.bytes).await?;
-            next = within(pieces.message()).await?;
+            next = sender.answer(pieces.message()).await?;
         }
         writer.into_state().await
     };
@@ -140,9 +159,41 @@ pub(super) async fn state(mut from: Client, snapshots: &Snapshots) -> io::Result
     received
 }
 
-async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> io::Result<T> {
-    let answer = timeout(PIECE_TIMEOUT, call).await?;
-    answer.map_err(|status| io::Error::other(status.message().to_owned()))
+impl Sender<'_> {
+    async fn answer<T>(self, call: impl Future<Output = Result<T, Status>>) -> io::Result<T> {
+        tokio::select! {
+            biased;
+            answer = timeout(PIECE_TIMEOUT, call) => answer?.map_err(|status| io::Error::other(status.message().to_owned())),
+            () = Box::pin(self.is_worth_leaving()) => Err(io::Error::other("its disk is not responding")),
+        }
+    }
+
+    /// Returns once the sender's disk hangs, and a running member with a working one offers a state that is as new.
+    async fn is_worth_leaving(self) {
+        let hangs =
+            |it: &peer::MemberReport| Duration::from_millis(it.write_delay_ms.into()) > HUNG_AFTER;
+        // One slow piece must not discard a long transfer.
+        sleep(HUNG_AFTER).await;
+        loop {
+            if let Some(hung) = report_of(self.links, self.node).await.filter(hangs) {
+                for other in state_donors(self.links, None).await {
+                    let report = report_of(self.links, other).await;
+                    if other != self.node
+                        && report.is_some_and(|it| !hangs(&it) && it.applied >= hung.applied)
+                    {
+                        return;
+                    }
+                }
+            }
+            sleep(HANG_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+async fn report_of(links: &Links, node: NodeId) -> Option<peer::MemberReport> {
+    let mut client = links.to_all().remove(&node)?.control;
+    let seen = ask(ASK_TIMEOUT, client.hello(peer::HelloRequest {})).await;
+    seen.answer()?.report
 }
 
 /// Creates `dir`, and checks that the disk has room for a copy of `total_bytes`. Blocks.

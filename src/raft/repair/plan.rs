@@ -46,6 +46,15 @@ pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members
     best.map_or(Step::Wait, |(node, _)| Step::TakeState(*node))
 }
 
+/// The copies, without what the `avoided` members offer. Their marks still count in a dispute.
+pub(super) fn without(copies: &Copies, avoided: impl Fn(NodeId) -> bool) -> Copies {
+    let mut rest = copies.clone();
+    for (_, holdings) in rest.iter_mut().filter(|(node, _)| avoided(**node)) {
+        (holdings.state, holdings.fragments) = (None, Vec::new());
+    }
+    rest
+}
+
 /// Whose state replaces a diverged one that has `applied` this entry. `majority` are the members whose hashes agree.
 pub(super) fn donor_among(
     majority: &BTreeSet<NodeId>,

@@ -19,7 +19,11 @@ impl Mender {
         aside: PathBuf,
     ) -> io::Result<bool> {
         let (copies, _) = self.ask().await.unwrap_or_default();
-        let Some(donor) = plan::donor_among(majority, self.survey.applied(), &copies) else {
+        let reliable = plan::without(&copies, |it| self.failed.contains(&it));
+        let applied = self.survey.applied();
+        let Some(donor) = plan::donor_among(majority, applied, &reliable)
+            .or_else(|| plan::donor_among(majority, applied, &copies))
+        else {
             return Ok(false);
         };
         if let Some(state) = self.survey.state.clone() {

@@ -153,13 +153,7 @@ impl Mender {
             return Step::Wait;
         };
         let (me, members) = (self.links.me().node, self.links.member_ids().len());
-        let mut reliable = copies.clone();
-        for (_, holdings) in reliable
-            .iter_mut()
-            .filter(|(node, _)| self.failed.contains(node))
-        {
-            (holdings.state, holdings.fragments) = (None, Vec::new());
-        }
+        let reliable = plan::without(copies, |it| self.failed.contains(&it));
         match plan::decide(me, end, &reliable, members) {
             Step::Wait if copies.len() > 1 => {
                 self.failed.clear();
@@ -249,6 +243,7 @@ impl Mender {
             .then(|| self.links.patient_client(node))
             .flatten();
         let fetched = fetch::state(
+            self.sender(node),
             patient.map_or_else(|| self.client(node), Ok)?,
             &self.donor.snapshots,
         )
@@ -346,7 +341,7 @@ impl Mender {
                         .await?
                 } else {
                     reached("repair-fetches-entries");
-                    let fetched = fetch::entries(self.client(node)?, span).await;
+                    let fetched = fetch::entries(self.sender(node), self.client(node)?, span).await;
                     self.note_transfer(node, "entries", fetched)?
                 };
                 span.first += entries.len() as u64;
@@ -382,6 +377,13 @@ impl Mender {
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.donor.snapshots.worker().run(job).await?
+    }
+
+    fn sender(&self, node: NodeId) -> fetch::Sender<'_> {
+        fetch::Sender {
+            links: &self.links,
+            node,
+        }
     }
 
     fn client(&self, node: NodeId) -> io::Result<Client> {
