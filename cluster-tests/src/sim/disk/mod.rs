@@ -4,7 +4,7 @@
 //!
 //! | side | contents | written by |
 //! |---|---|---|
-//! | real, below the member's root | `member/state-*`, `member/snapshot` | RocksDB; snapshots through `Disk` |
+//! | real, below the member's root | `member/state-*`, `member/fetched-*`, `member/snapshot` | RocksDB; snapshots through `Disk` |
 //! | memory ([`MemoryDisk`]) | everything else: the log, identity, peers, `state.current` | the member |
 //!
 //! The member sees a single disk. The directory `member` exists on both sides: listing it merges them, and syncing it
@@ -262,7 +262,9 @@ impl SimDisk {
         let is_real = first.is_some_and(|first| first == MEMBER || first == RESTORING)
             && second.is_some_and(|second| {
                 let second = second.to_string_lossy();
-                second == "snapshot" || second.starts_with("state-")
+                second == "snapshot"
+                    || second.starts_with("state-")
+                    || second.starts_with("fetched-")
             });
         Ok(if is_real {
             Place::Real(path.to_owned())
