@@ -6,6 +6,7 @@ use super::verdict::{Verdict, WriteFault};
 use crate::NodeError;
 use quorate_base::config::request_timeout;
 use quorate_base::types::NodeId;
+use quorate_raft::HUNG_AFTER;
 use std::time::Duration;
 
 /// A member is cut off after this many election timeouts without a leader, in addition to the two that it takes to
@@ -119,6 +120,8 @@ impl Health {
             Serving if lag > lag_max(seen) => Relaying,
             // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
             Serving if lag > LAG_MAX && seen.disk.write_delay > LAG_MAX / 4 => Relaying,
+            // The calls of a leader that was replaced for its hung disk have already waited for seconds.
+            Serving if lag > LAG_MAX / 4 && seen.disk.write_delay > HUNG_AFTER => Relaying,
             Stranded => Starting,
             _ => now,
         };
@@ -239,7 +242,12 @@ mod tests {
             disk: DiskState {
                 is_low: has("full"),
                 is_on_standby: has("full"),
-                write_delay: TICK * if has("slow-disk") { 10 } else { 0 },
+                write_delay: TICK
+                    * match () {
+                        () if has("hung-disk") => 40,
+                        () if has("slow-disk") => 10,
+                        () => 0,
+                    },
             },
             progress: Progress {
                 last: has("uncommitted").into(),
@@ -307,6 +315,9 @@ mod tests {
             ),
             ("probe lags+long-timeout*31", Serving),
             ("probe lags+long-timeout+slow-disk*22", Relaying),
+            ("probe hung-disk*99", Serving),
+            ("probe lags+hung-disk*6", Serving),
+            ("probe lags+hung-disk*7", Relaying),
             ("probe lags*22 probe*6", Relaying),
             ("probe lags*22 probe*7", Serving),
             ("probe lags*22 probe*6 slow-probe probe*5", Relaying),
