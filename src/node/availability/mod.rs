@@ -31,6 +31,8 @@ use verdict::{Verdict, WriteFault};
 /// Delays each rejection, so that a task that retries in a loop doesn't spin. The API adds a further delay that suits
 /// each client.
 const REFUSAL_DELAY: Duration = Duration::from_millis(1);
+/// Slow links stretch the election timeout, but not a client's deadline. The client needs time to try another member.
+const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Election timeouts without a leader that a stream survives (etcd's `maxNoLeaderCnt`).
 const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// etcd's election timeout. The Go client ends a watch permanently when it learns that there is no leader, although a
@@ -259,7 +261,9 @@ impl AvailabilityWatch {
     async fn serves_shortly(&self) -> Result<(), NodeError> {
         // With a new leader, catching up usually takes one round trip.
         let delay = match self.has_leader() {
-            true => self.election(),
+            true => self
+                .election()
+                .min(CATCH_UP_WAIT_MAX.max(self.replica.consensus.timers().election)),
             false => REFUSAL_DELAY,
         };
         let served = timeout(delay, self.becomes(|state| state == Serving)).await;

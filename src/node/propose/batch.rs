@@ -239,9 +239,14 @@ impl Batch {
         self.fail_waiters(NodeError::NoQuorum, |it| it.if_cut_off == IfCutOff::Reject);
     }
 
+    /// Removes the commands that must not be proposed in a later term.
+    pub(super) fn end_term(&mut self) {
+        self.fail_waiters(NodeError::TimeoutLeaderFail, |it| !it.outlives_leader);
+    }
+
     /// Prepares a batch that was lost with its leader for the next one.
     pub(super) fn renew(&mut self) {
-        self.fail_waiters(NodeError::TimeoutLeaderFail, |it| !it.outlives_leader);
+        self.end_term();
         for waiter in &mut self.waiters {
             waiter.if_cut_off = IfCutOff::Wait;
         }

@@ -149,7 +149,7 @@ impl Router {
                 Attempt::Applied(done) if stamp.is_some() && done.at.term != term => {
                     reached("write-had-stale-stamp");
                     batch.fail_other_members(ProposeFailure::Unknown);
-                    batch.renew();
+                    batch.end_term();
                 }
                 Attempt::Applied(done) => match receipt {
                     Some(receipt) if !leads => {
