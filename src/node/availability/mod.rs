@@ -39,6 +39,8 @@ const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// machine or two may just be restarting. So we wait as long as etcd would before reporting a missing leader, even
 /// though our elections are faster.
 const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
+/// The extra wait while a peer has a leader. Finding a detour can take a probe longer than etcd's three periods.
+const DETOUR_GRACE: Duration = Duration::from_secs(2);
 
 /// The connections over which this member's clients reach the leader.
 pub(super) struct LeaderLinks {
@@ -309,7 +311,7 @@ impl AvailabilityWatch {
     }
 
     /// Returns once this member has had no leader for as long as etcd waits before it closes streams that require a
-    /// leader.
+    /// leader, or a little longer if a peer has one.
     pub async fn leaderless(&self) {
         let consensus = &self.replica.consensus;
         let interval = consensus.timers().election;
@@ -317,7 +319,11 @@ impl AvailabilityWatch {
             || consensus.election_duration().max(LEADERLESS_PERIOD_MIN) * LEADERLESS_PERIODS_MAX;
         let (mut stopwatch, mut waited) = (Stopwatch::start(interval), Duration::ZERO);
         let mut sightings = self.leader_sightings.load(Relaxed);
-        while waited < limit() {
+        let grace = || match consensus.peers_with_leader(Duration::MAX).is_empty() {
+            true => Duration::ZERO,
+            false => DETOUR_GRACE,
+        };
+        while waited < limit() + grace() {
             sleep(interval).await;
             waited += stopwatch.lap();
             let before = std::mem::replace(&mut sightings, self.leader_sightings.load(Relaxed));
