@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
+use quorate_proto::peer::InspectResponse;
 use quorate_store::history::{Account, Comparison, Fork, compare, rules};
 use quorate_store::mvcc::Lineage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,8 +122,26 @@ impl Links {
         known.forks.contains_key(&node)
     }
 
-    /// Uses a connection of its own, because a large response must not hold up heartbeats on a link that loses it.
+    /// Whether a member with another history runs a release that describes histories. It rejects all other questions.
+    pub(super) async fn is_described_fork(&self, node: NodeId) -> bool {
+        let is_fork = self.histories().0.lock().forks.contains_key(&node);
+        is_fork
+            && self
+                .inspect_member(node)
+                .await
+                .is_some_and(|it| !it.history.is_empty())
+    }
+
     async fn account_of(&self, node: NodeId) -> Option<(u64, Account)> {
+        let seen = self.inspect_member(node).await?;
+        let account = account_in(&seen);
+        // A member that is about to verify its files has no description yet.
+        let is_described = account.committed.end.is_some() || seen.vote.is_some();
+        is_described.then_some((seen.process, account))
+    }
+
+    /// Uses a connection of its own, because a large response must not hold up heartbeats on a link that loses it.
+    async fn inspect_member(&self, node: NodeId) -> Option<InspectResponse> {
         let clients = match self.reversal().connected_to(node) {
             Some(_) => Vec::from_iter(self.reversed_client(node)),
             None => self.anonymous_clients(&self.dialled_urls(node)?),
@@ -135,10 +154,7 @@ impl Links {
             if let Some(seen) = seen.answer()
                 && (seen.cluster_id, seen.member_id) == (self.me().cluster, node)
             {
-                let account = account_in(&seen);
-                // A member that is about to verify its files has no description yet.
-                let is_described = account.committed.end.is_some() || seen.vote.is_some();
-                return is_described.then_some((seen.process, account));
+                return Some(seen);
             }
         }
         None

@@ -64,5 +64,11 @@ async fn ask(
 ) -> Option<FeatureLevel> {
     let mut client = links.to(node, member).ok()?.control;
     let answer = timeout(wait_max, client.hello(peer::HelloRequest {})).await;
-    Some(answer.ok()?.ok()?.into_inner().level)
+    if let Ok(Ok(answer)) = answer {
+        return Some(answer.into_inner().level);
+    }
+    // An old disk that returns after a restore must not keep the others from the level that tells histories apart.
+    Box::pin(links.is_described_fork(node))
+        .await
+        .then_some(feature_level::HISTORY)
 }
