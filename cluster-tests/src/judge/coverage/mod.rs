@@ -39,8 +39,10 @@ fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
 
 /// Whether the fault forces a leader out. A leader that is only slow, has a wrong clock or hasn't noticed damage can
 /// stay.
-fn deposes(fault: &Fault) -> bool {
+fn deposes(fault: &Fault, election_timeout_us: u64) -> bool {
     match fault {
+        // Followers can wait two timeouts for a silent leader, and then need time to elect another.
+        Fault::Flapping { cut_ms, .. } => cut_ms * 1000 > 3 * election_timeout_us,
         Fault::Throttle { .. } | Fault::Clock { .. } | Fault::DamageRunning { .. } => false,
         // No member is running to notice.
         Fault::Pause { who: Who::All } => false,
@@ -59,7 +61,7 @@ fn deposing(recording: &Recording) -> Vec<&Window> {
                 .is_some_and(|leader| window.struck.contains(&leader))
         })
         .filter(|window| window.ended - window.began > long)
-        .filter(|window| deposes(&window.fault))
+        .filter(|window| deposes(&window.fault, recording.election_timeout_us()))
         .collect()
 }
 
@@ -153,7 +155,18 @@ fn writes_needed(recording: &Recording, window: &Window) -> usize {
         ) && it.began < window.began
             && window.ended < it.ended
     });
-    if is_slowed { 1 } else { FAULT_WRITES }
+    // Another nemesis can take the majority away for most of the window.
+    let is_shared = happened(recording).any(|it| {
+        it.nemesis != window.nemesis
+            && it.struck.iter().any(|node| !window.struck.contains(node))
+            && it.began < window.ended
+            && window.began < it.ended
+    });
+    if is_slowed || is_shared {
+        1
+    } else {
+        FAULT_WRITES
+    }
 }
 
 pub fn load(recording: &Recording) -> Finding {
