@@ -194,7 +194,7 @@ pub fn during(recording: &Recording) -> Finding {
     let mut violations = Vec::new();
     let (mut judged, mut too_short) = (0, 0);
     let mut worst: Option<(u64, &Window)> = None;
-    for window in happened(recording) {
+    for window in happened(recording).filter(|it| !copies::needs_lost_log(recording, it)) {
         let (Some((within, bound)), Some(until)) =
             (serves(window, timeout), alone_until(recording, window))
         else {
