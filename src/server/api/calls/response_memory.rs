@@ -6,14 +6,18 @@ use bytes::Bytes;
 use http::Response;
 use parking_lot::Mutex;
 use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use quorate_base::memory::{Memory, Pool, Reservation, SMALL_BYTES};
-use quorate_proto::etcdserverpb::RangeResponse;
+use quorate_proto::etcdserverpb::{RangeResponse, ResponseOp, TxnResponse, response_op};
 use quorate_proto::mvccpb::KeyValue;
 use std::any::Any;
 use std::sync::Arc;
 
 /// The field number of `RangeResponse.kvs`.
 const PAIRS_FIELD: u32 = 2;
+/// The field numbers of `TxnResponse.responses` and `ResponseOp.response_range`.
+const RESPONSES_FIELD: u32 = 3;
+const RANGE_FIELD: u32 = 1;
 
 /// A request extension for calls from the JSON gateway, which has already reserved memory for the request. It also needs
 /// the response's reservation for longer, and gets it as an extension of type `Arc<Reservation>`.
@@ -59,11 +63,20 @@ impl ResponseMemory {
             response.extensions_mut().insert(Arc::new(reservation));
             return response;
         }
-        let mut response = match (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>() {
-            Some(range) if reservation.is_some() => {
-                framing::reply_in_pieces(range.encoded_len(), pieces(std::mem::take(range)))
-            }
-            _ => framing::reply(&message),
+        let any: &mut dyn Any = &mut message;
+        let mut unencoded_bytes = 0;
+        let mut response = if reservation.is_none() {
+            framing::reply(&message)
+        } else if let Some(range) = any.downcast_mut::<RangeResponse>() {
+            framing::reply_in_pieces(range.encoded_len(), pieces(std::mem::take(range)))
+        } else if let Some(txn) = any.downcast_mut::<TxnResponse>()
+            && !self.is_for_gateway
+            && let Some(pairs) = listed_pairs(txn)
+        {
+            unencoded_bytes = pairs * size_of::<KeyValue>();
+            framing::reply_in_pieces(txn.encoded_len(), txn_pieces(std::mem::take(txn)))
+        } else {
+            framing::reply(&message)
         };
         let Some(bytes) = response.body().message_bytes() else {
             return response;
@@ -73,9 +86,9 @@ impl ResponseMemory {
         }
         let mut reservation = reservation.unwrap_or_else(|| memory.reserve(Pool::Responses));
         // A write's reservation was only an estimate. It can't wait for more, but it can make others wait.
-        let is_encoded = !self.is_for_gateway && !(&message as &dyn Any).is::<RangeResponse>();
-        if is_encoded || bytes > reservation.bytes() {
-            reservation.resize(bytes);
+        let is_estimate = !self.is_for_gateway && !(&message as &dyn Any).is::<RangeResponse>();
+        if is_estimate || bytes > reservation.bytes() {
+            reservation.resize(bytes + unencoded_bytes);
         }
         if self.is_for_gateway {
             response.extensions_mut().insert(Arc::new(reservation));
@@ -105,10 +118,73 @@ fn pieces(mut range: RangeResponse) -> impl Iterator<Item = Bytes> {
     all.chain([range.encode_to_vec()]).map(Bytes::from)
 }
 
+/// The number of pairs, if the response has only ranges.
+fn listed_pairs(txn: &TxnResponse) -> Option<usize> {
+    let pairs = |it: &ResponseOp| match &it.response {
+        Some(response_op::Response::ResponseRange(range)) => Some(range.kvs.len()),
+        _ => None,
+    };
+    txn.responses.iter().map(pairs).sum()
+}
+
+/// Like [`pieces`]. Encoding a long list at once would hold up the thread that serves all other calls.
+fn txn_pieces(mut txn: TxnResponse) -> impl Iterator<Item = Bytes> {
+    let responses = std::mem::take(&mut txn.responses).into_iter();
+    let responses = responses.flat_map(|operation| {
+        let mut head = Vec::new();
+        let mut open = |field: u32, bytes: usize| {
+            encode_key(field, WireType::LengthDelimited, &mut head);
+            encode_varint(bytes as u64, &mut head);
+        };
+        open(RESPONSES_FIELD, operation.encoded_len());
+        let range = match operation.response {
+            Some(response_op::Response::ResponseRange(range)) => {
+                open(RANGE_FIELD, range.encoded_len());
+                Some(range)
+            }
+            response => {
+                head.extend(ResponseOp { response }.encode_to_vec());
+                None
+            }
+        };
+        std::iter::once(Bytes::from(head)).chain(range.into_iter().flat_map(pieces))
+    });
+    merged(std::iter::once(Bytes::from(txn.encode_to_vec())).chain(responses))
+}
+
+/// Joins small pieces. Each would be a frame, and clients close a connection that sends many empty or tiny ones.
+fn merged(pieces: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
+    let is_small = |bytes: usize| bytes < CHUNK_BYTES / 2;
+    let mut pieces = pieces.filter(|it| !it.is_empty()).peekable();
+    std::iter::from_fn(move || {
+        let mut joined = Vec::new();
+        while let Some(piece) = pieces.next_if(|it| is_small(it.len()) && is_small(joined.len())) {
+            joined.extend_from_slice(&piece);
+        }
+        match joined.is_empty() {
+            true => pieces.next(),
+            false => Some(joined.into()),
+        }
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::ResponseHeader;
+
+    #[test]
+    fn many_empty_ranges_make_one_piece() {
+        let response = Some(response_op::Response::ResponseRange(
+            RangeResponse::default(),
+        ));
+        let txn = TxnResponse {
+            responses: vec![ResponseOp { response }; 128],
+            ..TxnResponse::default()
+        };
+        let whole = Bytes::from(txn.encode_to_vec());
+        assert_eq!(Vec::from_iter(txn_pieces(txn)), [whole]);
+    }
 
     #[test]
     fn pieces_add_up_to_the_usual_encoding() {
@@ -123,6 +199,16 @@ mod tests {
                 more: true,
                 count: 400,
             };
+            let list = Some(response_op::Response::ResponseRange(range.clone()));
+            let nested = Some(response_op::Response::ResponseTxn(TxnResponse::default()));
+            let txn = TxnResponse {
+                header: Some(ResponseHeader::default()),
+                succeeded: true,
+                responses: [list.clone(), nested, None, list]
+                    .map(|response| ResponseOp { response })
+                    .into(),
+            };
+            assert!(txn.encode_to_vec() == Vec::from_iter(txn_pieces(txn)).concat());
             let whole = range.encode_to_vec();
             assert!(
                 pieces(range).collect::<Vec<_>>().concat() == whole,

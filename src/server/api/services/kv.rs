@@ -99,7 +99,7 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
         return txn_response(&call, propose(&call, Command::Txn(txn)).await?);
     };
     let reads = &call.node().reads;
-    // Unlike a range, this response is encoded as a whole.
+    // For the gateway, this response is encoded as a whole.
     let read = reads.read_only_txn(&call.caller, txn, read.serializable, call.read_limits(2));
     let answer = match read.await {
         Ok((reply, reservation)) => {
