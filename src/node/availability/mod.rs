@@ -164,8 +164,13 @@ impl AvailabilityWatch {
 
     /// Returns once a call has a chance, here or through another member.
     pub async fn finds_a_way(&self) {
-        self.wait_for(|it| matches!(it.state, Serving | Relaying) || it.detour.is_some())
-            .await;
+        let mut relayed = self.relayed.subscribe();
+        tokio::select! {
+            biased;
+            _ = self.wait_for(|it| matches!(it.state, Serving | Relaying) || it.detour.is_some()) => {}
+            // A member that is cut off and frozen still tries the leader, and that has just worked.
+            _ = relayed.changed() => {}
+        }
     }
 
     /// Why this member relays, if it does.
