@@ -330,7 +330,7 @@ fn dev_cluster_survives_a_killed_leader_and_is_removed_on_exit() {
         assert!(begun.elapsed() < TIMEOUT);
     }
     let key = "{\"key\":\"aw==\"}";
-    let (status, answer) = read_after_election(&page, key);
+    let (status, answer) = ask(&page, "POST /v3/kv/range", "", key);
     assert_eq!(
         (status, answer.contains("\"value\":\"Mg==\"")),
         (200, true),
@@ -689,16 +689,5 @@ fn a_background_job_and_a_pipe_get_plain_output() {
         pty.press(if script.contains('|') { "\x03" } else { "\n" });
         output += &pty.expect(" writes acknowledged, 0 lost.");
         assert!(!output.contains('\x1b'), "{output:?}");
-    }
-}
-
-/// A put shows that one member serves again, but the page may ask another one.
-fn read_after_election(page: &str, request: &str) -> (u16, String) {
-    let begun = Instant::now();
-    loop {
-        let (status, answer) = ask(page, "POST /v3/kv/range", "", request);
-        if !answer.contains("waiting for a quorum") || begun.elapsed() > TIMEOUT {
-            return (status, answer);
-        }
     }
 }
