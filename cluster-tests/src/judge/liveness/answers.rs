@@ -51,7 +51,7 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         return None;
     }
     let fact = match revision_of(case, put) {
-        _ if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
+        Some(_) if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
         Some(revision) => {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
