@@ -192,12 +192,15 @@ pub fn during(recording: &Recording) -> Finding {
     let timeout = recording.election_timeout_us();
     let writes = acknowledged(recording);
     let mut violations = Vec::new();
-    let (mut judged, mut too_short) = (0, 0);
+    let (mut judged, mut too_short, mut overlapping) = (0, 0, 0);
     let mut worst: Option<(u64, &Window)> = None;
-    for window in happened(recording).filter(|it| !copies::needs_lost_log(recording, it)) {
-        let (Some((within, bound)), Some(until)) =
-            (serves(window, timeout), alone_until(recording, window))
-        else {
+    for window in happened(recording) {
+        let Some((within, bound)) = serves(window, timeout) else {
+            continue;
+        };
+        let until = alone_until(recording, window);
+        let Some(until) = until.filter(|_| !copies::needs_lost_log(recording, window)) else {
+            overlapping += 1;
             continue;
         };
         let bound = bound
@@ -232,7 +235,7 @@ pub fn during(recording: &Recording) -> Finding {
     }
     let summary = format!(
         "{judged} faults that left a working majority; {too_short} more were not judged, because they were \
-         shorter than the allowed stall"
+         shorter than the allowed stall, and {overlapping} because they met another fault"
     );
     let Some((silence, window)) = worst else {
         return Finding::not_applicable(JUDGE, PROMISE, summary);

@@ -98,6 +98,15 @@ fn fault_that_is_shorter_than_the_allowed_stall_is_not_judged() {
 }
 
 #[test]
+fn overlapping_faults_are_reported_as_not_judged() {
+    let mut windows = vec![window("isolate-leader", 2 * SECOND, 8 * SECOND); 2];
+    windows[1].step = 1;
+    let finding = during(&recording(windows, &every(40, &[(8100, 12_000)])));
+    assert_eq!(finding.verdict, Verdict::NotApplicable);
+    assert!(finding.summary.contains("2 because they met another fault"));
+}
+
+#[test]
 fn fault_that_blocks_raft_is_not_judged() {
     let windows = vec![window("constrained", 2 * SECOND, 8 * SECOND)];
     let finding = during(&recording(windows, &every(40, &[(8100, 12_000)])));
