@@ -79,14 +79,14 @@ part_ui-lints() { needs_node; setup_ui_packages; ui_checks; }
 part bugs ci alone "checks that the simulation catches every planted bug, and passes some of the same runs without it"
 part_bugs() { "$LAB" canaries --sim --quick; }
 
-# rolling_upgrade LAB COMMIT
+# rolling_upgrade LAB COMMIT: each restart upgrades a member, so the schedule's first two partitions split mixed versions.
 rolling_upgrade() {
     setup_released "$2"
-    "$1" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
+    "$1" run "${BUSY[@]}" --upgrade-from "$RELEASED" --schedule cluster-tests/upgrade.json \
         --report "target/partition/upgrade-$2"
 }
 
-part upgrade ci alone "runs a rolling upgrade from the newest released commit under load"
+part upgrade ci alone "runs a rolling upgrade from the newest released commit, under load and through partitions"
 part_upgrade() { rolling_upgrade "$LAB" "${RELEASED_COMMITS[-1]}"; }
 
 part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
