@@ -2,6 +2,7 @@
 
 mod container;
 mod discovery;
+mod early_writes;
 mod first_start;
 mod force_new_cluster;
 mod interrupted;
