@@ -1,6 +1,7 @@
 //! Tells quiet connections from busy ones, and notices when a quiet one is delayed.
 
 use super::flood::FloodDetector;
+use super::usual_rate::UsualRate;
 use quorate_base::fair_queue::QUANTUM;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -49,6 +50,8 @@ pub(super) struct Connections {
     /// The connection that last began to write in the middle of a flood. It counts as delayed at once, because its
     /// writes could pile up and make it look busy before the first one has ended.
     latecomer: Option<(u64, Instant)>,
+    /// Until this time, a flood is known to come from connections that exceed their usual rates.
+    explained_until: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -59,11 +62,15 @@ struct Load {
     last_write: Option<Instant>,
     /// Rises with each well-spaced write, and falls with any other.
     spaced: u32,
+    usual: UsualRate,
+    /// It keeps its usual rate while other connections flood the member. It counts as quiet, however high that rate is.
+    is_bystander: bool,
 }
 
 impl Load {
     fn add(&mut self, weight: usize, now: Instant) {
         (self.writes, self.weight) = (self.writes + 1, self.weight + weight);
+        self.usual.add(weight);
         let is_spaced = self
             .last_write
             .replace(now)
@@ -77,7 +84,7 @@ impl Load {
     }
 
     fn note_weight(&mut self, busy_weight: usize, now: Instant) {
-        if self.spaced >= SPACED_WRITES {
+        if self.spaced >= SPACED_WRITES || self.is_bystander {
             self.busy_until = None;
         } else if (self.writes > QUIET_WRITES_MAX || self.weight > QUANTUM)
             && self.weight >= busy_weight
@@ -105,11 +112,19 @@ impl Connections {
     /// Counts a new write.
     pub(super) fn begin(&mut self, id: u64, cost: usize, now: Instant) -> Sender {
         if self.swept.is_none_or(|at| now - at > BUSY_FOR) {
-            self.swept = Some(now);
+            let period = now - self.swept.replace(now).unwrap_or(now);
+            // A usual rate can't be learned again while the queue is long.
+            let is_queue_long = self.flood.is_queue_long();
+            let kept_for = if is_queue_long {
+                REMEMBERED_FOR
+            } else {
+                BUSY_FOR
+            };
             self.loads.retain(|_, load| {
+                load.usual.end_period(period, is_queue_long);
                 load.writes > 0
                     || load.is_busy(now)
-                    || load.last_write.is_some_and(|it| now - it < BUSY_FOR)
+                    || load.last_write.is_some_and(|it| now - it < kept_for)
             });
         }
         let weight = cost.max(WEIGHT_MIN);
@@ -121,8 +136,14 @@ impl Connections {
             self.latecomer = Some((id, now));
         }
         load.add(weight, now);
+        load.is_bystander = self.explained_until > Some(now) && !load.usual.is_exceeded();
         load.note_weight(busy_weight, now);
         let is_busy = load.is_busy(now);
+        if is_busy && self.flood.is_sudden_flood() && load.usual.is_exceeded() {
+            self.explained_until = Some(now + BUSY_FOR);
+            // Pacing could bring it back to its usual rate, which must not make it a bystander.
+            load.usual = UsualRate::default();
+        }
         // A client must not be slowed down for its own sake.
         self.delayed.take_if(|delayed| is_busy && delayed.0 == id);
         match (is_busy, flood_age) {
@@ -196,6 +217,32 @@ mod tests {
         }
         assert_eq!(all.begin(1, 300, now), Sender::Flood);
         assert!((0..100).all(|_| all.begin(2, 900, now) == Sender::Quiet));
+    }
+
+    #[test]
+    fn connection_that_keeps_its_usual_rate_is_never_part_of_a_flood() {
+        let (mut all, mut now) = (Connections::default(), Instant::now());
+        for _ in 0..100 {
+            write(&mut all, 1, &[900; 150], &mut now);
+            write(&mut all, 2, &[900; 10], &mut now);
+        }
+        // The second connection begins a flood, whose callers keep 300 writes pending.
+        for _ in 0..300 {
+            all.begin(2, 20_000, now);
+        }
+        for _ in 0..15 {
+            write(&mut all, 2, &[20_000; 100], &mut now);
+        }
+        for _ in 0..20 {
+            // Pacing has slowed the flood to less than its former rate, and a stall piles up the heartbeats.
+            assert!((0..5).all(|_| all.begin(2, 900, now) == Sender::Flood));
+            assert!((0..600).all(|_| all.begin(1, 900, now) == Sender::Quiet));
+            for _ in 0..600 {
+                all.end(1, 900, now..now + SLOW);
+            }
+            now += 8 * SLOW;
+            assert_eq!(all.delayed(now), Some(1));
+        }
     }
 
     #[test]

@@ -9,18 +9,13 @@
 //!
 //! Pacing stops if the queue keeps growing, or if writes time out in it.
 
+use super::usual_rate::UsualRate;
 use std::time::Duration;
 use tokio::time::Instant;
 
 const WINDOW: Duration = Duration::from_millis(250);
 /// A queue is long from this weight on: about 200 small writes, or four of 200 kB.
 const LONG_QUEUE: usize = 768 << 10;
-/// The usual rate is an average over about this many seconds.
-const USUAL_SECONDS: f64 = 8.0;
-/// Ordinary load can rise by this factor at once, as it does when another member fails.
-const HEADROOM: f64 = 2.0;
-/// After a pause of the process, the writes of this many seconds can arrive together.
-const BURST_SECONDS: f64 = 3.0;
 /// A queue that sets a new record in this many windows keeps growing. On a slow machine, a flood's callers need a few.
 const RECORDS_MAX: u32 = 12;
 /// A queue that equals its record in this many windows has a fixed number of callers.
@@ -35,16 +30,12 @@ pub(super) struct FloodDetector {
     window: Option<Window>,
     /// The longest queue in the last complete window.
     pub(super) peak: usize,
-    /// The weight that arrives per second while the queue is short.
-    usual_rate: f64,
-    /// How much more weight can arrive before the load counts as unusual.
-    credit: f64,
+    usual: UsualRate,
     surge: Option<Surge>,
 }
 
 struct Window {
     begun: Instant,
-    arrived: f64,
     peak: usize,
 }
 
@@ -54,6 +45,8 @@ struct Surge {
     last_long: Instant,
     /// `None` while nothing speaks for or against a flood.
     is_flood: Option<bool>,
+    /// Writes have exceeded the member's usual rate.
+    is_sudden: bool,
     record: usize,
     records: u32,
     /// The number of windows that have equaled the record.
@@ -96,24 +89,24 @@ impl FloodDetector {
         }
         let window = self.window.get_or_insert(Window {
             begun: now,
-            arrived: 0.0,
             peak: 0,
         });
-        window.arrived += new as f64;
         window.peak = window.peak.max(pending);
-        self.credit -= new as f64;
+        self.usual.add(new);
         if pending >= LONG_QUEUE * slack {
             let first = Surge {
                 begun: now,
                 last_long: now,
                 is_flood: None,
+                is_sudden: false,
                 record: 0,
                 records: 0,
                 level: 0,
             };
             let surge = self.surge.get_or_insert(first);
             surge.last_long = now;
-            surge.is_flood = surge.is_flood.or((self.credit < 0.0).then_some(true));
+            surge.is_sudden |= self.usual.is_exceeded();
+            surge.is_flood = surge.is_flood.or(self.usual.is_exceeded().then_some(true));
         }
         let flood = self.surge.as_ref().filter(|it| it.is_flood == Some(true))?;
         Some(now - flood.begun)
@@ -127,18 +120,24 @@ impl FloodDetector {
     }
 
     fn learn(&mut self, ended: &Window, now: Instant) {
-        let seconds = (now - ended.begun).as_secs_f64();
         self.peak = ended.peak;
         self.surge.take_if(|it| it.has_ended(ended.peak, now));
-        match &mut self.surge {
-            Some(surge) => surge.follow(ended.peak),
-            None => {
-                self.usual_rate =
-                    (self.usual_rate * USUAL_SECONDS + ended.arrived) / (USUAL_SECONDS + seconds);
-            }
+        if let Some(surge) = &mut self.surge {
+            surge.follow(ended.peak);
         }
-        let earned = HEADROOM * self.usual_rate * seconds;
-        self.credit = (self.credit.max(0.0) + earned).min(self.usual_rate * BURST_SECONDS);
+        self.usual
+            .end_period(now - ended.begun, self.is_queue_long());
+    }
+
+    /// Any other flood may come from a connection that was already writing as fast as it could.
+    pub(super) fn is_sudden_flood(&self) -> bool {
+        self.surge
+            .as_ref()
+            .is_some_and(|it| it.is_sudden && it.is_flood == Some(true))
+    }
+
+    pub(super) fn is_queue_long(&self) -> bool {
+        self.surge.is_some()
     }
 }
 

@@ -10,6 +10,7 @@
 mod connections;
 mod entry_limit;
 mod flood;
+mod usual_rate;
 
 pub(crate) use connections::Sender;
 use connections::{Connections, REMEMBERED_FOR};
