@@ -195,6 +195,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                     Ok(SnapshotResponse::new(answered))
                 }
                 Err(error) => {
+                    let error = super::survey::root_cause(&error);
                     tracing::warn!(peer = format!("{:x}", self.node), %error, "cannot send snapshot");
                     Err(StreamingError::Unreachable(Unreachable::from_string(error)))
                 }

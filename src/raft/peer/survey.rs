@@ -112,7 +112,7 @@ pub fn survey<Peer, T>(
 }
 
 /// The outer errors only say that a call failed.
-fn root_cause(status: &Status) -> String {
+pub(super) fn root_cause(status: &Status) -> String {
     let causes = std::iter::successors(status.source(), |it| (*it).source());
     let innermost = causes.last().map(ToString::to_string);
     innermost.unwrap_or_else(|| status.message().to_owned())
