@@ -68,8 +68,10 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     }
     if setup.sizes.is_empty() {
         let mut nodes = search(async |nodes| passes(nodes, length).await).await?;
+        // The steps grow, because each miss takes over ten minutes, and a store can be far below its short runs' size.
+        let mut divisors = [10, 6, 4].into_iter();
         while !setup.quick && !passes(nodes, Length::FULL).await? {
-            nodes -= nodes / 10;
+            nodes -= nodes / divisors.next().unwrap_or(2);
             ensure!(nodes >= NODES_MIN, "no size passes at full length");
         }
         figures.add("control plane, nodes", Unit::Times, nodes.into());
