@@ -25,11 +25,17 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 /// Size of a segment that the writer must fill itself.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
-/// Maximum number of recycled files to keep, in addition to the ready segment.
-const SPARES_MAX: usize = 1;
+/// The number of recycled files that an idle log keeps, in addition to the ready segment.
+const SPARES_KEPT: usize = 1;
+/// A purge can leave this many, which is the log between two snapshots. Removing them all at once would delay the log's
+/// writes on a file system that discards freed blocks, and a busy log would have to fill new ones.
+const SPARES_MAX: usize = 16;
+/// One surplus spare is removed whenever the log has needed no segment for this long.
+const SURPLUS_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct SegmentPool {
     pub(super) disk: Arc<dyn Disk>,
@@ -67,6 +73,7 @@ pub(super) struct Spare {
 enum Job {
     Retire(Segment),
     Prepare(Option<Spare>, u64),
+    RemoveSurplus,
 }
 
 impl SegmentPool {
@@ -205,10 +212,17 @@ impl SegmentPool {
                 if let Some(job) = inner.job() {
                     break job;
                 }
-                self.changed.wait(&mut inner);
+                if !inner.has_surplus() {
+                    self.changed.wait(&mut inner);
+                } else if self.changed.wait_for(&mut inner, SURPLUS_WAIT).timed_out() {
+                    break Job::RemoveSurplus;
+                }
             };
             drop(inner);
             self.work(job, |filled| self.next_piece(filled))?;
+            if !self.has_room_for_surplus() {
+                while self.remove_surplus() {}
+            }
         }
     }
 
@@ -216,6 +230,10 @@ impl SegmentPool {
     /// segments in the meantime. Returns the number of bytes to write, or 0 to stop.
     fn next_piece(&self, filled: u64) -> Result<u64, LogError> {
         loop {
+            // A recycled file can take this one's place. Waiting here would keep the surplus on an idle member's disk.
+            if self.inner.lock().has_surplus() {
+                return Ok(0);
+            }
             match self.prefill.next(filled) {
                 Next::Fill(bytes) => return Ok(bytes),
                 Next::Stop => return Ok(0),
@@ -232,7 +250,9 @@ impl SegmentPool {
     /// Does all pending work on the caller's thread. Used when there is no background thread.
     pub(super) fn work_inline(&self) -> Result<(), LogError> {
         loop {
-            let Some(job) = self.inner.lock().job() else {
+            let job = self.inner.lock().job();
+            let Some(job) = job else {
+                while self.remove_surplus() {}
                 return Ok(());
             };
             self.work(job, |_| Ok(LARGE_PIECE_BYTES))?;
@@ -253,6 +273,10 @@ impl SegmentPool {
     ) -> Result<(), LogError> {
         match job {
             Job::Retire(segment) => self.reuse_or_remove(segment),
+            Job::RemoveSurplus => {
+                self.remove_surplus();
+                Ok(())
+            }
             Job::Prepare(None, _) if self.is_space_short() => {
                 self.inner.lock().disk_full = true;
                 Ok(())
@@ -274,7 +298,8 @@ impl SegmentPool {
                     Err(error) => return Err(error),
                 };
                 if spare.bytes < self.segment_bytes {
-                    // Filling was stopped early. The next start removes the file.
+                    // Filling was stopped early. If this fails, the next start removes the file.
+                    self.disk.remove_file(&spare.path).ok();
                     return Ok(());
                 }
                 let mut inner = self.inner.lock();
@@ -293,6 +318,27 @@ impl SegmentPool {
         let free = self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
         self.segment_bytes > SMALL_SEGMENT_BYTES
             && !Purpose::LogSegment.fits(self.segment_bytes, free)
+    }
+
+    fn has_room_for_surplus(&self) -> bool {
+        let capacity = self.disk.capacity_bytes(&self.dir).unwrap_or(0);
+        let free = self.disk.free_bytes(&self.dir).unwrap_or(0);
+        Purpose::SlowDeletion { capacity }.fits(SPARES_MAX as u64 * self.segment_bytes, free)
+    }
+
+    /// Removes one surplus spare, and returns whether there was one. If the removal fails or a power cut undoes it, the
+    /// next start removes the file.
+    fn remove_surplus(&self) -> bool {
+        let mut inner = self.inner.lock();
+        let has_surplus = inner.has_surplus();
+        let Some(spare) = inner.spares.pop_if(|_| has_surplus) else {
+            return false;
+        };
+        drop(inner);
+        if let Err(error) = self.disk.remove_file(&spare.path) {
+            tracing::warn!(%error, path = %spare.path.display(), "cannot remove a spare log segment");
+        }
+        true
     }
 
     /// Whether the error is tolerable. A full disk doesn't stop a log that still has space in its
@@ -369,7 +415,8 @@ impl SegmentPool {
     }
 
     fn reuse_or_remove(&self, segment: Segment) -> Result<(), LogError> {
-        let keep = self.inner.lock().spares.len() < SPARES_MAX;
+        let spares = self.inner.lock().spares.len();
+        let keep = spares < SPARES_KEPT || (spares < SPARES_MAX && self.has_room_for_surplus());
         let names = self.renamed_from.read();
         let path = self.path(segment.header.sequence);
         // Don't recycle a file that a reader still has open, because its content must not change.
@@ -405,6 +452,10 @@ impl SegmentPool {
 }
 
 impl Inner {
+    fn has_surplus(&self) -> bool {
+        self.spares.len() > SPARES_KEPT
+    }
+
     fn incarnation(&mut self) -> u64 {
         let incarnation = self.next_incarnation;
         self.next_incarnation += 1;

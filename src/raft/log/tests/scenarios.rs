@@ -169,6 +169,34 @@ fn purged_segments_are_recycled_and_the_directory_stays_small() {
     assert_eq!(read_all(&open(&disk).unwrap()), entries(1, 2991..3000));
 }
 
+#[tokio::test]
+async fn large_purge_frees_its_files_gradually_unless_space_is_short() {
+    let disk = MemoryDisk::default();
+    let log = open_threaded(&disk).unwrap();
+    let spares = || {
+        let names = disk.list(Path::new(DIR)).unwrap();
+        names.iter().filter(|it| it.ends_with(".spare")).count()
+    };
+    // Removing the whole surplus at the gradual rate would take longer than this waits.
+    let wait_for = async |what: &str, is_done: &dyn Fn() -> bool| {
+        let begun = tokio::time::Instant::now();
+        while !is_done() {
+            assert!(begun.elapsed().as_secs() < 10, "waited for {what}");
+            tokio::time::sleep(std::time::Duration::from_millis(5)).await;
+        }
+    };
+    append(&log, entries(1, 0..1000)).unwrap();
+    log.purge(at(1, 998)).unwrap();
+    wait_for("the purge", &|| segment_names(&disk).len() <= 3).await;
+    let kept = spares();
+    assert!((8..=17).contains(&kept), "{kept} spares");
+    wait_for("an idle log to free some", &|| spares() < 15).await;
+    disk.set_capacity(Some(1 << 20));
+    wait_for("the rest to be freed", &|| spares() == 1).await;
+    drop(log);
+    assert_eq!(read_all(&open(&disk).unwrap()), entries(1, 999..1000));
+}
+
 #[test]
 fn repeated_restarts_without_appends_do_not_fill_the_disk() {
     let disk = MemoryDisk::default();
