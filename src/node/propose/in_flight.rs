@@ -18,6 +18,8 @@ use tokio::time::Instant;
 const FORWARDS_AT_ONCE: usize = 4;
 /// The number of small batches that a follower can send past large ones, or past a flood.
 const OVERTAKERS_MAX: usize = 4;
+/// After an entry in which a flood has cost this much, the leader gives urgent writes an entry without the flood.
+const HEAVY_COST: usize = 128 << 10;
 /// Members count as distant from this round trip on.
 const DISTANT: Duration = Duration::from_millis(3);
 /// Each millisecond of distance allows one more batch in flight, up to these numbers. Followers get fewer, because they
@@ -88,6 +90,8 @@ pub(super) struct InFlight {
     /// Whether this member has just lost leadership, and none of its batches has completed since. Its link may be the
     /// reason. Then every batch behind a lost one would be lost too, whereas queued commands can be rejected safely.
     is_probing: bool,
+    /// What a flood's writes have cost in the last batch.
+    last_busy_cost: usize,
 }
 
 impl Default for InFlight {
@@ -98,6 +102,7 @@ impl Default for InFlight {
             current: BTreeMap::new(),
             last_number: 0,
             is_probing: false,
+            last_busy_cost: 0,
         }
     }
 }
@@ -148,7 +153,13 @@ impl InFlight {
             return free(true, None);
         }
         if count - overtaking < regular {
-            return free(false, path.busy_limit);
+            // Urgent writes that have waited behind one heavy entry shouldn't be part of the next.
+            let goes_apart =
+                self.leads() && path.has_urgent_beside_flood && self.last_busy_cost >= HEAVY_COST;
+            return free(
+                false,
+                path.busy_limit.map(|it| if goes_apart { 0 } else { it }),
+            );
         }
         let extra =
             u32::try_from(path.distance.as_millis()).map_or(extra_max, |it| it.min(extra_max));
@@ -195,6 +206,7 @@ impl InFlight {
         carried: impl Future<Output = ()> + Send + 'static,
     ) {
         self.last_number += 1;
+        self.last_busy_cost = flight.busy_cost;
         let number = self.last_number;
         self.current.insert(number, flight);
         self.batches.spawn(async move {
@@ -321,6 +333,37 @@ mod tests {
             in_flight.begin(Flight::of(&Batch::new(now), small, now), pending());
         }
         assert_eq!(in_flight.slot(&path, now), Slot::Free(Opening::default()));
+    }
+
+    #[tokio::test]
+    async fn leader_alternates_between_urgent_writes_and_a_heavy_flood() {
+        let (mut in_flight, now) = (InFlight::default(), Instant::now());
+        in_flight.follow(LeaderHint::Me);
+        for (busy_cost, has_urgent_beside_flood, busy_limit, expected) in [
+            (HEAVY_COST, true, Some(100), Some(0)),
+            (0, true, Some(100), Some(100)),
+            (HEAVY_COST, false, Some(100), Some(100)),
+            (HEAVY_COST, true, None, None),
+        ] {
+            in_flight.begin(
+                Flight {
+                    busy_cost,
+                    ..flight(now)
+                },
+                async {},
+            );
+            in_flight.next_completion().await;
+            let path = Path {
+                busy_limit,
+                has_urgent_beside_flood,
+                ..Path::default()
+            };
+            let opening = Opening {
+                busy_limit: expected,
+                ..Opening::default()
+            };
+            assert_eq!(in_flight.slot(&path, now), Slot::Free(opening));
+        }
     }
 
     /// Starts a batch that completes when the returned sender is used or dropped.
