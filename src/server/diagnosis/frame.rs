@@ -95,6 +95,8 @@ pub struct MemberState {
 pub struct Evidence {
     /// An added member has no vote until it has caught up, even if it isn't a learner.
     pub votes: bool,
+    /// It was added, and has not applied anything yet. So it doesn't know the other members either.
+    pub is_empty: bool,
     /// When it last began to respond.
     pub responds_since: u64,
     /// When it was asked for its latest report, or 0 if it has never sent one.

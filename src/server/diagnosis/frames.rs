@@ -368,6 +368,7 @@ impl Tracked {
             stalled: self.progress.stalled_since(t),
             evidence: Evidence {
                 votes: self.votes,
+                is_empty: !self.votes && report.applied.is_none(),
                 reported: self.reported,
                 responds_since: self.responds_since,
                 gains: self.progress.gains(),

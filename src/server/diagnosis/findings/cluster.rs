@@ -142,6 +142,7 @@ impl<'a> Cluster<'a> {
     pub(super) fn is_up(self, state: &MemberState) -> bool {
         let hears = |other: &MemberState| {
             condition(other).is_some()
+                && !other.evidence.is_empty
                 && self.since(other.evidence.responds_since) >= SETTLED_MS
                 && failure(other, state).is_none_or(|it| it.is_heard)
         };
@@ -189,6 +190,8 @@ impl<'a> Cluster<'a> {
             () if state.full => Trouble::Full,
             () if state.evidence.log_pending_ms >= STALLED_AFTER_MS => Trouble::Hung,
             () if leader.is_none() => return None,
+            // Its log stands still for as long as the copy takes.
+            () if state.evidence.is_empty && !is_cut_off => Trouble::FarBehind,
             () if own.is_some_and(|it| it.is_starved) => Trouble::Starved,
             () if is_cut_off => Trouble::CutOff,
             () if self.is_stopped_by_damage(state) => Trouble::Damaged,

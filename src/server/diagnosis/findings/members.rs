@@ -300,6 +300,17 @@ pub(super) fn behind(cluster: Cluster<'_>) -> Option<Finding> {
         cluster.subject(&behind, "is", "are"),
         cluster.names(&behind),
     );
+    if behind.iter().all(|it| it.evidence.is_empty) {
+        return Some(Finding {
+            headline: format!("{are} still without a copy of the data."),
+            evidence: "A new member can't vote or serve until its copy is complete.".to_owned(),
+            next: format!(
+                "Wait for {names} before you restart another member. If the copy doesn't advance, look for \
+                 \"cannot send snapshot\" in the leader's log."
+            ),
+            ..cluster.fault(Kind::MemberBehind, &behind)
+        });
+    }
     let gains = far.iter().all(|it| it.evidence.gains);
     let far_are = cluster.subject(&far, "is", "are");
     let missing = format!("Up to {entries} log entries are missing.");

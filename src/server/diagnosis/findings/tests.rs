@@ -91,6 +91,35 @@ impl Frame {
     }
 }
 
+/// n3 was added, and is receiving its first snapshot.
+fn with_newcomer() -> Frame {
+    let mut frame = healthy(3);
+    let new = frame.member(3);
+    (new.same, new.evidence.votes, new.evidence.is_empty) = (0, false, true);
+    frame.report(3).is_starved = true;
+    frame
+}
+
+#[test]
+fn copy_to_a_new_member_is_not_reported_as_a_stall() {
+    let frame = with_newcomer();
+    assert!(!frame.kinds().contains(&"no-entries".to_owned()));
+    let mut findings = frame.diagnosed().findings.into_iter();
+    let found = findings.find(|it| it.kind == "member-behind").unwrap();
+    assert_eq!(found.headline, "n3 is still without a copy of the data.");
+}
+
+#[test]
+fn new_member_is_no_witness_that_a_dead_leader_runs() {
+    let mut frame = with_newcomer();
+    frame.leader = 0;
+    frame.silence(1);
+    frame.fail(2, 1, "Connection refused");
+    let kinds = frame.kinds();
+    assert!(kinds.contains(&"no-quorum".to_owned()), "{kinds:?}");
+    assert!(!kinds.contains(&"broken-link".to_owned()), "{kinds:?}");
+}
+
 #[test]
 fn spikes_on_another_link_show_which_end_of_a_slow_link_is_at_fault() {
     let mut frame = healthy(3);
