@@ -3,6 +3,9 @@
 
 use crate::env::disk::free_bytes_min;
 
+/// A full member that the quorum needs can use its reserve to catch up, but leaves this much free.
+pub const CATCH_UP_MARGIN_BYTES: u64 = 8 << 20;
+
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
     /// A stopped member copies the state machine's files from a peer or from the archive.
@@ -12,6 +15,8 @@ pub enum Purpose {
     BackgroundRepair,
     /// A member receives the leader's snapshot.
     Snapshot,
+    /// A full member receives it, because the quorum needs that member. Without it, the whole cluster could be down.
+    SnapshotForQuorum,
     /// RocksDB rewrites files. A row moves down one level at a time, so two new copies of it can exist at once.
     Rewrite,
     /// The log prepares a full-size segment. This requires plenty of free space, so that the last space on a disk goes
@@ -30,6 +35,7 @@ impl Purpose {
             Self::Repair => free_bytes_min(0),
             Self::BackgroundRepair => 2 * free_bytes_min(0),
             Self::Snapshot => free_bytes_min(free),
+            Self::SnapshotForQuorum => CATCH_UP_MARGIN_BYTES,
             Self::Rewrite => bytes,
             Self::LogSegment => bytes.saturating_mul(3),
             Self::SlowDeletion { capacity } => 4 * free_bytes_min(capacity),

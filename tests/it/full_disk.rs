@@ -473,6 +473,22 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
 #[tokio::test]
 #[ignore = "needs user namespaces"]
 async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
+    spends_ballast_to_catch_up(patient).await;
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn member_spends_its_ballast_on_a_snapshot_when_the_quorum_needs_it() {
+    let late = spends_ballast_to_catch_up(|| {
+        let mut program = patient();
+        program.arg("--snapshot-count=10");
+        program
+    });
+    late.await.wait_for_log("applied snapshot");
+}
+
+/// Returns the member that was behind.
+async fn spends_ballast_to_catch_up(patient: fn() -> std::process::Command) -> Server {
     let (disks, places) = SmallDisk::three("400m");
     let (mut members, flags) = Server::three_at(places, patient);
     let late = members.iter().position(follows).unwrap();
@@ -494,6 +510,7 @@ async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
     members[late].wait_for_log("using the ballast file's space to catch up");
     members[other].becomes_ready();
     assert_eq!(members[other].text(&["del", "39"]), "1\n");
+    members.swap_remove(late)
 }
 
 #[tokio::test]

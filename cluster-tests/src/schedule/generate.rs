@@ -148,7 +148,7 @@ impl<'a> ScheduleSpec<'a> {
             seed: self.seed,
             nodes: self.nodes,
             steps,
-            traps: Vec::from_iter(has_traps.then(|| traps(&mut random)).into_iter().flatten()),
+            traps: Vec::from_iter(has_traps.then(|| traps(self.seed)).into_iter().flatten()),
             last_act,
             ends_ms: 0,
         };

@@ -1,9 +1,10 @@
 //! The product's coverage marks (`src/base/mark.rs`), and the traps that kill a member at one.
 
-use rand::Rng;
 use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Every mark in the product, in alphabetical order.
 pub const MARKS: &[&str] = &[
@@ -65,6 +66,7 @@ pub const MARKS: &[&str] = &[
     "snapshot-outdated",
     "snapshot-received",
     "snapshot-resumed",
+    "snapshot-uses-reserve",
     "staged-batch-undone",
     "stalled-leader-hands-over",
     "start-with-compactions-paused",
@@ -99,10 +101,12 @@ impl fmt::Display for Trap {
     }
 }
 
-/// Sets a trap at about every third mark. A run reaches only a few of them.
-pub(super) fn traps(random: &mut StdRng) -> Vec<Trap> {
+/// Sets a trap at about every third mark. A run reaches only a few of them. Each mark has its own random stream, so that a new
+/// one leaves the other traps as they are.
+pub(super) fn traps(seed: u64) -> Vec<Trap> {
     let mut traps = Vec::new();
     for mark in MARKS {
+        let mut random = StdRng::seed_from_u64(xxh3_64_with_seed(mark.as_bytes(), seed));
         if random.random_ratio(1, 3) {
             traps.push(Trap {
                 mark: (*mark).to_owned(),

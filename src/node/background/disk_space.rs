@@ -71,7 +71,8 @@ impl DiskWatch {
             let budget = node.compactor.disk_budget.clone();
             let log = consensus.log().stats().bytes_kept;
             let blocks_quorum = consensus.disk_space() == DiskSpace::LowButNeeded
-                && consensus.refuses_entries()
+                && (consensus.refuses_entries()
+                    || node.compactor.snapshots.free_bytes_wanted() > 0)
                 && Others::of(node).offline > 0;
             let check = move || {
                 let claimed = budget.claimed();

@@ -3,6 +3,7 @@
 //! The reserve covers everything that is still written after the member stops accepting data: queued commands,
 //! unapplied entries, flushes, and the largest compaction.
 
+use quorate_base::disk_space::CATCH_UP_MARGIN_BYTES;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_store::storage::Headroom;
 
@@ -10,8 +11,6 @@ use quorate_store::storage::Headroom;
 const COPIES: u64 = 3;
 /// The log's next segment is zero-filled at twice the rate of the current one, up to this size.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// Missed entries leave this much free.
-const BACKLOG_MARGIN_BYTES: u64 = 8 << 20;
 /// A flush or a snapshot leaves this much for the log and RocksDB's small files.
 const FLUSH_MARGIN_BYTES: u64 = 2 << 20;
 /// Catching up leaves this much of the ballast for the next start.
@@ -42,7 +41,7 @@ pub(crate) struct Load {
     /// What deletes in flight are going to copy.
     pub(crate) claimed: u64,
     pub(crate) log: u64,
-    /// The member has no room for entries that it missed, and nothing may commit without it.
+    /// The member has no room for the entries or the snapshot that it needs, and nothing may commit without it.
     pub(crate) blocks_quorum: bool,
 }
 
@@ -125,7 +124,7 @@ pub(crate) fn reserve(facts: &DiskFacts) -> Reserve {
 
 /// How many bytes of missed entries fit into `spare` bytes.
 fn backlog_room(spare: u64) -> u64 {
-    let spare = spare.saturating_sub(BACKLOG_MARGIN_BYTES);
+    let spare = spare.saturating_sub(CATCH_UP_MARGIN_BYTES);
     (spare.saturating_sub(SEGMENT_BYTES) / COPIES).max(spare / (COPIES + 2))
 }
 
@@ -135,7 +134,7 @@ fn flushes_early(free: u64, memtables: u64, ballast: u64) -> bool {
     let needed = memtables + FLUSH_MARGIN_BYTES;
     memtables > FLUSH_MARGIN_BYTES
         && ballast > 0
-        && (STEADY_BYTES..needed + BACKLOG_MARGIN_BYTES).contains(&free)
+        && (STEADY_BYTES..needed + CATCH_UP_MARGIN_BYTES).contains(&free)
         && free + ballast >= needed
 }
 

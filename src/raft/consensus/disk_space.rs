@@ -3,6 +3,7 @@
 
 use super::facade::Consensus;
 use parking_lot::Mutex;
+use quorate_base::disk_space::Purpose;
 use quorate_proto::peer::hello_response::Disk;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -20,6 +21,16 @@ pub enum DiskSpace {
     LowButNeeded,
     /// Space is low, and a majority of members have more.
     Standby,
+}
+
+impl DiskSpace {
+    /// The rule for the space that a leader's snapshot needs.
+    pub(crate) fn for_snapshot(self) -> Purpose {
+        match self {
+            Self::LowButNeeded => Purpose::SnapshotForQuorum,
+            Self::Enough | Self::Standby => Purpose::Snapshot,
+        }
+    }
 }
 
 /// A [`DiskSpace`] that threads share.
@@ -149,6 +160,14 @@ impl Consensus {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn snapshot_may_use_the_reserve_only_if_the_quorum_needs_the_member() {
+        let fits = |space: DiskSpace, mib: u64| space.for_snapshot().fits(mib << 20, 20 << 20);
+        assert!(fits(DiskSpace::LowButNeeded, 12));
+        assert!(!fits(DiskSpace::LowButNeeded, 13));
+        assert!(!fits(DiskSpace::Standby, 1) && !fits(DiskSpace::Enough, 1));
+    }
 
     #[test]
     fn member_without_room_can_catch_up_on_a_small_backlog_each_time() {

@@ -497,8 +497,8 @@ impl Peer for PeerService {
         let last = offer.last.map(wire::position_from_proto);
         self.check_snapshot(caller, last, &vote)?;
         links.check_leader(caller.node, source).await?;
-        let offered = self.shared.receiver.offered(vote.leader_id.term, offer);
-        let offered = offered.await;
+        let (term, purpose) = (vote.leader_id.term, consensus.disk_space().for_snapshot());
+        let offered = self.shared.receiver.offered(term, offer, purpose).await;
         let (held_bytes, ticket) = offered.map_err(|reason| self.refuse_snapshot(reason))?;
         Ok(Response::new(peer::SnapshotAnswer {
             held_bytes,

@@ -170,11 +170,12 @@ impl SnapshotReceiver {
     }
 
     /// Accepts an offer from the leader of `term`. Returns how much of each file is already on disk, and the ticket for
-    /// the connection that will carry the missing bytes.
+    /// the connection that will carry the missing bytes. `purpose` decides how much disk space must stay free.
     pub(crate) async fn offered(
         &self,
         term: u64,
         offer: peer::SnapshotOffer,
+        purpose: Purpose,
     ) -> Result<(Vec<u64>, u64), Refused> {
         check_offer(&offer)?;
         let membership = offer.membership_position.map(|position| {
@@ -211,7 +212,7 @@ impl SnapshotReceiver {
         let held = self
             .snapshots
             .worker()
-            .run(move || prepare(&snapshots, &name, &names))
+            .run(move || prepare(&snapshots, &name, &names, purpose))
             .await
             .map_err(internal)?
             .map_err(internal)?;
@@ -329,6 +330,7 @@ pub(super) fn prepare(
     snapshots: &Snapshots,
     name: &str,
     files: &[(SnapshotFile, u32)],
+    purpose: Purpose,
 ) -> io::Result<Vec<u64>> {
     let disk = snapshots.disk();
     let data = snapshots.dir().join(name).join(DATA);
@@ -364,9 +366,13 @@ pub(super) fn prepare(
         .iter()
         .filter(|_| snapshots.are_copied())
         .map(|(file, _)| file.bytes);
-    let wanted = Purpose::Snapshot.wanted(copy.fold(missing, u64::saturating_add), free);
+    let bytes = copy.fold(missing, u64::saturating_add);
+    let (wanted, usual) = (
+        purpose.wanted(bytes, free),
+        Purpose::Snapshot.wanted(bytes, free),
+    );
     // A refusal removes the partial files, so the next attempt needs room for those too.
-    let afresh = wanted.saturating_add(held.iter().sum());
+    let afresh = usual.saturating_add(held.iter().sum());
     snapshots.set_free_bytes_wanted((free < wanted).then_some(afresh));
     if free < wanted {
         disk.remove_dir_all(&snapshots.dir().join(name))?;
@@ -374,6 +380,9 @@ pub(super) fn prepare(
             "not enough disk space for a snapshot: {wanted} bytes needed, including the reserve, and {free} free"
         );
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
+    if free < usual {
+        reached("snapshot-uses-reserve");
     }
     Ok(held)
 }

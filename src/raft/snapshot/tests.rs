@@ -15,6 +15,7 @@ use crate::type_config::{log_id_of, vote_of};
 use futures_util::poll;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::disk_memory::MemoryDisk;
 use quorate_base::env::{Disk, Env, Stream, Worker};
 use quorate_base::types::Position;
@@ -157,7 +158,7 @@ async fn received(from: &Fixture, last: u64, to: &Fixture) -> Snapshot {
     let sent = from.built(last).await;
     let files = listed(&sent);
     let name = format!("recv-{}", sent.snapshot.id());
-    prepare(&to.snapshots, &name, &files).unwrap();
+    prepare(&to.snapshots, &name, &files, Purpose::Snapshot).unwrap();
     arrive(&sent, &to.snapshots, &name, &files);
     let label = Label::of(&sent.meta);
     verify(
@@ -240,7 +241,13 @@ async fn a_verified_snapshot_survives_the_next_offer() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let arrived = received(&leader, 4, &follower).await;
     let next = leader.built(8).await;
-    prepare(&follower.snapshots, "recv-next", &listed(&next)).unwrap();
+    prepare(
+        &follower.snapshots,
+        "recv-next",
+        &listed(&next),
+        Purpose::Snapshot,
+    )
+    .unwrap();
     let data = arrived.snapshot.data_dir();
     assert!(follower.disk.exists(&data).unwrap());
     drop(arrived);
@@ -255,10 +262,10 @@ async fn next_transfer_reuses_complete_files_of_an_interrupted_one() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let files = listed(&sent);
-    prepare(&follower.snapshots, "recv-cut", &files).unwrap();
+    prepare(&follower.snapshots, "recv-cut", &files, Purpose::Snapshot).unwrap();
     let (whole, rest) = files.split_at(files.len() / 2);
     arrive(&sent, &follower.snapshots, "recv-cut", whole);
-    let held = prepare(&follower.snapshots, "recv-next", &files).unwrap();
+    let held = prepare(&follower.snapshots, "recv-next", &files, Purpose::Snapshot).unwrap();
     let expected = whole.iter().map(|(file, _)| file.bytes);
     let expected: Vec<u64> = expected.chain(rest.iter().map(|_| 0)).collect();
     assert_eq!(held, expected);
@@ -266,7 +273,7 @@ async fn next_transfer_reuses_complete_files_of_an_interrupted_one() {
     assert_eq!(dirs, ["recv-next"]);
     // An offer with the same ID resumes from the bytes that have already arrived.
     assert_eq!(
-        prepare(&follower.snapshots, "recv-next", &files).unwrap(),
+        prepare(&follower.snapshots, "recv-next", &files, Purpose::Snapshot).unwrap(),
         expected
     );
     arrive(&sent, &follower.snapshots, "recv-next", rest);
@@ -280,10 +287,10 @@ async fn snapshot_too_large_for_the_disk_is_rejected_and_leaves_no_files() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let mut files = listed(&sent);
-    prepare(&follower.snapshots, "recv-cut", &files).unwrap();
+    prepare(&follower.snapshots, "recv-cut", &files, Purpose::Snapshot).unwrap();
     arrive(&sent, &follower.snapshots, "recv-cut", &files);
     files[0].0.bytes = u64::MAX;
-    let refused = prepare(&follower.snapshots, "recv-next", &files).unwrap_err();
+    let refused = prepare(&follower.snapshots, "recv-next", &files, Purpose::Snapshot).unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::StorageFull);
     let dirs = follower.disk.list(follower.snapshots.dir()).unwrap();
     assert_eq!(dirs, Vec::<String>::new());
@@ -294,10 +301,10 @@ async fn file_with_a_different_checksum_is_not_reused() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let mut files = listed(&sent);
-    prepare(&follower.snapshots, "recv-cut", &files).unwrap();
+    prepare(&follower.snapshots, "recv-cut", &files, Purpose::Snapshot).unwrap();
     arrive(&sent, &follower.snapshots, "recv-cut", &files);
     files[0].1 ^= 1;
-    let held = prepare(&follower.snapshots, "recv-next", &files).unwrap();
+    let held = prepare(&follower.snapshots, "recv-next", &files, Purpose::Snapshot).unwrap();
     assert_eq!(held[0], 0, "same name and size, but different content");
     assert_eq!(held[1], files[1].0.bytes);
 }
@@ -324,7 +331,10 @@ fn offer(id: &str) -> peer::SnapshotOffer {
 async fn offer_from_a_newer_leader_aborts_the_running_transfer() {
     let member = Fixture::new();
     let receiver = SnapshotReceiver::new(member.snapshots.clone());
-    let (_, ticket) = receiver.offered(4, offer("old")).await.unwrap();
+    let (_, ticket) = receiver
+        .offered(4, offer("old"), Purpose::Snapshot)
+        .await
+        .unwrap();
     // The sender connects but sends nothing, because its disk hangs.
     let (_sender, connection) = tokio::io::duplex(100);
     receiver.connected(ticket, Stream::new(connection, "test".to_owned()));
@@ -332,14 +342,21 @@ async fn offer_from_a_newer_leader_aborts_the_running_transfer() {
     let mut transfer = std::pin::pin!(receiver.receive(ticket, &traffic));
     assert!(poll!(transfer.as_mut()).is_pending());
 
-    let refused = receiver.offered(3, offer("older")).await.err().unwrap();
+    let refused = receiver
+        .offered(3, offer("older"), Purpose::Snapshot)
+        .await
+        .err()
+        .unwrap();
     assert!(matches!(refused, Refused::Status(status) if status.code() == Code::Aborted));
     assert!(
         poll!(transfer.as_mut()).is_pending(),
         "the transfer must continue"
     );
 
-    let (newer, ended) = tokio::join!(receiver.offered(5, offer("new")), transfer);
+    let (newer, ended) = tokio::join!(
+        receiver.offered(5, offer("new"), Purpose::Snapshot),
+        transfer
+    );
     assert!(newer.is_ok());
     let ended = ended.err().unwrap();
     assert!(matches!(ended, Refused::Status(status) if status.code() == Code::Aborted));
@@ -356,7 +373,7 @@ fn refused(refused: Result<Snapshot, Refused>) -> String {
 async fn arrived(leader: &Fixture, follower: &Fixture) -> (Receiving, PathBuf) {
     let sent = leader.built(4).await;
     let files = listed(&sent);
-    prepare(&follower.snapshots, "recv-x", &files).unwrap();
+    prepare(&follower.snapshots, "recv-x", &files, Purpose::Snapshot).unwrap();
     arrive(&sent, &follower.snapshots, "recv-x", &files);
     let label = Label::of(&sent.meta);
     let data = follower.snapshots.dir().join("recv-x").join("data");

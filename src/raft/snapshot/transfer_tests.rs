@@ -8,6 +8,7 @@ use super::send::{offer, send_files};
 use super::snapshots::Snapshot;
 use super::tests::{Fixture, listed};
 use crate::type_config::vote_of;
+use quorate_base::disk_space::Purpose;
 use quorate_base::env::Stream;
 use quorate_base::env::disk::{read_file, write_file_durably};
 use std::sync::Arc;
@@ -26,7 +27,9 @@ async fn transfer(
     let receiver = SnapshotReceiver::new(follower.snapshots.clone());
     let label = Label::of(&sent.meta);
     let offer = offer(&sent.snapshot, &label, vote_of(1, 1, true));
-    let (held, ticket) = receiver.offered(1, offer.await.unwrap()).await?;
+    let (held, ticket) = receiver
+        .offered(1, offer.await.unwrap(), Purpose::Snapshot)
+        .await?;
     let (near, mut far) = duplex(1000);
     let near = Stream::new(near, "test".to_owned());
     let mut bytes = Vec::new();
@@ -99,7 +102,10 @@ async fn files_without_an_offer_are_refused() {
     let receiver = SnapshotReceiver::new(follower.snapshots.clone());
     let label = Label::of(&sent.meta);
     let offer = offer(&sent.snapshot, &label, vote_of(1, 1, true));
-    let (_, ticket) = receiver.offered(1, offer.await.unwrap()).await.unwrap();
+    let (_, ticket) = receiver
+        .offered(1, offer.await.unwrap(), Purpose::Snapshot)
+        .await
+        .unwrap();
     let (mut near, far) = duplex(1000);
     receiver.connected(ticket ^ 1, Stream::new(far, "test".to_owned()));
     assert_eq!(
@@ -166,7 +172,7 @@ async fn resumed_transfer_also_verifies_the_bytes_received_earlier() {
     // Leave a partly received file with corrupt content on disk.
     let files = listed(&sent);
     let name = format!("recv-{}", sent.snapshot.id());
-    prepare(&follower.snapshots, &name, &files).unwrap();
+    prepare(&follower.snapshots, &name, &files, Purpose::Snapshot).unwrap();
     let largest = files.iter().max_by_key(|(file, _)| file.bytes).unwrap();
     let path = follower
         .snapshots
