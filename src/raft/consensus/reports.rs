@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// How long a report stays valid. Followers get each other's reports only from the prober, which can be delayed by
 /// waiting for a third member.
-const REPORT_LIFETIME: Duration = Duration::from_secs(3);
+pub(super) const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// A member whose log writes take this long is as useless to a quorum as an offline one.
 pub const HUNG_AFTER: Duration = Duration::from_secs(3);
 

@@ -8,11 +8,13 @@
 //! | when to campaign, and how to back off | [`timer`] |
 //! | whether to vote for a candidate while a leader might be alive | [`votes`] |
 //! | whom to vote for after a power failure | [`torn_write`] |
+//! | whom to vote for if a disk may have been rolled back | [`rollback`] |
 //! | whether a leader still has a majority, and so accepts writes | [`Consensus::has_quorum`] |
 //!
 //! With intact files, none of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
 //! date. Reads are confirmed by their own quorum round.
 
+mod rollback;
 pub(crate) mod state;
 mod timer;
 mod torn_write;
@@ -229,7 +231,9 @@ impl ElectionTask {
             }
         }
         self.drawn_for = None;
-        if !consensus.misses_commits() {
+        // A voter that still has a leader rejects the campaign anyway.
+        let beyond = consensus.voters_beyond(log.last.or(log.purged));
+        if !consensus.misses_commits() && beyond.iter().all(|it| it.has_leader) {
             consensus.campaign(vote, Ballot::PreVote).await.ok()?;
         }
         Some(next)

@@ -23,9 +23,11 @@ impl Consensus {
         request: &VoteRequest<TypeConfig>,
     ) -> Option<VoteResponse<TypeConfig>> {
         let mut response = self.rejection();
+        let last = request.last_log_id.as_ref().map(position_of);
         if self.has_live_leader()
-            || self.is_below_floor(request.last_log_id.as_ref().map(position_of))
+            || self.is_below_floor(last)
             || self.lacks_committed(request)
+            || !self.voters_beyond(last).is_empty()
         {
             return Some(response);
         }
