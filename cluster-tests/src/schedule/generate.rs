@@ -223,6 +223,13 @@ impl<'a> ScheduleSpec<'a> {
             steps.extend(self.combination(at_ms, lead_ms + 2 * for_ms, random));
             steps.sort_by_key(|step| step.at_ms);
         }
+        if self.simulated && matches!(steps[0].fault, Fault::Members { .. }) && random.random() {
+            // The other faults begin first, because they choose their targets among members that exist and stay.
+            let others = self.combination(at_ms, for_ms, random);
+            steps[0].at_ms =
+                others.last().map_or(at_ms, |it| it.at_ms) + random.random_range(20..500);
+            steps.splice(..0, others);
+        }
         if REPAIRS.contains(&name) {
             interrupt_repair(at_ms + for_ms, &mut steps, random)?;
         }
@@ -262,9 +269,9 @@ impl<'a> ScheduleSpec<'a> {
         }
     }
 
-    /// Two to four overlapping faults that end independently. Membership changes are excluded, and so is file damage,
-    /// which can force a member's replacement. Combined with other faults, either could lose the majority permanently. The
-    /// quota is excluded too, because its ballast would take minutes over a thin link.
+    /// Two to four overlapping faults that end independently. Membership changes and file damage are excluded,
+    /// because two of them could lose the majority permanently. They meet other faults in their own turns. The quota is
+    /// excluded too, because its ballast would take minutes over a thin link.
     fn combination(&self, at_ms: u64, for_ms: u64, random: &mut StdRng) -> Vec<Step> {
         let faults = fitting(self.nodes, self.simulated)
             .filter(|it| it.name != OVER_QUOTA)
@@ -398,6 +405,22 @@ mod tests {
         assert_eq!(alone.steps.len(), 1);
         let kinds = ["damage-log".to_owned(), "damage-state".to_owned()];
         assert_eq!(generate(5, 3, 300_000, &kinds).unwrap().steps.len(), 2);
+    }
+
+    #[test]
+    fn some_simulated_membership_changes_begin_under_other_faults() {
+        let nemeses = ["replace".to_owned()];
+        let is_disturbed = |seed| {
+            let spec = ScheduleSpec {
+                simulated: true,
+                ..ScheduleSpec::new(seed, 3, 1000, &nemeses)
+            };
+            let steps = spec.schedule().unwrap().steps;
+            let (change, others) = steps.split_last().unwrap();
+            assert!(steps.is_sorted_by_key(|it| it.at_ms) && change.nemesis == "replace");
+            others.iter().any(|it| it.ends_ms() > change.at_ms)
+        };
+        assert!((20..80).contains(&(0..100).filter(|seed| is_disturbed(*seed)).count()));
     }
 
     #[test]
