@@ -47,6 +47,10 @@ pub struct Observation {
     pub log_fsyncs: u64,
     pub snapshots_installed: u64,
     pub repairs: u64,
+    /// Whether it has found damage in its files, and hasn't repaired it yet.
+    pub knows_damage: bool,
+    /// Whether it has met a member with another history.
+    pub knows_fork: bool,
     /// Changes whenever a Quorate member starts, even within one process.
     pub process: u64,
     pub fingerprint: Option<Fingerprint>,
@@ -142,11 +146,15 @@ async fn from_inspect(
         at: at.index,
         hash: answer.state_hash.to_vec(),
     });
+    let repairs = answer.repairs.unwrap_or_default();
+    let damage = [repairs.repairing, repairs.state_damage, repairs.log_damage];
     Ok(Observation {
         member_id: answer.member_id,
         term: answer.term,
         term_lags: false,
-        repairs: answer.repairs.map_or(0, |it| it.total),
+        repairs: repairs.total,
+        knows_damage: damage.iter().any(|it| !it.is_empty()),
+        knows_fork: (answer.condition).is_some_and(|it| it.history_conflict.is_some()),
         process: answer.process,
         leader: answer.leader,
         role: answer.role,

@@ -45,8 +45,15 @@ pub enum Kind {
 impl Request {
     /// Whether it failed because a deadline passed, on either side.
     pub fn is_timeout(&self) -> bool {
-        let says = |text| self.error.as_ref().is_some_and(|it| it.contains(text));
-        says("timed out") || says("DeadlineExceeded") || says("Timeout expired")
+        self.says("timed out") || self.says("DeadlineExceeded") || self.says("Timeout expired")
+    }
+
+    pub fn is_nospace(&self) -> bool {
+        self.says("database space exceeded")
+    }
+
+    fn says(&self, text: &str) -> bool {
+        self.error.as_ref().is_some_and(|it| it.contains(text))
     }
 }
 

@@ -81,6 +81,12 @@ pub struct Sample {
     pub snapshots_installed: u64,
     #[serde(default)]
     pub repairs: u64,
+    /// Whether it has found damage in its files, and hasn't repaired it yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub knows_damage: bool,
+    /// Whether it has met a member with another history.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub knows_fork: bool,
     /// How many times the process has been started.
     pub boot: u32,
 }

@@ -110,6 +110,12 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
             }
         }
     }
+    if liveness::had_to_fork(recording) {
+        for finding in findings.iter_mut().filter(|it| it.verdict.fails_run()) {
+            *finding =
+                Finding::not_applicable(&finding.judge, &finding.promise, liveness::FORGOTTEN);
+        }
+    }
     withheld::withhold(&recording.about, &mut findings);
     findings
 }

@@ -149,13 +149,13 @@ pub async fn run_with(
                 .retain(|it| !it.starts_with(&prefix));
         }
     }
-    if liveness::lost_copies(&recording).is_some() {
-        // Such a cluster can't be examined at the end. Its responses are still judged, and its members must stay up.
+    if let Some(cause) = liveness::needs_operator(&recording) {
+        // Such a cluster can't be examined at the end, but its members must stay up.
         let about = &mut recording.about;
         about.trouble.retain(|it| it.contains(ENDED_BY_ITSELF));
         about
             .cannot
-            .push(format!("Liveness was not judged: {}.", liveness::NO_COPY));
+            .push(format!("Liveness was not judged: {cause}."));
     }
     Ok(recording)
 }

@@ -183,6 +183,8 @@ fn sample(at: u64, node: usize, boot: u32, seen: &Observation) -> Sample {
         revision: seen.revision,
         snapshots_installed: seen.snapshots_installed,
         repairs: seen.repairs,
+        knows_damage: seen.knows_damage,
+        knows_fork: seen.knows_fork,
         boot,
     }
 }

@@ -284,6 +284,7 @@ fn sum_up(sweep: &Sweep, swept: &SweepResult, ledger: &Ledger, before: usize) {
         "runs that met an open failure, and don't count as failed",
         &ledger.here.known,
     );
+    by_name("runs that needed an operator", &ledger.here.excused);
     if ledger.ever.runs > ledger.here.runs {
         println!("with other builds: {}", ledger.ever);
     }

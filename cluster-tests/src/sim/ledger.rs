@@ -48,6 +48,8 @@ pub struct Total {
     pub marks: BTreeMap<String, u64>,
     /// The runs that met each open failure.
     pub known: BTreeMap<String, u64>,
+    /// The runs that were excused from recovering, by cause.
+    pub excused: BTreeMap<String, u64>,
 }
 
 impl Total {
@@ -70,6 +72,9 @@ impl Total {
         }
         if let Some(name) = &one.known {
             *self.known.entry(name.clone()).or_default() += 1;
+        }
+        if let Some(cause) = &one.excuse {
+            *self.excused.entry(cause.clone()).or_default() += 1;
         }
         for (name, times) in &one.impossible {
             *self.impossible.entry(name.clone()).or_default() += times;

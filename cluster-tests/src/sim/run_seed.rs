@@ -6,7 +6,7 @@ use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
 use crate::judge::finding::Finding;
-use crate::judge::liveness::lost_copies;
+use crate::judge::liveness::{had_to_fork, lost_copies};
 use crate::run::load::Load;
 use crate::run::plan::Plan;
 use crate::run::progress::Silent;
@@ -105,6 +105,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let ending = world.take_ending();
     let whole = (world.trace().hash(), world.trace().events());
     let (trace, events) = ending.as_ref().map_or(whole, |ending| ending.trace);
+    let ending = ending.filter(|_| !had_to_fork(&recording));
     let archive = ending.map(|ending| match lost_copies(&recording) {
         // An archive can't catch up with a cluster that has stopped for good.
         Some(lost) => archive::last_copy::judge(&world, &lost),

@@ -6,7 +6,7 @@ use crate::history::operation::Outcome;
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
 use crate::judge::finding::Finding;
-use crate::judge::liveness::{acknowledged, recovered};
+use crate::judge::liveness::{acknowledged, needs_operator, recovered};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,8 @@ pub struct Summary {
     pub fault_texts: BTreeSet<String>,
     /// The open failure that explains this run's. Such a run doesn't fail a sweep.
     pub known: Option<String>,
+    /// Why its cluster could not recover by itself, if the recording proves that.
+    pub excuse: Option<String>,
 }
 
 /// Classifies an error by its first clause, with numbers replaced by `#`.
@@ -191,6 +193,7 @@ impl Summary {
             snapshots_installed: nodes.into_iter().filter_map(installed).sum(),
             slowest_recovery_ms: slowest_recovery(recording) / 1000,
             broken,
+            excuse: needs_operator(recording).map(str::to_owned),
             struck: by_nemesis(|window| window.skipped.is_none()),
             impossible: by_nemesis(|window| window.skipped.is_some()),
             ..Self::default()

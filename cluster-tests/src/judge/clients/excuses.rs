@@ -2,13 +2,13 @@
 //! microseconds.
 
 use super::links::BrokenLinks;
+use super::repairs::Repairs;
 use crate::history::recording::Recording;
 use crate::history::request::{DEADLINE, Kind, Request};
 use crate::history::timeline::{Life, Window};
 use crate::judge::liveness;
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 const SECOND: u64 = 1_000_000;
 /// How long requests can fail after a change if only one member is faulty. The limit is [`SETTLING_TIMEOUTS`] election
@@ -24,7 +24,7 @@ const LEADERLESS_MAX: u64 = 3 * SECOND;
 pub(super) struct Excuse {
     from: u64,
     to: u64,
-    allows: fn(Kind) -> bool,
+    allows: fn(&Request) -> bool,
 }
 
 impl Excuse {
@@ -40,25 +40,33 @@ impl Excuse {
         Self {
             from,
             to,
-            allows: |kind| !matches!(kind, Kind::Lease | Kind::Watch),
+            allows: |it| !matches!(it.kind, Kind::Lease | Kind::Watch),
+        }
+    }
+
+    fn of_nospace(from: u64, to: u64) -> Self {
+        Self {
+            from,
+            to,
+            allows: |it| it.kind == Kind::Put && it.is_nospace(),
         }
     }
 
     pub(super) fn covers(&self, request: &Request) -> bool {
-        (self.allows)(request.kind) && self.from <= request.completed && request.invoked <= self.to
+        (self.allows)(request) && self.from <= request.completed && request.invoked <= self.to
     }
 }
 
-pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
+pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     let mut excuses = Vec::new();
     for window in happened(recording) {
         excuses.extend(large_puts(recording, window));
-        excuses.extend(slow_failover(recording, window));
+        excuses.extend(slow_failover(recording, repairs, window));
         if window.fault == Fault::OverQuota {
             excuses.push(Excuse {
                 from: window.began,
                 to: window.ended,
-                allows: |kind| !matches!(kind, Kind::Get | Kind::Lease | Kind::Watch),
+                allows: |it| !matches!(it.kind, Kind::Get | Kind::Lease | Kind::Watch),
             });
         }
         if window.fault == Fault::Diverge {
@@ -72,11 +80,8 @@ pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
     let windows = happened(recording).flat_map(|it| [it.began, it.ended]);
     let links = recording.links.iter().map(|it| it.at);
     let lives = recording.lives.iter().map(|it| it.at);
-    let nodes: BTreeSet<usize> = recording.samples.iter().map(|it| it.node).collect();
-    let repairs = nodes
-        .iter()
-        .filter_map(|node| Some(damaged(recording, *node)?.end));
-    let changes: BTreeSet<u64> = windows.chain(links).chain(lives).chain(repairs).collect();
+    let changes = windows.chain(links).chain(lives).chain(repairs.changes());
+    let changes: BTreeSet<u64> = changes.collect();
     let ends = changes
         .iter()
         .copied()
@@ -84,14 +89,14 @@ pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
         .chain([recording.about.stopped]);
     for (from, to) in changes.iter().copied().zip(ends) {
         excuses.push(Excuse::of_requests(from, from + settling(recording, from)));
-        match majority_delay(recording, from) {
-            None => {
-                // After the fault, members may need time to restart and to resolve each other's names.
-                let aftermath = lasting(recording, to).map(|it| it.fault.aftermath_ms() * 1000);
-                let recovery =
-                    settling(recording, to) + liveness::START + aftermath.max().unwrap_or(0);
-                excuses.push(Excuse::total(from, to + recovery));
-            }
+        // After the fault, members may need time to restart and to resolve each other's names.
+        let aftermath = lasting(recording, to).map(|it| it.fault.aftermath_ms() * 1000);
+        let recovery = settling(recording, to) + liveness::START + aftermath.max().unwrap_or(0);
+        if majority_delay(recording, repairs, from, Space::Needed).is_none() {
+            excuses.push(Excuse::of_nospace(from, to + recovery));
+        }
+        match majority_delay(recording, repairs, from, Space::Ignored) {
+            None => excuses.push(Excuse::total(from, to + recovery)),
             Some(delay) if delay > DELAY_MAX => excuses.push(Excuse::of_requests(from, to + delay)),
             Some(_) => {}
         }
@@ -113,15 +118,6 @@ pub(super) fn life(recording: &Recording, node: usize, at: u64) -> Life {
         .iter()
         .rfind(|it| it.node == node && it.at <= at);
     change.map_or(Life::Up, |it| it.life)
-}
-
-/// The time from the damage to a member's files until it has reported a repair, or the clients have stopped.
-pub(super) fn damaged(recording: &Recording, node: usize) -> Option<Range<u64>> {
-    let window =
-        happened(recording).find(|it| it.fault.damages().is_some() && it.struck.contains(&node))?;
-    let mut samples = recording.samples.iter();
-    let repaired = samples.find(|it| it.node == node && it.at > window.began && it.repairs > 0);
-    Some(window.began..repaired.map_or(recording.about.stopped, |it| it.at))
 }
 
 fn delay(window: &Window) -> u64 {
@@ -177,19 +173,27 @@ fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
     too_slow.collect()
 }
 
-fn slow_failover(recording: &Recording, window: &Window) -> Option<Excuse> {
+fn slow_failover(recording: &Recording, repairs: &Repairs, window: &Window) -> Option<Excuse> {
     let kills_leader = matches!(window.fault, Fault::Kill { .. })
         && window.leader.is_none_or(|it| window.struck.contains(&it));
     // Evaluate the delay at the middle of the window, because the member is recorded as down by then.
-    let disks = majority_delay(recording, window.began.midpoint(window.ended))?;
+    let middle = window.began.midpoint(window.ended);
+    let disks = majority_delay(recording, repairs, middle, Space::Ignored)?;
     let is_slow = disks + 2 * recording.election_timeout_us() > LEADERLESS_MAX;
     let settled = window.began + settling(recording, window.began);
     (kills_leader && is_slow).then(|| Excuse::total(window.began, settled))
 }
 
+/// Whether a member that is short of its reserve is left out of a majority. It can still write its log.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Space {
+    Needed,
+    Ignored,
+}
+
 /// The delay that slow disks add for the fastest majority whose members are connected and can write. `None` if there is
 /// no such majority.
-fn majority_delay(recording: &Recording, at: u64) -> Option<u64> {
+fn majority_delay(recording: &Recording, repairs: &Repairs, at: u64, space: Space) -> Option<u64> {
     let requests = &recording.requests;
     let request = requests
         .iter()
@@ -198,7 +202,8 @@ fn majority_delay(recording: &Recording, at: u64) -> Option<u64> {
     let able = request
         .members
         .iter()
-        .filter_map(|node| Some((*node, member_delay(recording, *node, at)?)));
+        .filter(|node| !repairs.occupy(**node, at..=at))
+        .filter_map(|node| Some((*node, member_delay(recording, *node, at, space)?)));
     let able: Vec<(usize, u64)> = able.collect();
     let links = BrokenLinks::at(recording, at);
     let delays = (0..1_usize << able.len()).filter_map(|set| {
@@ -219,7 +224,7 @@ fn majority_delay(recording: &Recording, at: u64) -> Option<u64> {
 }
 
 /// The delay that a member's disk causes, if the member runs and can write.
-fn member_delay(recording: &Recording, node: usize, at: u64) -> Option<u64> {
+fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Option<u64> {
     let mut slowest = 0;
     for window in lasting(recording, at).filter(|it| at < it.ended && it.struck.contains(&node)) {
         match window.fault {
@@ -227,11 +232,13 @@ fn member_delay(recording: &Recording, node: usize, at: u64) -> Option<u64> {
                 trouble: DiskFault::Slow { .. },
                 ..
             } => slowest = slowest.max(delay(window)),
+            Fault::Disk {
+                trouble: DiskFault::NearlyFull { .. },
+                ..
+            } if space == Space::Ignored => {}
             Fault::Disk { .. } => return None,
             _ => {}
         }
     }
-    let is_damaged = damaged(recording, node).is_some_and(|it| it.contains(&at));
-    let runs = matches!(life(recording, node, at), Life::Up | Life::Slowed(_));
-    (runs && !is_damaged).then_some(slowest)
+    matches!(life(recording, node, at), Life::Up | Life::Slowed(_)).then_some(slowest)
 }

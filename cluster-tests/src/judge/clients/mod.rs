@@ -8,22 +8,25 @@
 //! |---|---|
 //! | states have diverged, so the CORRUPT alarm rejects requests | everything |
 //! | the data exceeds the quota, or the operator is making room | requests |
-//! | no majority is running, connected in both directions, undamaged and able to write | everything |
+//! | no majority is running, connected in both directions, free of known damage and able to write | everything |
+//! | every such majority has a member that is short of its disk's reserve | puts, with NOSPACE |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
 //! | it is settling after a link has lost its first large packet | requests |
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
-//! | the request was sent to a member that was paused, down, damaged or leaving | requests and leases |
+//! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |
 //! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
 
 mod excuses;
 mod links;
+mod repairs;
 
 use super::finding::{Finding, Violation};
 use super::liveness::seconds;
 use crate::history::recording::Recording;
 use crate::history::request::{Kind, Request};
 use crate::history::timeline::{Life, Window};
+use repairs::Repairs;
 use std::collections::BTreeMap;
 
 const JUDGE: &str = "liveness-clients";
@@ -41,7 +44,8 @@ pub fn judge(recording: &Recording) -> Finding {
         let why = "only the simulation checks this";
         return Finding::not_applicable(JUDGE, PROMISE, why);
     }
-    let excuses = excuses::all(recording);
+    let repairs = Repairs::of(recording);
+    let excuses = excuses::all(recording, &repairs);
     let (mut judged, mut excused_failures) = (0, 0);
     // Group failures by the most recent fault, so that one outage produces only one violation of each kind.
     let mut failures: BTreeMap<(Option<usize>, Kind), Vec<&Request>> = BTreeMap::new();
@@ -50,7 +54,9 @@ pub fn judge(recording: &Recording) -> Finding {
         .filter(|it| !matches!(it.kind, Kind::PlainPut | Kind::Undo))
         .collect();
     for &request in &requests {
-        if excuses.iter().any(|it| it.covers(request)) || was_unreachable(recording, request) {
+        if excuses.iter().any(|it| it.covers(request))
+            || was_unreachable(recording, &repairs, request)
+        {
             excused_failures += u64::from(request.error.is_some());
             continue;
         }
@@ -91,7 +97,7 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
 
 /// Whether the request waited for a member that couldn't respond. A watch ends only when a member responds, which an
 /// isolated one does to say that it has no leader.
-fn was_unreachable(recording: &Recording, request: &Request) -> bool {
+fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) -> bool {
     let was = |node: usize, life: Life, before: u64| {
         let from = request.invoked.saturating_sub(before);
         let changes = recording.lives.iter().filter(|it| it.node == node);
@@ -108,8 +114,7 @@ fn was_unreachable(recording: &Recording, request: &Request) -> bool {
         was(*node, Life::Down, 0)
             || was(*node, Life::Gone, 0)
             || !request.members.contains(node)
-            || excuses::damaged(recording, *node)
-                .is_some_and(|it| it.start <= request.completed && request.invoked <= it.end)
+            || repairs.occupy(*node, request.invoked..=request.completed)
     };
     match request.kind {
         Kind::Watch => request

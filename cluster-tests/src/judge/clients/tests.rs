@@ -1,9 +1,9 @@
 use super::*;
 use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::recording::About;
-use crate::history::timeline::{LifeChange, LinkChange};
+use crate::history::timeline::{LifeChange, LinkChange, Sample};
 use crate::judge::finding::Verdict;
-use crate::schedule::fault::{DiskFault, Fault, Scope, Shape, Who};
+use crate::schedule::fault::{Corruption, DiskFault, Fault, Scope, Shape, Store, Who};
 
 const SECOND: u64 = 1_000_000;
 
@@ -70,13 +70,17 @@ fn disk(who: Who, trouble: DiskFault) -> Recording {
 
 /// The finding if one request, which begins at `at_s` and takes half a second, fails on `node`.
 fn finding(recording: &Recording, kind: Kind, node: usize, at_s: u64) -> Finding {
+    finding_with(recording, kind, node, at_s, "timed out")
+}
+
+fn finding_with(recording: &Recording, kind: Kind, node: usize, at_s: u64, error: &str) -> Finding {
     let request = Request {
         kind,
         invoked: at_s * SECOND + 1,
         completed: at_s * SECOND + SECOND / 2,
         asked: vec![node],
         members: vec![1, 2, 3],
-        error: Some("timed out".to_owned()),
+        error: Some(error.to_owned()),
     };
     judge(&Recording {
         requests: vec![request],
@@ -159,10 +163,67 @@ fn accepts_an_ended_watch_only_during_a_slow_failover() {
 }
 
 #[test]
-fn writes_must_resume_when_a_majority_has_space_again() {
+fn majority_that_is_short_of_space_may_only_reject_puts_with_nospace() {
     let recording = with_kill(disk(Who::Leader, DiskFault::NearlyFull { free_mib: 50 }), 2);
-    let rejected = [20, 33, 44].map(|at| rejects(&recording, Kind::Put, 3, at));
+    let nospace = "ResourceExhausted: etcdserver: mvcc: database space exceeded";
+    let rejected = [20, 33, 44]
+        .map(|at| finding_with(&recording, Kind::Put, 3, at, nospace).verdict == Verdict::Failed);
     assert_eq!(rejected, [true, false, true]);
+    for kind in [Kind::Put, Kind::Get, Kind::Lease] {
+        assert!(rejects(&recording, kind, 3, 33), "{kind:?}");
+    }
+}
+
+/// n1 is hit at 10 s, and is sampled every second. `change` edits the sample of that second.
+fn damaged(fault: Fault, change: impl Fn(u64, &mut Sample)) -> Recording {
+    let mut recording = under("damage", fault, &[1]);
+    recording.windows[0].ended = 11 * SECOND;
+    for second in 0..=100 {
+        let mut sample = Sample {
+            at: second * SECOND,
+            node: 1,
+            last_log: second,
+            ..Sample::default()
+        };
+        change(second, &mut sample);
+        recording.samples.push(sample);
+    }
+    recording
+}
+
+const FLIPPED_BIT: Fault = Fault::DamageRunning {
+    what: Store::State,
+    how: Corruption::Flip,
+};
+
+#[test]
+fn damage_excuses_a_member_only_from_finding_it_until_its_repair() {
+    let recording = damaged(FLIPPED_BIT, |second, sample| {
+        sample.knows_damage = (60..70).contains(&second);
+        sample.repairs = u64::from(second >= 70);
+    });
+    let rejected = [20, 59, 65, 80].map(|at| rejects(&recording, Kind::Get, 1, at));
+    assert_eq!(rejected, [true, false, false, true]);
+    assert!(rejects(&recording, Kind::Get, 2, 65));
+}
+
+#[test]
+fn member_counts_toward_a_majority_until_it_finds_its_damage() {
+    let killed = |found_at| {
+        let found = |second, sample: &mut Sample| sample.knows_damage = second >= found_at;
+        with_kill(damaged(FLIPPED_BIT, found), 2)
+    };
+    assert!(rejects(&killed(60), Kind::Put, 3, 32));
+    assert!(!rejects(&killed(20), Kind::Put, 3, 32));
+}
+
+#[test]
+fn old_disk_excuses_a_member_only_until_it_has_its_entries_back() {
+    let recording = damaged(Fault::OldDisk, |second, sample| {
+        sample.last_log *= u64::from(!(11..20).contains(&second));
+    });
+    let rejected = [18, 25].map(|at| rejects(&recording, Kind::Get, 1, at));
+    assert_eq!(rejected, [false, true]);
 }
 
 #[test]

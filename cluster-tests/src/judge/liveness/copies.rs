@@ -1,8 +1,8 @@
 //! Proves from the samples that damage has left no usable copy of the state. Such a cluster needs an operator.
 
-use super::{bound, happened};
+use super::happened;
 use crate::history::recording::Recording;
-use crate::history::timeline::{Sample, Window};
+use crate::history::timeline::Sample;
 use crate::schedule::fault::{Fault, Store, Who};
 use std::ops::Range;
 
@@ -81,27 +81,6 @@ pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
     }
     repaired.sort_unstable();
     Some(damage.began..*repaired.get(repaired.len() / 2)?).filter(|it| !it.is_empty())
-}
-
-/// Whether the majority that `window` spares needs a member that has lost entries with an old disk, and hasn't got them back.
-/// That member must not vote. The excuse ends with its time for recovery.
-pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
-    let nodes = recording.about.nodes;
-    let log_end = |node: usize, during: Range<u64>| {
-        let samples = recording.samples.iter();
-        let own = samples.filter(|it| it.node == node && during.contains(&it.at));
-        own.map(|it| it.last_log).max()
-    };
-    nodes.saturating_sub(window.struck.len() + 1) <= nodes / 2
-        && happened(recording).any(|loss| {
-            loss.fault == Fault::OldDisk
-                && (loss.ended..loss.ended + bound(loss, recording.election_timeout_us()))
-                    .contains(&window.began)
-                && loss.struck.iter().any(|node| {
-                    !window.struck.contains(node)
-                        && log_end(*node, loss.ended..window.began) < log_end(*node, 0..loss.began)
-                })
-        })
 }
 
 #[cfg(test)]

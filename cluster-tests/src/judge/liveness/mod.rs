@@ -20,10 +20,12 @@
 mod answers;
 mod copies;
 mod members;
+mod old_disk;
 
 pub use answers::answers;
 pub use copies::{LostCopies, NO_COPY, lost_copies, time_without_copy};
 pub use members::members;
+pub use old_disk::{FORGOTTEN, had_to_fork};
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
@@ -85,6 +87,12 @@ pub fn first_acknowledged(writes: &[Write], since: u64) -> Option<u64> {
     let start = writes.partition_point(|(asked, _)| *asked < since);
     let answers = writes.iter().skip(start).map(|(_, answered)| *answered);
     answers.min().map(|answered| answered - since)
+}
+
+/// Why the cluster can't recover by itself, if the recording proves that.
+pub fn needs_operator(recording: &Recording) -> Option<&'static str> {
+    let no_copy = lost_copies(recording).map(|_| NO_COPY);
+    no_copy.or_else(|| had_to_fork(recording).then_some(FORGOTTEN))
 }
 
 fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
@@ -199,7 +207,7 @@ pub fn during(recording: &Recording) -> Finding {
             continue;
         };
         let until = alone_until(recording, window);
-        let Some(until) = until.filter(|_| !copies::needs_lost_log(recording, window)) else {
+        let Some(until) = until.filter(|_| !old_disk::needs_lost_log(recording, window)) else {
             overlapping += 1;
             continue;
         };

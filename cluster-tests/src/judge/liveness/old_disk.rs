@@ -1,0 +1,140 @@
+//! Proves from the recording what a cluster can't help after a member has returned with an old disk.
+
+use super::{bound, happened};
+use crate::history::recording::Recording;
+use crate::history::timeline::{Life, Window};
+use crate::schedule::fault::Fault;
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+pub const FORGOTTEN: &str =
+    "a disk was rolled back while the other copies of its entries were out of reach";
+
+/// Whether the majority that `window` spares needs a member that has lost entries with an old disk, and hasn't got them back.
+/// That member must not vote. The excuse ends with its time for recovery.
+pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
+    let nodes = recording.about.nodes;
+    let log_end = |node: usize, during: Range<u64>| {
+        let samples = recording.samples.iter();
+        let own = samples.filter(|it| it.node == node && during.contains(&it.at));
+        own.map(|it| it.last_log).max()
+    };
+    nodes.saturating_sub(window.struck.len() + 1) <= nodes / 2
+        && happened(recording).any(|loss| {
+            loss.fault == Fault::OldDisk
+                && (loss.ended..loss.ended + bound(loss, recording.election_timeout_us()))
+                    .contains(&window.began)
+                && loss.struck.iter().any(|node| {
+                    !window.struck.contains(node)
+                        && log_end(*node, loss.ended..window.began) < log_end(*node, 0..loss.began)
+                })
+        })
+}
+
+/// Whether a rollback has made a second history that no member could prevent. That takes a majority without the forgotten
+/// entries, and none of the members that have them within reach. Such a cluster has lost writes, and needs an operator.
+pub fn had_to_fork(recording: &Recording) -> bool {
+    happened(recording)
+        .filter(|it| it.fault == Fault::OldDisk)
+        .any(|loss| loss.struck.iter().any(|it| forked(recording, loss, *it)))
+}
+
+fn forked(recording: &Recording, loss: &Window, node: usize) -> bool {
+    let samples = &recording.samples;
+    let Some(fork) = samples
+        .iter()
+        .find(|it| it.knows_fork && it.at > loss.ended)
+    else {
+        return false;
+    };
+    let log_end = |node: usize, at: u64| {
+        let last = samples.iter().rfind(|it| it.node == node && it.at <= at);
+        last.map_or(0, |it| it.last_log)
+    };
+    let mut others: BTreeSet<usize> = samples.iter().map(|it| it.node).collect();
+    others.retain(|it| *it != node && log_end(*it, loss.ended) >= log_end(node, loss.began));
+    let nodes = recording.about.nodes;
+    nodes.saturating_sub(others.len()) > nodes / 2
+        && others
+            .iter()
+            .all(|other| was_out_of_reach(recording, *other, node, &(loss.ended..fork.at)))
+}
+
+/// Whether `from` couldn't have heard `node` at some moment of this time.
+fn was_out_of_reach(recording: &Recording, node: usize, from: usize, time: &Range<u64>) -> bool {
+    let first = |before: usize| before.saturating_sub(1);
+    let links = &recording.links;
+    let mut ways = links[first(links.partition_point(|it| it.at <= time.start))..]
+        .iter()
+        .take_while(|it| it.at < time.end)
+        .flat_map(|it| &it.ways);
+    let lives = Vec::from_iter(recording.lives.iter().filter(|it| it.node == node));
+    let mut lives = lives[first(lives.partition_point(|it| it.at <= time.start))..]
+        .iter()
+        .take_while(|it| it.at < time.end);
+    ways.any(|(a, b, way)| [(*a, *b), (*b, *a)].contains(&(node, from)) && way.cut.is_some())
+        || lives.any(|it| it.life >= Life::Paused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::link_state::{Cut, LinkState};
+    use crate::history::recording::About;
+    use crate::history::timeline::{LinkChange, Sample};
+
+    /// n1 has 100 entries and forgets them between 10 and 20. n3 has them too, and reports a fork at 40.
+    fn rollback(log_of_n2: u64, cut_off: Range<u64>) -> Recording {
+        let sample = |at, node, last_log| Sample {
+            at,
+            node,
+            last_log,
+            knows_fork: at == 40,
+            ..Sample::default()
+        };
+        let cut = vec![(3, 1, LinkState::cut(Cut::Drop))];
+        Recording {
+            about: About {
+                nodes: 3,
+                ..About::default()
+            },
+            windows: vec![Window {
+                step: 0,
+                nemesis: "damage-old-disk".to_owned(),
+                fault: Fault::OldDisk,
+                text: String::new(),
+                began: 10,
+                ended: 20,
+                leader: None,
+                struck: vec![1],
+                skipped: None,
+            }],
+            samples: vec![
+                sample(5, 1, 100),
+                sample(5, 2, log_of_n2),
+                sample(5, 3, 100),
+                sample(40, 3, 100),
+            ],
+            links: [(cut_off.start, cut), (cut_off.end, Vec::new())]
+                .map(|(at, ways)| LinkChange { at, ways })
+                .to_vec(),
+            ..Recording::default()
+        }
+    }
+
+    #[test]
+    fn fork_is_excused_only_if_every_copy_of_the_forgotten_entries_was_out_of_reach() {
+        assert!(had_to_fork(&rollback(50, 15..30)));
+        assert!(had_to_fork(&rollback(50, 25..30)));
+        assert!(!had_to_fork(&rollback(100, 15..30)));
+        assert!(!had_to_fork(&rollback(50, 12..18)));
+        assert!(!had_to_fork(&rollback(50, 45..50)));
+    }
+
+    #[test]
+    fn rollback_without_a_fork_excuses_nothing() {
+        let mut recording = rollback(50, 15..30);
+        recording.samples.pop();
+        assert!(!had_to_fork(&recording));
+    }
+}
