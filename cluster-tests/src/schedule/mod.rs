@@ -19,10 +19,12 @@
 //! | [`half_broken`] | the sizes and steps of faults that only slow a cluster down, or half break it |
 //! | [`marks`] | the product's coverage marks, and kills at them |
 //! | [`generate`] | schedules from a seed |
+//! | [`mod@file`] | schedules from a file |
 
 pub mod catalogue;
 pub mod effect;
 pub mod fault;
+pub mod file;
 pub mod generate;
 pub mod half_broken;
 pub mod kind;
@@ -30,12 +32,10 @@ pub mod marks;
 pub mod nemesis;
 pub mod roles;
 
-use anyhow::{Context as _, Result, ensure};
 use fault::Fault;
 use marks::Trap;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::path::Path;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
@@ -107,21 +107,6 @@ impl Step {
 }
 
 impl Schedule {
-    /// Reads a recording's `schedule.json`.
-    pub fn read(file: &Path, nodes: Option<usize>) -> Result<Self> {
-        let text =
-            std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
-        let schedule: Self = serde_json::from_str(&text)
-            .with_context(|| format!("{} is no schedule", file.display()))?;
-        ensure!(
-            nodes.is_none_or(|nodes| nodes == schedule.nodes),
-            "{} is for {} members",
-            file.display(),
-            schedule.nodes
-        );
-        Ok(schedule)
-    }
-
     /// All faults, including the last act's.
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
         let steps = self.steps.iter().map(|step| &step.fault);

@@ -3,7 +3,7 @@
 //! The schedule's fields are at the top level, so real processes can replay the file too.
 
 use super::world::Setup;
-use crate::schedule::Schedule;
+use crate::schedule::{self, Schedule};
 use crate::workload::Workload;
 use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
@@ -47,9 +47,9 @@ pub struct OpenFailure {
 
 impl SavedRun {
     pub fn read(file: &Path) -> Result<Self> {
-        let shown = file.display();
-        let text = std::fs::read_to_string(file).with_context(|| format!("read {shown}"))?;
-        serde_json::from_str(&text).with_context(|| format!("{shown} is no schedule"))
+        let mut run: Self = schedule::file::read(file)?;
+        run.schedule = run.schedule.in_order();
+        Ok(run)
     }
 
     pub fn write(&self, file: &Path) -> Result<()> {
