@@ -108,8 +108,11 @@ impl Access {
                 .split_whitespace()
                 .next()
                 .with_context(|| format!("{flag} is empty"))?;
-            which(program)
-                .with_context(|| format!("{flag}: {program} is not an executable file"))?;
+            which(program).with_context(|| {
+                format!(
+                    "{flag}: {program} is not an executable file; the command is split at spaces"
+                )
+            })?;
         }
         self.credentials().map(drop)
     }

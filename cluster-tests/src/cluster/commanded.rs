@@ -1,10 +1,10 @@
 //! A running cluster whose links and members the laboratory controls through its user's commands.
 
 use super::controlled::{BoxFuture, ControlledCluster, LocalBoxFuture, Transition};
-use super::endpoints::Endpoints;
+use super::endpoints::{self, Endpoints};
 use super::link_state::{Cut, LinkStates};
 use super::members::ClusterMembers;
-use super::warden::{Injection, Warden, execute};
+use super::warden::{Injection, Warden, execute, warn};
 use crate::observe::Observer;
 use crate::schedule::effect::World;
 use crate::schedule::fault::Fault;
@@ -60,6 +60,9 @@ impl CommandedCluster {
                 "--heal and --start must succeed on a healthy cluster, so no fault was injected",
             )?;
         }
+        for (node, name) in endpoints.nodes().zip(&cluster.names) {
+            println!("n{node} is {name}, at {}", cluster.client_url(node));
+        }
         Ok(cluster)
     }
 
@@ -108,10 +111,14 @@ impl CommandedCluster {
         };
         self.has_failed = true;
         self.stop.send_replace(true);
-        match self.warden.set(&BTreeSet::new()).await {
-            Ok(()) => bail!("{error:#}; every fault was undone"),
-            Err(second) => bail!("{error:#}; while undoing every fault: {second:#}"),
+        // The verdict can be minutes away if the cluster stays broken.
+        warn(&format!("ending the run early: {error:#}"));
+        if self.warden.set(&BTreeSet::new()).await.is_err()
+            && let Err(second) = self.warden.stop().await
+        {
+            bail!("{error:#}; {second:#}");
         }
+        bail!("{error:#}; every fault was undone")
     }
 
     /// A run whose commands do nothing would pass without having tested anything.
@@ -122,7 +129,8 @@ impl CommandedCluster {
             while client.clone().status().await.is_ok() {
                 ensure!(
                     Instant::now() < deadline,
-                    "n{node} still responds after --kill"
+                    "n{node} still responds at {} after --kill",
+                    self.client_url(node)
                 );
                 sleep(SILENCE / 10).await;
             }
@@ -173,7 +181,7 @@ fn fixed_membership<T>() -> Result<T> {
 
 impl ControlledCluster for CommandedCluster {
     fn program(&self) -> String {
-        "somebody's".to_owned()
+        endpoints::PROGRAM.to_owned()
     }
 
     fn nodes(&self) -> Vec<usize> {

@@ -13,6 +13,9 @@ use std::time::Duration;
 pub const FAULTS: &str = "The laboratory did not start this cluster. Without --cut and --kill, its only faults are \
     leadership transfers and slow consumers.";
 
+/// What reports call the store, before its version. The API doesn't tell which program it is.
+pub const PROGRAM: &str = "external store";
+
 /// The members behind some client URLs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints {

@@ -104,16 +104,18 @@ pub fn serve(runtime: &Runtime) -> Result<()> {
     for kind in STOP_SIGNALS {
         drop(signal(kind)?);
     }
-    let mut active = BTreeSet::new();
+    let (mut active, mut is_abandoned) = (BTreeSet::new(), false);
     for request in std::io::stdin().lines() {
         let Some(wanted) = request.ok().and_then(|it| serde_json::from_str(&it).ok()) else {
             break;
         };
         let errors = runtime.block_on(change(&mut active, &wanted));
         if writeln!(std::io::stdout(), "{}", serde_json::json!(errors)).is_err() {
+            is_abandoned = true;
             break;
         }
     }
+    let is_last_word = is_abandoned || !active.is_empty();
     let errors = runtime.block_on(change(&mut active, &BTreeSet::new()));
     let left: Vec<String> = active.iter().map(|it| shell_line(&it.undo)).collect();
     ensure!(
@@ -122,7 +124,15 @@ pub fn serve(runtime: &Runtime) -> Result<()> {
         errors.join("; "),
         left.join("\n  ")
     );
+    if is_last_word {
+        warn("every fault has been undone");
+    }
     Ok(())
+}
+
+/// Unlike `eprintln!`, this doesn't panic if the terminal has been closed.
+pub fn warn(text: &str) {
+    writeln!(std::io::stderr(), "\n{text}").unwrap_or_default();
 }
 
 /// Undoes what is no longer wanted, and then applies what is new. Returns the errors.

@@ -31,7 +31,7 @@ pub struct Arguments {
         default_value = "isolate-leader,kill-leader,bridge,pause-leader,combined"
     )]
     pub nemesis: Vec<String>,
-    /// The length of the run including recovery, such as 60s or 5m.
+    /// The length of the run, such as 60s or 5m. It is extended until every fault has occurred and can be judged.
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub time: Duration,
     /// Operations per second, across all clients.
@@ -113,7 +113,7 @@ pub(super) fn conclude(
     let passed = judged.passed(recording);
     if passed {
         verdict::erase_data(plan)?;
-    } else {
+    } else if plan.data.exists() {
         println!("data and logs of the members: {}", plan.data.display());
     }
     Ok(passed)

@@ -148,7 +148,7 @@ impl TargetCluster {
     pub async fn server(&self) -> String {
         let program = match self {
             Self::Ours(cluster) => cluster.lock().await.program(),
-            Self::Theirs(_) => "somebody's".to_owned(),
+            Self::Theirs(_) => endpoints::PROGRAM.to_owned(),
         };
         for node in self.nodes().await {
             if let Ok(mut client) = self.client(node, Duration::from_secs(2)).await

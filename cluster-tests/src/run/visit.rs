@@ -8,7 +8,7 @@ use crate::caller;
 use crate::cluster::commanded::CommandedCluster;
 use crate::cluster::endpoints::Endpoints;
 use crate::cluster::local::CLUSTER_TIMEOUT;
-use crate::cluster::warden::STOP_SIGNALS;
+use crate::cluster::warden::{STOP_SIGNALS, warn};
 use crate::history::call::{Answer, Call, Range};
 use crate::history::operation::Outcome;
 use crate::history::recorder::Recorder;
@@ -81,7 +81,7 @@ pub(super) async fn run(plan: &Plan, endpoints: &Endpoints) -> Result<Recording>
     Ok(recording)
 }
 
-/// Logs in, and enters the namespace once every member has confirmed that it is empty.
+/// Logs in, and enters the namespace once every member has confirmed that it is empty, and that the user can write there.
 async fn enter(
     clients: &[(MemberClient, String)],
     credentials: Option<&(String, String)>,
@@ -98,6 +98,11 @@ async fn enter(
     });
     for (client, url) in clients {
         let mut client = client.clone();
+        if let Err(status) = client.status().await
+            && matches!(failure(&status), Outcome::Refused(why) if why.starts_with(UNREACHED))
+        {
+            println!("waiting for {url}, because every member must be running");
+        }
         if let Some(credentials) = credentials {
             let logged_in = patiently(async || log_in(&mut client, credentials).await).await;
             logged_in.with_context(|| format!("cannot log in at {url} as {}", credentials.0))?;
@@ -110,6 +115,9 @@ async fn enter(
             _ => bail!("{url} already has keys under {prefix}"),
         }
     }
+    // A delete needs the same permission as a put, but changes nothing here.
+    let erased = erase(clients).await;
+    erased.with_context(|| format!("cannot write under {prefix}"))?;
     namespace::set(Some(space));
     Ok(())
 }
@@ -193,6 +201,11 @@ fn stop_on_signals() -> Result<&'static watch::Sender<bool>> {
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
                 if stop.send_replace(true) {
+                    let prefix = namespace::current().map(|it| it.prefix).unwrap_or_default();
+                    warn(&format!(
+                        "exiting at once, without a verdict. Any faults are being undone in the background. \
+                         The keys under {prefix} are left."
+                    ));
                     std::process::exit(1);
                 }
             }
