@@ -5,10 +5,10 @@ use super::links::BrokenLinks;
 use super::repairs::Repairs;
 use crate::history::recording::Recording;
 use crate::history::request::{DEADLINE, Kind, Request};
-use crate::history::timeline::{Life, Window};
+use crate::history::timeline::{Life, Sample, Window};
 use crate::judge::liveness;
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND: u64 = 1_000_000;
 /// How long requests can fail after a change if only one member is faulty. The limit is [`SETTLING_TIMEOUTS`] election
@@ -18,6 +18,8 @@ const SETTLING_TIMEOUTS: u64 = 4;
 /// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
 /// reserved for normal latency.
 const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
+/// A member syncs each file of a snapshot in turn, and has about this many to sync until it has installed a small one.
+const SNAPSHOT_SYNCS: u64 = 20;
 /// etcd cancels watches that require a leader once the member has had no leader for this long.
 const LEADERLESS_MAX: u64 = 3 * SECOND;
 
@@ -229,9 +231,14 @@ fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Op
     for window in lasting(recording, at).filter(|it| at < it.ended && it.struck.contains(&node)) {
         match window.fault {
             Fault::Disk {
-                trouble: DiskFault::Slow { .. },
+                trouble: DiskFault::Slow { ms },
                 ..
-            } => slowest = slowest.max(delay(window)),
+            } => {
+                if SNAPSHOT_SYNCS * ms * 1000 > DELAY_MAX && needs_snapshot(recording, node, at) {
+                    return None;
+                }
+                slowest = slowest.max(delay(window));
+            }
             Fault::Disk {
                 trouble: DiskFault::NearlyFull { .. },
                 ..
@@ -241,4 +248,15 @@ fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Op
         }
     }
     matches!(life(recording, node, at), Life::Up | Life::Slowed(_)).then_some(slowest)
+}
+
+/// Whether every other member had purged the entries that this one lacked.
+fn needs_snapshot(recording: &Recording, node: usize, at: u64) -> bool {
+    let samples = recording.samples.iter().filter(|it| it.at <= at);
+    let latest: BTreeMap<usize, &Sample> = samples.map(|it| (it.node, it)).collect();
+    let others = latest
+        .values()
+        .filter(|it| it.node != node && it.at + SECOND > at);
+    (latest.get(&node).zip(others.map(|it| it.purged).min()))
+        .is_some_and(|(own, purged)| own.last_log < purged)
 }

@@ -10,6 +10,7 @@
 //! | the data exceeds the quota, or the operator is making room | requests |
 //! | no majority is running, connected in both directions, free of known damage and able to write | everything |
 //! | every such majority has a member that is short of its disk's reserve | puts, with NOSPACE |
+//! | every such majority has a member that needs a snapshot, and whose disk is too slow to install one in time | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
 //! | it is settling after a link has lost its first large packet | requests |

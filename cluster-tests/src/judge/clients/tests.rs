@@ -155,6 +155,24 @@ fn slow_disks_exempt_requests_only_if_every_majority_is_too_slow() {
 }
 
 #[test]
+fn slow_disk_is_no_use_to_a_majority_while_its_member_needs_a_snapshot() {
+    let is_rejected = |ms, purged| {
+        let mut recording = with_kill(disk(Who::Leader, DiskFault::Slow { ms }), 3);
+        recording.samples.extend([1, 2].map(|node| Sample {
+            at: 25 * SECOND,
+            node,
+            last_log: 100 * node as u64,
+            purged: if node == 2 { purged } else { 0 },
+            ..Sample::default()
+        }));
+        rejects(&recording, Kind::Put, 2, 33)
+    };
+    assert!(!is_rejected(300, 101));
+    assert!(is_rejected(300, 100));
+    assert!(is_rejected(100, 101));
+}
+
+#[test]
 fn accepts_an_ended_watch_only_during_a_slow_failover() {
     let killed = |ms, node| with_kill(disk(Who::All, DiskFault::Slow { ms }), node);
     assert!(!rejects(&killed(1000, 1), Kind::Watch, 2, 28));

@@ -62,7 +62,21 @@ fn deposing(recording: &Recording) -> Vec<&Window> {
         })
         .filter(|window| window.ended - window.began > long)
         .filter(|window| deposes(&window.fault, recording.election_timeout_us()))
+        // Another fault can take away the majority that would elect a successor.
+        .filter(|window| others_struck(recording, window).next().is_none())
         .collect()
+}
+
+/// The faults that hit other members while this one lasted.
+fn others_struck<'a>(
+    recording: &'a Recording,
+    window: &'a Window,
+) -> impl Iterator<Item = &'a Window> {
+    happened(recording).filter(|it| {
+        it.struck.iter().any(|node| !window.struck.contains(node))
+            && it.began < window.ended
+            && window.began < it.ended
+    })
 }
 
 pub fn faults(recording: &Recording) -> Finding {
@@ -156,12 +170,7 @@ fn writes_needed(recording: &Recording, window: &Window) -> usize {
             && window.ended < it.ended
     });
     // Another nemesis can take the majority away for most of the window.
-    let is_shared = happened(recording).any(|it| {
-        it.nemesis != window.nemesis
-            && it.struck.iter().any(|node| !window.struck.contains(node))
-            && it.began < window.ended
-            && window.began < it.ended
-    });
+    let is_shared = others_struck(recording, window).any(|it| it.nemesis != window.nemesis);
     if is_slowed || is_shared {
         1
     } else {

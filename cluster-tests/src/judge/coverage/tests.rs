@@ -89,6 +89,19 @@ fn accepts_a_run_with_faults_and_load() {
 }
 
 #[test]
+fn leader_may_stay_only_if_another_member_is_struck_too() {
+    for (struck, verdict) in [(2, Verdict::Passed), (1, Verdict::Failed)] {
+        let mut run = good();
+        run.samples.truncate(1);
+        run.windows.push(Window {
+            struck: vec![struck],
+            ..run.windows[0].clone()
+        });
+        assert_eq!(faults(&run).verdict, verdict);
+    }
+}
+
+#[test]
 fn flags_a_run_with_missing_or_ineffective_faults() {
     let mut run = good();
     run.windows.clear();

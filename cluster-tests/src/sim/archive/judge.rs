@@ -8,8 +8,8 @@ use crate::history::timeline::Sample;
 use crate::judge::case::Case;
 use crate::judge::finding::{Finding, Violation};
 use crate::sim::env::EPOCH_S;
-use crate::sim::logs;
 use crate::sim::world::World;
+use crate::sim::{logs, marks};
 use crate::workload::Workload;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use quorate_server::start::from_archive::first_hole;
@@ -172,9 +172,9 @@ impl Audit<'_> {
         ensure!(
             lines.len() <= 1
                 || snapshot_count < ROOMY_SNAPSHOT_COUNT
-                || samples
-                    .iter()
-                    .any(|it| it.snapshots_installed + it.repairs > 0),
+                // A member's own count is lost if it is killed before the next sample.
+                || marks::counts().contains_key("snapshot-installed")
+                || samples.iter().any(|it| it.repairs > 0),
             "there are {} timelines, although every member had the whole log",
             lines.len()
         );
