@@ -197,7 +197,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     Hunt {
-        quick: (33, 5),
+        quick: (34, 5),
         ..hunt(
             "proposed-again-early",
             &[Workload::Register, Workload::Set],
@@ -209,7 +209,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register, Workload::Set],
         &["bounce"],
     )
-    .first_seed(2),
+    .first_seed(3),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
         quick: (5, 5),
