@@ -18,6 +18,9 @@ pub struct Request {
     /// The members that the request was sent to, without duplicates and with the most recent last. Empty if the client
     /// had no connection.
     pub asked: Vec<usize>,
+    /// How often it was sent.
+    #[serde(default)]
+    pub attempts: usize,
     /// The cluster's members at the time.
     pub members: Vec<usize>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

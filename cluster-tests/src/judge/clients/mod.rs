@@ -17,6 +17,7 @@
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
 //! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |
 //! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
+//! | the client picked only such members, many times in a row | its lease |
 
 mod excuses;
 mod links;
@@ -39,6 +40,8 @@ const RECORDING_DELAY: u64 = 30_000;
 /// How long a member can take to find its leader after its links are back, plus an election timeout. TCP repeats a lost
 /// dial after this time.
 const REJOIN: u64 = 1_000_000;
+/// A lease that was lost after fewer attempts has waited on a member that should have sent it away.
+const UNLUCKY_ATTEMPTS: usize = 6;
 
 pub fn judge(recording: &Recording) -> Finding {
     if recording.requests.is_empty() {
@@ -96,6 +99,13 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
         })
 }
 
+/// Whether the client kept picking members that reached no majority, although they sent it away each time. Its other calls
+/// share the round robin and end on a healthy member, so the next pick is often an isolated one.
+fn was_unlucky(recording: &Recording, request: &Request) -> bool {
+    let is_isolated = |node: &usize| was_isolated(recording, request, *node);
+    request.attempts >= UNLUCKY_ATTEMPTS && request.asked.iter().all(is_isolated)
+}
+
 /// Whether the request waited for a member that couldn't respond. A watch ends only when a member responds, which an
 /// isolated one does to say that it has no leader.
 fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) -> bool {
@@ -122,7 +132,8 @@ fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) 
             .asked
             .last()
             .is_some_and(|node| was_isolated(recording, request, *node)),
-        Kind::Lease | Kind::Event => request.asked.iter().any(is_silent),
+        Kind::Lease => request.asked.iter().any(is_silent) || was_unlucky(recording, request),
+        Kind::Event => request.asked.iter().any(is_silent),
         Kind::Put | Kind::Get | Kind::PlainPut | Kind::Undo => {
             request.asked.iter().any(is_silent) || request.asked.last().is_some_and(is_dead)
         }

@@ -79,6 +79,7 @@ fn finding_with(recording: &Recording, kind: Kind, node: usize, at_s: u64, error
         invoked: at_s * SECOND + 1,
         completed: at_s * SECOND + SECOND / 2,
         asked: vec![node],
+        attempts: 1,
         members: vec![1, 2, 3],
         error: Some(error.to_owned()),
     };
@@ -282,6 +283,30 @@ fn watch_may_end_only_on_a_member_that_reaches_no_majority() {
     assert!(!rejects(&cut(&[1, 3]), Kind::Watch, 2, 20));
     assert!(rejects(&cut(&[1, 3]), Kind::Watch, 3, 20));
     assert!(rejects(&cut(&[1]), Kind::Watch, 2, 20));
+}
+
+#[test]
+fn lease_may_be_lost_only_after_many_attempts_on_isolated_members() {
+    let is_rejected = |asked: &[usize], attempts| {
+        let mut recording = under("isolate-follower", Fault::Swizzle, &[2]);
+        recording.links.push(LinkChange {
+            at: 10 * SECOND,
+            ways: [1, 3].map(|to| (2, to, LinkState::cut(Cut::Drop))).to_vec(),
+        });
+        recording.requests.push(Request {
+            kind: Kind::Lease,
+            invoked: 20 * SECOND,
+            completed: 30 * SECOND,
+            asked: asked.to_vec(),
+            attempts,
+            members: vec![1, 2, 3],
+            error: Some("too late".to_owned()),
+        });
+        judge(&recording).verdict == Verdict::Failed
+    };
+    assert!(!is_rejected(&[2], 11));
+    assert!(is_rejected(&[2], 2));
+    assert!(is_rejected(&[1, 2], 11));
 }
 
 #[test]

@@ -133,6 +133,7 @@ impl Client {
             invoked: attempts.invoked,
             completed: self.context.recorder.now(),
             asked: attempts.asked.clone(),
+            attempts: attempts.count,
             members: members.map(|(node, _)| node).collect(),
             error: error.map(|error| attempts.explain(error)),
         };
