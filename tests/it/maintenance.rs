@@ -380,14 +380,14 @@ async fn nospace_alarm_is_raised_when_a_majority_of_disks_are_full() {
     cluster.converged().await;
 }
 
-#[tokio::test]
-async fn member_without_room_for_its_snapshot_counts_as_full() {
+/// Member 2 is stopped, and needs a snapshot of at least this size.
+async fn cluster_with_member_behind(megabytes: usize) -> Cluster {
     let mut cluster = Cluster::started_with_snapshots(3, 10);
     cluster.put(0, "a", "1").await;
     cluster.converged().await;
     cluster.stop(2);
     cluster.put(0, "a", "2").await;
-    let mut value = vec![0; 100_000];
+    let mut value = vec![0; megabytes * 10_000];
     for number in 0..100 {
         rand::fill(&mut value[..]);
         let request = PutRequest {
@@ -397,7 +397,28 @@ async fn member_without_room_for_its_snapshot_counts_as_full() {
         };
         cluster.kv(0).put(request).await.unwrap();
     }
+    cluster
+}
+
+#[tokio::test]
+async fn snapshot_uses_the_reserve_if_the_other_follower_is_full() {
+    let mut cluster = cluster_with_member_behind(10).await;
     // The reserve is 32 MiB.
+    cluster.gates[2].shrink(38 << 20);
+    cluster.gates[1].occupy(u64::MAX);
+    cluster.start(2);
+    let mut both = Vec::new();
+    for number in [1, 2] {
+        both.push(of(cluster.member_id(number).await, AlarmType::Nospace));
+    }
+    alarms_become(&cluster, 0, &both).await;
+    cluster.converged().await;
+}
+
+#[tokio::test]
+async fn member_without_room_for_its_snapshot_counts_as_full() {
+    let mut cluster = cluster_with_member_behind(40).await;
+    // That is more than the reserve of 32 MiB, but the snapshot doesn't fit even with the reserve's space.
     cluster.gates[2].shrink(38 << 20);
     cluster.gates[1].occupy(u64::MAX);
     let full = of(cluster.member_id(1).await, AlarmType::Nospace);
