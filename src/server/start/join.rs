@@ -13,10 +13,11 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a joining member looks for its cluster.
+/// How long a joining member looks for a cluster that expects it.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
+const LATE_RETRY: Duration = Duration::from_secs(1);
 
 /// No leader has responded. Holds each listed member, and what went wrong there.
 pub(super) struct Unanswered(BTreeMap<String, String>);
@@ -24,9 +25,7 @@ pub(super) struct Unanswered(BTreeMap<String, String>);
 impl fmt::Display for Unanswered {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs")?;
-        for (member, why) in &self.0 {
-            write!(out, "; {member}: {why}")?;
-        }
+        out.write_str(&reasons(&self.0))?;
         out.write_str(match self.0.is_empty() {
             true => "; --initial-cluster names no other member, so use the list that `quorate member add` prints",
             false => "; if a member runs at another peer URL, register that with `quorate member update`, and use it in --initial-cluster",
@@ -34,7 +33,16 @@ impl fmt::Display for Unanswered {
     }
 }
 
-/// Asks the listed members for their cluster: once, or repeatedly if `is_expected`.
+fn reasons(errors: &BTreeMap<String, String>) -> String {
+    String::from_iter(
+        errors
+            .iter()
+            .map(|(member, why)| format!("; {member}: {why}")),
+    )
+}
+
+/// Asks the listed members for their cluster: once, or repeatedly if `is_expected`. A member that has been added waits
+/// through an outage of any length, as in etcd.
 ///
 /// Fails if the cluster exists but the list doesn't match it.
 pub(super) async fn find_cluster(
@@ -47,13 +55,19 @@ pub(super) async fn find_cluster(
     // The first round has a short timeout, to skip unresponsive members quickly. Later rounds wait longer, so that
     // distant members can respond.
     let mut time_limit = start.config.election_timeout * 4;
+    let mut was_added = false;
     loop {
         for (name, urls) in initial
             .members
             .iter()
             .filter(|(name, _)| *name != initial.name)
         {
-            match confirmed_roster(start, urls, time_limit).await {
+            let confirmed = async {
+                let roster = ask_roster(start, urls, time_limit).await?;
+                was_added |= lists_as_new(initial, &roster);
+                confirm(start, roster, time_limit).await
+            };
+            match confirmed.await {
                 Ok(roster) => {
                     return find_itself(
                         initial,
@@ -65,21 +79,33 @@ pub(super) async fn find_cluster(
                 Err(why) => errors.insert(format!("{name} at {}", urls.join(",")), why),
             };
         }
-        if !is_expected || Instant::now() >= until {
+        let is_late = Instant::now() >= until;
+        if !is_expected || (is_late && !was_added) {
             return Ok(Err(Unanswered(errors)));
         }
         time_limit = time_limit.max(start.config.request_timeout());
-        sleep(RETRY).await;
+        if is_late {
+            let stage = format!("waiting for a leader to admit it{}", reasons(&errors));
+            start.progress.set_stage(&stage);
+        }
+        sleep(if is_late { LATE_RETRY } else { RETRY }).await;
     }
 }
 
-/// The member list, confirmed by the leader. Asks the member at `urls` first, and then its leader if necessary.
-async fn confirmed_roster(
+/// Whether this member has been added and has never run. One that has lost its data must not wait, because the cluster may
+/// have no quorum without that data.
+fn lists_as_new(initial: &InitialCluster, roster: &peer::RosterResponse) -> bool {
+    let own = sorted(initial.own_urls().unwrap_or_default());
+    let mut members = roster.members.iter();
+    members.any(|it| sorted(&it.peer_urls) == own && it.name.is_empty())
+}
+
+/// The member list, confirmed by the leader that `roster` names.
+async fn confirm(
     start: &Start<'_>,
-    urls: &[String],
+    roster: peer::RosterResponse,
     time_limit: Duration,
 ) -> Result<peer::RosterResponse, String> {
-    let roster = ask_roster(start, urls, time_limit).await?;
     if roster.confirmed {
         return Ok(roster);
     }
@@ -225,6 +251,15 @@ mod tests {
         )
         .unwrap();
         assert_eq!((found.cluster, found.node), (7, 2));
+    }
+
+    #[test]
+    fn only_an_added_member_that_has_never_run_waits_for_a_leader() {
+        assert!(!lists_as_new(&listed(), &roster(&["http://10.0.0.1:2380"])));
+        let mut roster = roster(&["http://10.0.0.1:2380", "http://10.0.0.4:2380"]);
+        assert!(lists_as_new(&listed(), &roster));
+        roster.members[1].name = "new".to_owned();
+        assert!(!lists_as_new(&listed(), &roster));
     }
 
     #[test]

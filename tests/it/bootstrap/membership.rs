@@ -1,6 +1,6 @@
 //! Membership changes while the cluster serves, tested through the client API on an in-memory network.
 
-use crate::harness::{Cluster, eventually};
+use crate::harness::{Cluster, eventually, http};
 use quorate::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MemberUpdateRequest, MoveLeaderRequest, PutRequest,
@@ -276,6 +276,25 @@ async fn added_member_can_restart_only_with_its_data_directory() {
         reason.contains("cannot fetch cluster info from peer urls"),
         "{reason}"
     );
+}
+
+#[tokio::test]
+async fn newcomer_waits_through_a_loss_of_quorum() {
+    let mut cluster = Cluster::new(3);
+    (cluster.initial_members, cluster.strict) = (2, false);
+    (0..2).for_each(|number| cluster.start(number));
+    settled(&cluster, 2).await;
+    add(&cluster, 0, 2, false).await.unwrap();
+    cluster.converged().await;
+    cluster.stop(1);
+    cluster.start_joining(2, &[0, 1]);
+    eventually("the newcomer to say why it waits", async || {
+        let ready = http::get(&cluster, 2, "/readyz").await;
+        ready.body.contains("a leader to admit it").then_some(())
+    })
+    .await;
+    cluster.start(1);
+    settled(&cluster, 3).await;
 }
 
 #[tokio::test]
