@@ -8,7 +8,8 @@ pub const CATCH_UP_MARGIN_BYTES: u64 = 8 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
-    /// A stopped member copies the state machine's files from a peer or from the archive.
+    /// A stopped member copies the state machine's files from a peer or from the archive. It can use its reserve, because
+    /// it takes no writes, and removes the damaged files afterward.
     Repair,
     /// A running member copies those files. This must leave more space free than `Repair`, because the member keeps
     /// writing during the copy.
@@ -32,10 +33,9 @@ impl Purpose {
     /// current free space.
     pub fn wanted(self, bytes: u64, free: u64) -> u64 {
         bytes.saturating_add(match self {
-            Self::Repair => free_bytes_min(0),
+            Self::Repair | Self::SnapshotForQuorum => CATCH_UP_MARGIN_BYTES,
             Self::BackgroundRepair => 2 * free_bytes_min(0),
             Self::Snapshot => free_bytes_min(free),
-            Self::SnapshotForQuorum => CATCH_UP_MARGIN_BYTES,
             Self::Rewrite => bytes,
             Self::LogSegment => bytes.saturating_mul(3),
             Self::SlowDeletion { capacity } => 4 * free_bytes_min(capacity),

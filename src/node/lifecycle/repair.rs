@@ -146,8 +146,9 @@ impl Repair<'_> {
                         damage,
                         Some(&self.journal.shorten(&error.to_string())),
                     );
-                    sleep(failure_pause).await;
-                    failure_pause = FAILURE_PAUSE_MAX.min(2 * failure_pause);
+                    if self.pause_unless_needed(failure_pause).await {
+                        failure_pause = FAILURE_PAUSE_MAX.min(2 * failure_pause);
+                    }
                     // Its own files have changed since the survey.
                     if is_damage(&error) || error.kind() == ErrorKind::NotFound {
                         self.progress.count_repair();
@@ -253,6 +254,17 @@ impl Repair<'_> {
             "--force-new-cluster: dropped the log from its damage on; any later writes are lost"
         );
         Ok(())
+    }
+
+    /// Returns false if it has ended early, because the others have no quorum without this member.
+    async fn pause_unless_needed(&self, pause: Duration) -> bool {
+        let needed = async {
+            sleep(QUORUM_CHECK_INTERVAL).await;
+            while others_have_quorum(&self.peers.links).await {
+                sleep(QUORUM_CHECK_INTERVAL).await;
+            }
+        };
+        timeout(pause, Box::pin(needed)).await.is_err()
     }
 
     /// Pauses only while the others have a quorum without this member.
