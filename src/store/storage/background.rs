@@ -58,7 +58,7 @@ impl BackgroundWork {
         }
     }
 
-    /// Call this after an operation that may have started a compaction. In a simulation it waits for the compaction,
+    /// Call this after an operation that may have started a flush or a compaction. In a simulation it waits for those,
     /// and any failure stops background work permanently.
     pub(super) fn after(self, engine: &Engine, done: Result<(), Error>) -> Result<(), Error> {
         if self == Self::Concurrent {

@@ -171,7 +171,10 @@ impl Engine {
     pub fn write(&self, batch: Batch<'_>) -> Result<(), Error> {
         self.db
             .write_opt(batch.inner, &unlogged())
-            .map_err(Error::engine("write a batch"))
+            .map_err(Error::engine("write a batch"))?;
+        // A full memtable starts a flush. If that fails, the next write reports it.
+        self.background.after(self, Ok(())).ok();
+        Ok(())
     }
 
     /// The sequence number of the newest change.
@@ -425,6 +428,22 @@ mod tests {
             cursor.advance().unwrap();
         }
         assert_eq!(rows, 42);
+    }
+
+    #[test]
+    fn simulated_write_waits_for_the_flush_that_it_starts() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            background: BackgroundWork::Awaited,
+            ..EngineOptions::small()
+        };
+        let engine = Engine::open(dir.path(), &options).unwrap();
+        for (revision, bytes) in [(2, 2 * options.memtable_bytes), (3, 1)] {
+            let mut batch = engine.batch();
+            batch.put(Family::Events, &keys::event(revision, 0), &vec![0; bytes]);
+            engine.write(batch).unwrap();
+        }
+        assert_eq!(engine.files(Family::Events).unwrap(), 1);
     }
 
     #[test]
