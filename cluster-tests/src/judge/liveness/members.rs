@@ -96,8 +96,11 @@ fn is_excused(recording: &Recording, answer: &RollCallAnswer) -> bool {
 /// The leader at the end of the time limit, unless it is in the core.
 fn outside_leader(recording: &Recording, answer: &RollCallAnswer) -> Option<usize> {
     let at = answer.asked + limit(recording, answer.asked);
-    let mut peers = recording.samples.iter().filter(|it| it.at <= at);
-    let peer = peers.rfind(|it| it.node != answer.node && answer.core.contains(&it.node));
+    let samples = recording.samples.iter().filter(|it| it.at <= at);
+    let others = answer.core.iter().filter(|node| **node != answer.node);
+    let peers = others.filter_map(|node| samples.clone().rfind(|it| it.node == *node));
+    // Other members of the core can lack a link to the leader too.
+    let peer = peers.max_by_key(|it| (it.term, it.leader != 0, it.at));
     let leader = peer.and_then(|peer| recording.samples.iter().find(|it| it.member == peer.leader));
     leader
         .map(|it| it.node)
@@ -239,6 +242,26 @@ mod tests {
         assert_eq!(verdict(Duty::Converge, 16_000, 1), Verdict::Failed);
         assert_eq!(verdict(Duty::Converge, 9000, 0), Verdict::Failed);
         assert_eq!(verdict(Duty::Write, 9000, 1), Verdict::Failed);
+    }
+
+    #[test]
+    fn leader_is_known_although_a_second_member_is_cut_off_from_it() {
+        let verdict = |term| {
+            let mut recording = answered(Duty::Converge, 9000, Some("no answer"));
+            recording.roll_calls[0].core.push(4);
+            recording.samples.push(Sample {
+                at: 1,
+                node: 4,
+                member: 4,
+                term,
+                ..Sample::default()
+            });
+            let ways = vec![(3, 1, LinkState::cut(Cut::Drop))];
+            recording.links.push(LinkChange { at: 0, ways });
+            members(&recording).verdict
+        };
+        assert_eq!(verdict(0), Verdict::Passed);
+        assert_eq!(verdict(1), Verdict::Failed, "that leader's term is over");
     }
 
     #[test]

@@ -194,7 +194,7 @@ impl Audit<'_> {
 
     fn restore(&mut self, line: ArchiveLine, stretch: Stretch, goal: Goal) -> Result<()> {
         let last = self.case.log.last;
-        let (reached, pairs) = match self.restorer.read(line, goal, last) {
+        let (reached, pairs, read_at) = match self.restorer.read(line, goal, last) {
             // A restore to a time within a timeline may fail only if a member's clock was wrong.
             Err(error) if !self.has_true_clocks && is_about_clocks(goal, &error) => {
                 self.refusals += 1;
@@ -221,10 +221,11 @@ impl Audit<'_> {
             Goal::Time(_) | Goal::Entry(_) => {}
         }
         self.moments += 1;
-        self.compare(point.revision.min(last), &pairs)
+        self.compare(point.revision.min(last), &pairs, read_at > last)
     }
 
-    fn compare(&mut self, revision: i64, pairs: &[Pair]) -> Result<()> {
+    /// If the pairs `are_later` than the recording, leases have expired since.
+    fn compare(&mut self, revision: i64, pairs: &[Pair], are_later: bool) -> Result<()> {
         let log = &self.case.log;
         let known = (0..log.keys.len()).map(|key| log.keys.name(key));
         let keys: BTreeSet<&str> = known.chain(pairs.iter().map(|it| &*it.key)).collect();
@@ -232,6 +233,7 @@ impl Audit<'_> {
             let at = pairs.binary_search_by(|pair| pair.key.as_str().cmp(key));
             match (log.at_name(key, revision), at.ok().map(|at| &pairs[at])) {
                 (Err(_), _) | (Ok(None), None) => {}
+                (Ok(Some(had)), None) if are_later && had.lease != 0 => {}
                 (Ok(Some(had)), Some(restored)) if had.is(restored) => self.pairs += 1,
                 (Ok(had), restored) => bail!(
                     "at revision {revision} the cluster had {had:?}, but the restored state has {restored:?}"

@@ -21,7 +21,7 @@ pub(in crate::sim) fn judge(world: &World, lost: &LostCopies) -> Result<Finding>
         ));
     }
     let line = restorer.choose(None, Goal::Newest)?;
-    let (reached, _) = restorer.read(line, Goal::Newest, i64::MAX)?;
+    let (reached, ..) = restorer.read(line, Goal::Newest, i64::MAX)?;
     let (needed, index) = (lost.needed_index, reached.point.index);
     let summary = format!("a repair needs index {needed}, and the archive has {index}");
     let unused = Violation::new("No member took the archive's copy", &summary);

@@ -49,13 +49,14 @@ impl Restorer {
     }
 
     /// Restores the state and returns all its key-value pairs. If the state is newer than `revision_max`, reads at that
-    /// revision instead, because leases keep expiring after the recording has ended.
+    /// revision instead, because leases keep expiring after the recording has ended. If that is compacted too, reads at the
+    /// oldest revision that is left. Also returns the revision that it has read.
     pub(super) fn read(
         &self,
         line: ArchiveLine,
         goal: Goal,
         revision_max: i64,
-    ) -> Result<(Reached, Vec<Pair>)> {
+    ) -> Result<(Reached, Vec<Pair>, i64)> {
         if self.state.exists() {
             std::fs::remove_dir_all(&self.state)?;
         }
@@ -64,11 +65,13 @@ impl Restorer {
         let (machine, reached) = self.wait(Box::pin(rebuild))?;
         let store = machine.store();
         let everything = KeyRange::from_wire("\0".into(), "\0".into());
-        let revision = store.revision().min(revision_max);
+        let revision = store
+            .revision()
+            .min(revision_max.max(store.compact_revision()));
         let (pairs, _) = store
             .view()?
             .pairs_at(&everything, revision, usize::MAX, usize::MAX)?;
-        Ok((reached, pairs.iter().map(pair).collect()))
+        Ok((reached, pairs.iter().map(pair).collect(), revision))
     }
 
     /// Creates the data directory of an initial member.

@@ -49,7 +49,7 @@ pub(super) fn check(
         "the new cluster deleted from timeline {line}, which has only just ended"
     );
     let newest = restorer.choose(None, Goal::Newest)?;
-    let (reached, restored) = restorer.read(newest, Goal::Newest, revision)?;
+    let (reached, restored, _) = restorer.read(newest, Goal::Newest, revision)?;
     ensure!(
         restored.into_iter().eq(state.into_iter().map(pair)),
         "the newest moment is {} of timeline {newest}, which differs from the new cluster's revision {revision}",

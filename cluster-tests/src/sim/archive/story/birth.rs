@@ -93,7 +93,7 @@ impl Story {
             source.revision, source.life
         ));
         self.replace_disks(false)?;
-        self.restore_all(|story, node| {
+        self.restore_all(source.line, |story, node| {
             story.world.restore_member(node, |config| {
                 (story.restorer).create_data_dir(config, source.line, source.goal, bump)
             })

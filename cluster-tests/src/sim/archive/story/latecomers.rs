@@ -1,9 +1,10 @@
 //! Manual restores that don't reach all members at once.
 
-use super::Story;
 use super::life::TIMEOUT;
+use super::{Story, contents};
 use crate::cluster::members::wait_serving;
 use anyhow::{Result, ensure};
+use quorate_store::archive::ArchiveLine;
 use rand::Rng;
 use std::time::Duration;
 
@@ -21,11 +22,13 @@ impl Story {
         Ok(())
     }
 
-    /// Restores and starts all members. `restore` fills one member's disk.
+    /// Restores and starts all members. `restore` fills one member's disk from the timeline `source`.
     pub(super) fn restore_all(
         &mut self,
+        source: ArchiveLine,
         restore: impl Fn(&Self, usize) -> Result<()>,
     ) -> Result<()> {
+        let oldest_base = self.oldest_base(source)?;
         let has_latecomer = self.nodes >= LAST && self.random.random_bool(0.5);
         let early = self.nodes - usize::from(has_latecomer);
         (1..=early).try_for_each(|node| restore(self, node))?;
@@ -52,9 +55,21 @@ impl Story {
             ensure!(self.serves(&[1, 2], TIMEOUT)?, "n3 has stopped the others");
             self.world.wipe(LAST)?;
         }
-        self.tell("n3 is restored too");
-        restore(self, LAST)?;
+        if self.oldest_base(source)? == oldest_base {
+            self.tell("n3 is restored too");
+            restore(self, LAST)?;
+        } else {
+            self.tell("n3 starts empty, because retention has deleted from the backup");
+        }
         self.start(LAST..=LAST)
+    }
+
+    fn oldest_base(&self, line: ArchiveLine) -> Result<Option<u64>> {
+        let contents = contents::current(&self.bucket)?;
+        Ok(contents
+            .get(&line)
+            .and_then(|it| it.first_base)
+            .map(|it| it.index))
     }
 
     fn serves(&mut self, nodes: &[usize], within: Duration) -> Result<bool> {

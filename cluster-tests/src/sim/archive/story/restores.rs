@@ -124,7 +124,7 @@ impl Story {
         if let Some(known) = known.find(|it| (it.line, it.goal) == (line, goal)) {
             return Ok(known.clone());
         }
-        let (reached, pairs) = self.restorer.read(line, goal, i64::MAX)?;
+        let (reached, pairs, _) = self.restorer.read(line, goal, i64::MAX)?;
         let life = self.ledger.owner(reached.line);
         Ok(Answer {
             line: reached.line,
