@@ -134,7 +134,7 @@ fn row(recording: &Recording, window: &Window, acknowledged: &Acknowledged) -> F
 
 /// A fault's label. The name "combined" says nothing about the individual faults, so those are labeled by kind.
 pub(super) fn label(window: &Window) -> String {
-    if window.nemesis != nemesis::COMBINED {
+    if !window.nemesis.starts_with(nemesis::COMBINED) {
         return window.nemesis.clone();
     }
     match &window.fault {

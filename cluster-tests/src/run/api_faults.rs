@@ -41,6 +41,7 @@ struct Shared {
     /// Members that were removed or are about to be, so their exit is expected.
     leaving: Arc<Mutex<BTreeSet<usize>>>,
     joined: mpsc::Sender<usize>,
+    newcomer: Arc<Mutex<Option<usize>>>,
 }
 
 /// Starts API faults, and tracks which members join and leave.
@@ -91,6 +92,7 @@ impl ApiFaults {
                 members: context.members.clone(),
                 leaving: Arc::default(),
                 joined: sender,
+                newcomer: Arc::default(),
             },
             context: context.clone(),
             joined,
@@ -113,15 +115,23 @@ impl ApiFaults {
         self.joined.try_recv().ok()
     }
 
+    /// The member that the latest membership change has started, once it has.
+    pub fn newcomer(&self) -> Option<usize> {
+        *self.shared.newcomer.lock()
+    }
+
     /// Starts the fault if it is an API fault.
     pub fn begin(&self, fault: &Fault, roles: &Roles) -> Option<ApiFault> {
         let shared = self.shared.clone();
         let (leader, follower) = (roles.first(), roles.follower());
         match *fault {
-            Fault::Members { change } => Some(ApiFault {
-                task: tokio::spawn(shared.change(change, leader, follower)),
-                finite: true,
-            }),
+            Fault::Members { change } => {
+                *shared.newcomer.lock() = None;
+                Some(ApiFault {
+                    task: tokio::spawn(shared.change(change, leader, follower)),
+                    finite: true,
+                })
+            }
             Fault::Transfer { every_ms } => Some(ApiFault {
                 task: tokio::spawn(shared.transfer(Duration::from_millis(every_ms), None)),
                 finite: false,
@@ -219,6 +229,7 @@ impl Shared {
             cluster.set_initial_cluster(node, &urls.collect::<Vec<_>>())?;
             cluster.start(node).await?;
             self.expect_end_of(node, false);
+            *self.newcomer.lock() = Some(node);
         }
         let id = self.member_id(&url).await?;
         self.ask(MembershipRequest::Promote(id)).await?;

@@ -3,15 +3,13 @@
 use super::fault::{DiskFault, Fault, Shape, Who};
 use super::half_broken::{repeated, with_kill};
 use super::marks::traps;
-use super::nemesis::{
-    AT_MARKS, COMBINED, DAMAGE, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS, StepPattern, find, fitting,
-};
+use super::nemesis::{AT_MARKS, COMBINED, DAMAGE, Nemesis, REPAIRS, StepPattern, find};
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
-use rand::seq::{IndexedRandom, SliceRandom};
+use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use std::time::Duration;
@@ -215,21 +213,8 @@ impl<'a> ScheduleSpec<'a> {
             Some(_) => length.max(judged),
             None => length,
         };
-        let mut steps = vec![step(name, at_ms, for_ms, (nemesis.make)(random))];
-        if name == OLD_DISK && random.random() {
-            // What the member forgets matters most if it was needed for a quorum.
-            let lead_ms = random.random_range(0..2 * for_ms);
-            steps[0].at_ms += lead_ms;
-            steps.extend(self.combination(at_ms, lead_ms + 2 * for_ms, random));
-            steps.sort_by_key(|step| step.at_ms);
-        }
-        if self.simulated && matches!(steps[0].fault, Fault::Members { .. }) && random.random() {
-            // The other faults begin first, because they choose their targets among members that exist and stay.
-            let others = self.combination(at_ms, for_ms, random);
-            steps[0].at_ms =
-                others.last().map_or(at_ms, |it| it.at_ms) + random.random_range(20..500);
-            steps.splice(..0, others);
-        }
+        let own = step(name, at_ms, for_ms, (nemesis.make)(random));
+        let mut steps = self.with_other_faults(own, random);
         if REPAIRS.contains(&name) {
             interrupt_repair(at_ms + for_ms, &mut steps, random)?;
         }
@@ -268,32 +253,9 @@ impl<'a> ScheduleSpec<'a> {
             trusts_doctor,
         }
     }
-
-    /// Two to four overlapping faults that end independently. Membership changes and file damage are excluded,
-    /// because two of them could lose the majority permanently. They meet other faults in their own turns. The quota is
-    /// excluded too, because its ballast would take minutes over a thin link.
-    fn combination(&self, at_ms: u64, for_ms: u64, random: &mut StdRng) -> Vec<Step> {
-        let faults = fitting(self.nodes, self.simulated)
-            .filter(|it| it.name != OVER_QUOTA)
-            .filter(|it| {
-                it.pattern == StepPattern::Single || (self.simulated && it.is_half_broken())
-            })
-            .map(|nemesis| (nemesis.make)(random));
-        let faults: Vec<Fault> = faults
-            .filter(|it| it.damages().is_none() && !matches!(it, Fault::Members { .. }))
-            .collect();
-        let (count, mut steps) = (random.random_range(2..=4), Vec::new());
-        for fault in faults.choose_multiple(random, count) {
-            let late = random.random_range(0..=for_ms / 3);
-            let length = random.random_range(for_ms / 3..=for_ms - late);
-            steps.push(step(COMBINED, at_ms + late, length, fault.clone()));
-        }
-        steps.sort_by_key(|step| step.at_ms);
-        steps
-    }
 }
 
-fn step(nemesis: &str, at_ms: u64, for_ms: u64, fault: Fault) -> Step {
+pub(super) fn step(nemesis: &str, at_ms: u64, for_ms: u64, fault: Fault) -> Step {
     Step {
         at_ms,
         for_ms,
@@ -405,22 +367,6 @@ mod tests {
         assert_eq!(alone.steps.len(), 1);
         let kinds = ["damage-log".to_owned(), "damage-state".to_owned()];
         assert_eq!(generate(5, 3, 300_000, &kinds).unwrap().steps.len(), 2);
-    }
-
-    #[test]
-    fn some_simulated_membership_changes_begin_under_other_faults() {
-        let nemeses = ["replace".to_owned()];
-        let is_disturbed = |seed| {
-            let spec = ScheduleSpec {
-                simulated: true,
-                ..ScheduleSpec::new(seed, 3, 1000, &nemeses)
-            };
-            let steps = spec.schedule().unwrap().steps;
-            let (change, others) = steps.split_last().unwrap();
-            assert!(steps.is_sorted_by_key(|it| it.at_ms) && change.nemesis == "replace");
-            others.iter().any(|it| it.ends_ms() > change.at_ms)
-        };
-        assert!((20..80).contains(&(0..100).filter(|seed| is_disturbed(*seed)).count()));
     }
 
     #[test]

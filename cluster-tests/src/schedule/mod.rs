@@ -19,6 +19,7 @@
 //! | [`half_broken`] | the sizes and steps of faults that only slow a cluster down, or half break it |
 //! | [`marks`] | the product's coverage marks, and kills at them |
 //! | [`generate`] | schedules from a seed |
+//! | `overlap` | several faults at once |
 //! | [`mod@file`] | schedules from a file |
 
 pub mod catalogue;
@@ -30,6 +31,7 @@ pub mod half_broken;
 pub mod kind;
 pub mod marks;
 pub mod nemesis;
+mod overlap;
 pub mod roles;
 
 use fault::Fault;

@@ -26,6 +26,9 @@ pub const TRUST_DOCTOR: &str = "trust-doctor";
 /// Combinations of two to four faults at once.
 pub const COMBINED: &str = "combined";
 
+/// A combination that waits until a membership change has started its newcomer. That member then has the follower's role.
+pub const AT_NEWCOMER: &str = "combined-at-newcomer";
+
 /// All nemesis names that a user can request.
 pub fn names() -> Vec<&'static str> {
     CATALOGUE

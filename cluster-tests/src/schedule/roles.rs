@@ -13,6 +13,8 @@ pub struct Roles {
     order: Vec<usize>,
     /// All members in an order drawn from the seed; the leader can be anywhere.
     drawn: Vec<usize>,
+    /// The member that [`Who::One`] means, if it isn't drawn.
+    target: Option<usize>,
 }
 
 impl Roles {
@@ -30,6 +32,7 @@ impl Roles {
             leader,
             order,
             drawn,
+            target: None,
         }
     }
 
@@ -37,6 +40,14 @@ impl Roles {
     #[must_use]
     pub fn excluding_from_quorum(mut self, nodes: impl Fn(usize) -> bool) -> Self {
         self.drawn.sort_by_key(|node| nodes(*node));
+        self
+    }
+
+    /// Aims the faults for one member or one follower at `target`, if it is a member.
+    #[must_use]
+    pub fn aimed_at(mut self, target: Option<usize>) -> Self {
+        self.target = target.filter(|it| self.order.contains(it));
+        self.order[1..].sort_by_key(|node| Some(*node) != target);
         self
     }
 
@@ -51,6 +62,7 @@ impl Roles {
             leader,
             drawn: order.clone(),
             order,
+            target: None,
         }
     }
 
@@ -95,6 +107,7 @@ impl Roles {
         match who {
             Who::Leader => vec![self.first()],
             Who::Follower => vec![self.follower()],
+            Who::One if let Some(target) = self.target => vec![target],
             // `Who::One` must be able to pick the leader too. The leader is always first in `order`, so derive a
             // position in the sorted list from the randomly chosen follower instead.
             Who::One => {
@@ -121,6 +134,17 @@ mod tests {
     use super::*;
     use rand::SeedableRng;
     use std::collections::BTreeSet;
+
+    #[test]
+    fn target_gets_the_roles_of_one_member_and_of_the_follower() {
+        for seed in 0..20 {
+            let roles = Roles::new(Some(2), &[1, 2, 3, 4], &mut StdRng::seed_from_u64(seed));
+            assert_eq!(roles.clone().aimed_at(Some(9)), roles);
+            let aimed = roles.aimed_at(Some(4));
+            let chosen = [Who::Leader, Who::Follower, Who::One].map(|who| aimed.who(who));
+            assert_eq!(chosen, [[2], [4], [4]]);
+        }
+    }
 
     #[test]
     fn spared_member_is_kept_out_of_the_quorum() {

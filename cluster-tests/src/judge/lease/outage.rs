@@ -68,7 +68,8 @@ fn kills_majority(window: &Window) -> bool {
     let (Fault::Kill { who } | Fault::PowerCut { who }) = window.fault else {
         return false;
     };
-    window.nemesis != COMBINED && matches!(who, Who::Followers | Who::Majority | Who::All)
+    !window.nemesis.starts_with(COMBINED)
+        && matches!(who, Who::Followers | Who::Majority | Who::All)
 }
 
 /// The period in which this fault kept the cluster from serving, if it was long enough for a leader to notice. At most

@@ -23,7 +23,7 @@ use crate::observe::STATUS_TIMEOUT;
 use crate::schedule::effect::{World, effect};
 use crate::schedule::fault::{Change, Fault, Who};
 use crate::schedule::marks::Trap;
-use crate::schedule::nemesis::AT_MARKS;
+use crate::schedule::nemesis::{AT_MARKS, AT_NEWCOMER};
 use crate::schedule::roles::Roles;
 use crate::schedule::{LastAct, Schedule, Step};
 use crate::workload::client::ClientContext;
@@ -212,22 +212,21 @@ impl ScheduleRunner {
                 }
             }
             while self.roll_call.try_join_next().is_some() {}
-            let awaits = steps.peek().is_some_and(|(_, step)| step.awaits_recovery);
-            let is_recovering = awaits && self.active.is_empty() && !self.has_recovered();
+            let is_waiting = steps.peek().is_some_and(|(_, step)| self.must_wait(step));
             if !has_set_traps && self.has_recovered() {
                 has_set_traps = true;
                 self.prepare(schedule).await;
             }
-            // The clock also stops while a membership change runs late, because an operator would wait for it.
-            let is_late = self.active.iter().any(Active::is_late);
-            let elapsed = clock.elapsed(is_late || is_recovering || !self.roll_call.is_empty());
-            let mut may_begin = !interrupted && !is_recovering;
+            let is_late = self.is_held_up(steps.peek().map(|it| it.1));
+            let elapsed = clock.elapsed(is_late || is_waiting || !self.roll_call.is_empty());
+            let mut may_begin = !interrupted && !is_waiting;
             while let Some((number, step)) = steps.next_if(|(_, step)| {
                 let is_blocked = step.awaits_recovery && !self.active.is_empty();
                 may_begin && !is_blocked && Duration::from_millis(step.at_ms) <= elapsed
             }) {
-                may_begin = !steps.peek().is_some_and(|(_, next)| next.awaits_recovery);
                 self.begin(number, step, LEADER_TIMEOUT).await;
+                let next = steps.peek().map(|it| it.1);
+                may_begin = !next.is_some_and(|it| it.awaits_recovery || self.must_wait(it));
                 // Also exclude the time spent waiting for a leader. Otherwise faults would overlap, and killed members
                 // would get no time to restart between consecutive kills.
                 clock.elapsed(true);
@@ -298,6 +297,18 @@ impl ScheduleRunner {
             .lulls
             .is_lull(&recorder.notes(), leadership, recorder.now(), quiet_for);
         self.context.tempo.set_lull(is_lull);
+    }
+
+    /// Whether the next step waits for a recovery or for a newcomer.
+    fn must_wait(&self, next: &Step) -> bool {
+        let is_changing = !self.active.iter().all(Active::may_end);
+        (next.awaits_recovery && self.active.is_empty() && !self.has_recovered())
+            || (next.nemesis == AT_NEWCOMER && is_changing && self.api_faults.newcomer().is_none())
+    }
+
+    /// A membership change that runs late delays the steps after it, because an operator would wait for it.
+    fn is_held_up(&self, next: Option<&Step>) -> bool {
+        self.active.iter().any(Active::is_late) && next.is_none_or(|it| it.nemesis != AT_NEWCOMER)
     }
 
     fn has_recovered(&self) -> bool {
@@ -406,9 +417,11 @@ impl ScheduleRunner {
         let leader = tokio::time::timeout(leader_timeout, known).await;
         let leader = leader.ok().and_then(Result::ok).and_then(|now| now.leader);
         let nodes = self.target.nodes().await;
+        let newcomer = self.api_faults.newcomer();
         // A damaged member may begin a repair at any time, so the majority must not depend on it.
         let roles = Roles::new(leader, &nodes, &mut self.random)
-            .excluding_from_quorum(|node| self.damaged.contains_key(&node));
+            .excluding_from_quorum(|node| self.damaged.contains_key(&node))
+            .aimed_at(newcomer.filter(|_| step.nemesis == AT_NEWCOMER));
         let mut window = self.window(number, step, leader);
         match effect(&step.fault, &roles, 0, step.for_ms) {
             Ok(world) => {
