@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 /// An optional file that gets every event, for comparing two runs that should be identical.
 static DUMP: OnceLock<Option<Mutex<BufWriter<File>>>> = OnceLock::new();
 /// How many bytes of each event are written to that file.
-const SHOWN: usize = 100;
+const SHOWN: usize = 2000;
 const DUMP_TO: &str = "QUORATE_SIM_TRACE";
 
 fn dump() -> Option<Mutex<BufWriter<File>>> {
@@ -43,8 +43,8 @@ impl Trace {
         self.hash.store(hasher.finish(), Ordering::Relaxed);
         self.events.fetch_add(1, Ordering::Relaxed);
         if let Some(dump) = DUMP.get_or_init(dump) {
-            let text = String::from_utf8_lossy(bytes.get(..SHOWN).unwrap_or(bytes));
-            let line = format!("{now} {what:x} {} {:?}", bytes.len(), text);
+            let text = bytes.get(..SHOWN).unwrap_or(bytes).escape_ascii();
+            let line = format!("{now} {what:x} {} {text}", bytes.len());
             let mut dump = dump.lock();
             writeln!(dump, "{line}").unwrap_or_default();
         }

@@ -79,6 +79,8 @@ const MEMBER: &str = "member";
 const RESTORING: &str = "member.restoring";
 /// The free space that a healthy disk reports. It is more than any member needs.
 const AMPLE: u64 = 1 << 40;
+/// RocksDB's files differ by a few bytes between runs of one seed, so the space that they leave is rounded down to this.
+const FREE_STEP: u64 = 64 << 10;
 
 /// One member's disk during one boot. Clones share the same disk.
 #[derive(Clone)]
@@ -462,6 +464,10 @@ impl Disk for SimDisk {
         self.admit(Operation::Read)?;
         let memory = self.inner.memory.free_bytes(path)?;
         let engine = self.inner.faults.engine_space().unwrap_or(u64::MAX);
+        let engine = match engine {
+            0..FREE_STEP => engine,
+            _ => engine - engine % FREE_STEP,
+        };
         Ok(memory.min(engine).min(AMPLE))
     }
 }
