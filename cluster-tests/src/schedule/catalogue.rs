@@ -3,8 +3,8 @@
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
 use super::kind::{
-    AT_MARKS, DIVERGE, EVERY_STATE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS,
-    RUNNING_SNAPSHOT, StepPattern,
+    AT_MARKS, DIVERGE, EVERY_STATE, Expectation, Nemesis, OVER_QUOTA, REPAIRS, RUNNING_SNAPSHOT,
+    StepPattern,
 };
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
@@ -399,7 +399,7 @@ pub const CATALOGUE: &[Nemesis] = &[
         })),
         300..600,
     ),
-    simulated(nemesis(OLD_DISK, SERVES, |_| Fault::OldDisk)),
+    simulated(nemesis("damage-old-disk", SERVES, |_| Fault::OldDisk)),
     simulated(nemesis(OVER_QUOTA, NO_ROOM, |_| Fault::OverQuota)),
     simulated(nemesis("greedy-clients", SERVES, |_| Fault::Greedy)),
     Nemesis {

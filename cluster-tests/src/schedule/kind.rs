@@ -12,8 +12,6 @@ pub const REPAIRS: [&str; 2] = ["damage-any", "damage-majority"];
 
 pub const DIVERGE: &str = "damage-silently";
 
-pub const OLD_DISK: &str = "damage-old-disk";
-
 pub const EVERY_STATE: &str = "damage-every-state";
 
 pub const RUNNING_SNAPSHOT: &str = "damage-running-snapshot";

@@ -2,7 +2,7 @@
 
 pub use super::catalogue::CATALOGUE;
 pub use super::kind::{
-    AT_MARKS, DAMAGE, DIVERGE, EVERY_STATE, Expectation, Nemesis, OLD_DISK, OVER_QUOTA, REPAIRS,
+    AT_MARKS, DAMAGE, DIVERGE, EVERY_STATE, Expectation, Nemesis, OVER_QUOTA, REPAIRS,
     RUNNING_SNAPSHOT, StepPattern,
 };
 
