@@ -20,6 +20,9 @@ const SETTLING_TIMEOUTS: u64 = 4;
 const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
 /// A member syncs each file of a snapshot in turn, and has about this many to sync until it has installed a small one.
 const SNAPSHOT_SYNCS: u64 = 20;
+/// How long a repair from a donor can take while the quorum needs it. The member checks every second whether it is needed, and
+/// a simulated state is small.
+const REPAIR: u64 = 2 * SECOND;
 /// etcd cancels watches that require a leader once the member has had no leader for this long.
 const LEADERLESS_MAX: u64 = 3 * SECOND;
 
@@ -98,7 +101,10 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
             excuses.push(Excuse::of_nospace(from, to + recovery));
         }
         match majority_delay(recording, repairs, from, Space::Ignored) {
-            None => excuses.push(Excuse::total(from, to + recovery)),
+            None => {
+                let end = repair_deadline(recording, repairs, from).map_or(to, |it| it.min(to));
+                excuses.push(Excuse::total(from, end + recovery));
+            }
             Some(delay) if delay > DELAY_MAX => excuses.push(Excuse::of_requests(from, to + delay)),
             Some(_) => {}
         }
@@ -106,11 +112,17 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     excuses
 }
 
+/// When repairs must have restored a majority, if nothing else is missing for one at time `at`.
+fn repair_deadline(recording: &Recording, repairs: &Repairs, at: u64) -> Option<u64> {
+    let waiting = repairs.without_donor(recording, at);
+    (majority_delay(recording, &waiting, at, Space::Ignored) == Some(0)).then_some(at + REPAIR)
+}
+
 pub(super) fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
     recording.windows.iter().filter(|it| it.skipped.is_none())
 }
 
-fn lasting(recording: &Recording, at: u64) -> impl Iterator<Item = &Window> {
+pub(super) fn lasting(recording: &Recording, at: u64) -> impl Iterator<Item = &Window> {
     happened(recording).filter(move |it| (it.began..=it.ended).contains(&at))
 }
 

@@ -23,6 +23,13 @@ impl BrokenLinks {
     }
 }
 
+/// Whether the link between two members has any fault, even one that only slows it down.
+pub(super) fn is_impaired(recording: &Recording, a: usize, b: usize, at: u64) -> bool {
+    let change = recording.links.iter().rfind(|it| it.at <= at);
+    let mut ways = change.into_iter().flat_map(|it| &it.ways);
+    ways.any(|it| [(a, b), (b, a)].contains(&(it.0, it.1)))
+}
+
 fn is_severed(way: &LinkState) -> bool {
     way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
 }

@@ -8,7 +8,8 @@
 //! |---|---|
 //! | states have diverged, so the CORRUPT alarm rejects requests | everything |
 //! | the data exceeds the quota, or the operator is making room | requests |
-//! | no majority is running, connected in both directions, free of known damage and able to write | everything |
+//! | no majority is running, connected in both directions and able to write | everything |
+//! | every such majority has a member with known damage: for 2 s if an intact state is in reach, and otherwise until its repair | everything |
 //! | every such majority has a member that is short of its disk's reserve | puts, with NOSPACE |
 //! | every such majority has a member that needs a snapshot, and whose disk is too slow to install one in time | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |

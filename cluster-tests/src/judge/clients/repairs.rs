@@ -1,9 +1,10 @@
 //! When members were busy with damage to their files. A member that hasn't met its damage yet must serve like any other.
 
-use super::excuses::happened;
+use super::excuses::{happened, lasting, life};
+use super::links::is_impaired;
 use crate::history::recording::Recording;
-use crate::history::timeline::{Sample, Window};
-use crate::schedule::fault::Fault;
+use crate::history::timeline::{Life, Sample, Window};
+use crate::schedule::fault::{Fault, Store};
 use std::ops::{Range, RangeInclusive};
 
 /// The periods, each with its node.
@@ -29,6 +30,48 @@ impl Repairs {
 
     pub(super) fn changes(&self) -> impl Iterator<Item = u64> {
         self.0.iter().flat_map(|(_, it)| [it.start, it.end])
+    }
+
+    /// The repairs that may have to wait at this time, because no donor is proven to be in reach.
+    pub(super) fn without_donor(&self, recording: &Recording, at: u64) -> Self {
+        let all = self.0.iter().cloned();
+        Self(Vec::from_iter(
+            all.filter(|(node, _)| !has_donor(recording, *node, at)),
+        ))
+    }
+}
+
+/// Whether the member lacks only a state, and a healthy link leads to an intact one that its log can bring up to date. A damaged
+/// log never has a proven donor, because some of its entries may exist only on a member that is away.
+fn has_donor(recording: &Recording, node: usize, at: u64) -> bool {
+    let damages = happened(recording).filter(|it| it.fault.damages().is_some() && it.began <= at);
+    let damages = Vec::from_iter(damages);
+    let mut own = damages.iter().filter(|it| it.struck.contains(&node));
+    let latest = |node: usize| {
+        let mut samples = recording.samples.iter();
+        samples.rfind(|it| it.node == node && it.at <= at)
+    };
+    let Some(needed_index) = latest(node).map(|it| it.purged) else {
+        return false;
+    };
+    let is_donor = |other: usize| {
+        let mut disks = lasting(recording, at).filter(|it| matches!(it.fault, Fault::Disk { .. }));
+        !damages.iter().any(|it| it.struck.contains(&other))
+            && !disks.any(|it| it.struck.contains(&other))
+            && life(recording, other, at) == Life::Up
+            && !is_impaired(recording, node, other, at)
+            && latest(other).is_some_and(|it| it.applied >= needed_index)
+    };
+    let last_node = recording.samples.iter().map(|it| it.node).max();
+    own.all(|it| hits_state(&it.fault)) && (1..=last_node.unwrap_or(0)).any(is_donor)
+}
+
+fn hits_state(fault: &Fault) -> bool {
+    match fault {
+        Fault::Damage { what, .. } | Fault::DamageRunning { what, .. } => {
+            matches!(what, Store::State | Store::Snapshot)
+        }
+        _ => *fault == Fault::BadSector,
     }
 }
 

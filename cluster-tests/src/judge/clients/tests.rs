@@ -236,6 +236,52 @@ fn member_counts_toward_a_majority_until_it_finds_its_damage() {
     assert!(!rejects(&killed(20), Kind::Put, 3, 32));
 }
 
+/// n1 has known of its damage since 20 s, and its log begins after entry 50. n2 is down from 25 to 60 s.
+fn needed_for_quorum(fault: Fault, donor_applied: u64) -> Recording {
+    let mut recording = with_kill(
+        damaged(fault, |second, sample| {
+            (sample.knows_damage, sample.purged) = (second >= 20, 50);
+        }),
+        2,
+    );
+    (recording.windows[1].ended, recording.lives[1].at) = (60 * SECOND, 60 * SECOND);
+    recording.samples.push(Sample {
+        at: 24 * SECOND,
+        node: 3,
+        applied: donor_applied,
+        ..Sample::default()
+    });
+    recording
+}
+
+#[test]
+fn repair_that_the_quorum_needs_must_end_soon_if_a_donor_is_in_reach() {
+    let recording = needed_for_quorum(FLIPPED_BIT, 50);
+    let rejected = [31, 33].map(|at| rejects(&recording, Kind::Put, 3, at));
+    assert_eq!(rejected, [false, true]);
+}
+
+#[test]
+fn repair_may_wait_without_a_proven_donor() {
+    let damaged_log = Fault::DamageRunning {
+        what: Store::Log,
+        how: Corruption::Flip,
+    };
+    let mut slow_link = needed_for_quorum(FLIPPED_BIT, 50);
+    let thin = LinkState {
+        rate: Some(1000),
+        ..LinkState::default()
+    };
+    slow_link.links.push(LinkChange {
+        at: 10 * SECOND,
+        ways: vec![(3, 1, thin)],
+    });
+    let lagging_donor = needed_for_quorum(FLIPPED_BIT, 49);
+    for recording in [needed_for_quorum(damaged_log, 50), lagging_donor, slow_link] {
+        assert!(!rejects(&recording, Kind::Put, 3, 50));
+    }
+}
+
 #[test]
 fn old_disk_excuses_a_member_only_until_it_has_its_entries_back() {
     let recording = damaged(Fault::OldDisk, |second, sample| {
