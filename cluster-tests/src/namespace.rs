@@ -21,6 +21,7 @@ const ALLOWED_CALLS: &[&str] = &[
     "LeaseRevoke",
     "Authenticate",
     "Status",
+    "MemberList",
     "MoveLeader",
 ];
 

@@ -8,6 +8,7 @@
 //! | [`load`] | starting and stopping clients and watchers |
 //! | [`target_cluster`] | the cluster: controlled by the run, or only its endpoints |
 //! | `visit` | a run on a cluster that has other users: its prefix, its login and its cleanup |
+//! | `room` | keeps such a run within the cluster's quota |
 //! | [`sampler`] | polls every member's status |
 //! | [`schedule_runner`] | begins and ends each fault of the schedule when it is due |
 //! | [`roll_call`] | asks each member to serve, in and after the last act |
@@ -39,6 +40,7 @@ mod overload;
 pub mod plan;
 pub mod progress;
 pub mod roll_call;
+mod room;
 pub mod sampler;
 pub mod schedule_runner;
 pub mod target_cluster;

@@ -2,6 +2,7 @@
 
 use super::plan::Plan;
 use super::progress::{Progress, Terminal};
+use super::room;
 use super::sampler::Leadership;
 use super::target_cluster::TargetCluster;
 use crate::caller;
@@ -18,8 +19,8 @@ use crate::namespace::{self, Namespace};
 use crate::wait::{Attempt, until};
 use crate::workload::client::{UNREACHED, failure};
 use crate::workload::wire::perform;
-use anyhow::{Context as _, Result, anyhow, bail};
-use quorate_proto::etcdserverpb::{AuthenticateRequest, DeleteRangeRequest};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use quorate_proto::etcdserverpb::{AuthenticateRequest, DeleteRangeRequest, MemberListRequest};
 use std::pin::Pin;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -53,6 +54,9 @@ pub(super) async fn run(plan: &Plan, endpoints: &Endpoints) -> Result<Recording>
     let opened = async {
         enter(&clients, credentials.as_ref(), &prefix).await?;
         let target = TargetCluster::open(plan).await?;
+        if endpoints.access().has_commands() {
+            check_voters(&clients).await?;
+        }
         anyhow::Ok(match endpoints.access().has_commands() {
             true => TargetCluster::of(Box::new(
                 CommandedCluster::open(endpoints, stop.clone()).await?,
@@ -69,9 +73,21 @@ pub(super) async fn run(plan: &Plan, endpoints: &Endpoints) -> Result<Recording>
     if let Some(credentials) = credentials {
         keeper.spawn(stay_logged_in(clients.clone(), credentials));
     }
+    let mut guards = JoinSet::new();
+    for (client, url) in clients.clone() {
+        guards.spawn(async move {
+            let why = format!("{url} {}", room::wait_for_shortage(client).await);
+            if !stop.send_replace(true) {
+                warn(&format!("ending the run early: {why}"));
+            }
+            why
+        });
+    }
     println!("keys are under {prefix}");
     let mut recording = Box::pin(super::run_on(target, plan, &mut progress)).await?;
     recording.about.namespace = namespace::current();
+    let shortage = guards.try_join_next().and_then(Result::ok);
+    recording.about.trouble.extend(shortage);
     if let Err(error) = erase(&clients).await {
         recording
             .about
@@ -98,11 +114,7 @@ async fn enter(
     });
     for (client, url) in clients {
         let mut client = client.clone();
-        if let Err(status) = client.status().await
-            && matches!(failure(&status), Outcome::Refused(why) if why.starts_with(UNREACHED))
-        {
-            println!("waiting for {url}, because every member must be running");
-        }
+        greet(&mut client, url).await?;
         if let Some(credentials) = credentials {
             let logged_in = patiently(async || log_in(&mut client, credentials).await).await;
             logged_in.with_context(|| format!("cannot log in at {url} as {}", credentials.0))?;
@@ -114,11 +126,57 @@ async fn enter(
             }
             _ => bail!("{url} already has keys under {prefix}"),
         }
+        if let Some(shortage) = client
+            .status()
+            .await
+            .ok()
+            .and_then(|it| room::shortage(&it))
+        {
+            bail!("{url} {shortage}");
+        }
     }
     // A delete needs the same permission as a put, but changes nothing here.
     let erased = erase(clients).await;
     erased.with_context(|| format!("cannot write under {prefix}"))?;
     namespace::set(Some(space));
+    Ok(())
+}
+
+/// Says what is wrong with an endpoint, before the next calls wait a minute for it.
+async fn greet(client: &mut MemberClient, url: &str) -> Result<()> {
+    match client.status().await.map_err(|status| failure(&status)) {
+        Ok(status) => ensure!(!status.is_learner, "{url} is a learner; name only voters"),
+        Err(Outcome::Refused(why)) if why.starts_with(UNREACHED) => {
+            println!("waiting for {url}, because every member must be running");
+        }
+        Err(Outcome::Unknown(_)) if url.starts_with("http://") => {
+            println!("waiting for {url} to respond; if it uses TLS, add --cacert");
+        }
+        Err(_) => {}
+    }
+    Ok(())
+}
+
+/// Faults are planned around a majority of the endpoints, so with a voter missing they could hit harder than planned.
+async fn check_voters(clients: &[(MemberClient, String)]) -> Result<()> {
+    let mut client = clients.first().context("no endpoints")?.0.clone();
+    // Some stores show their members only to root.
+    let Ok(list) = client
+        .cluster
+        .member_list(MemberListRequest::default())
+        .await
+    else {
+        return Ok(());
+    };
+    let members = list.into_inner().members;
+    let (voters, named) = (
+        members.iter().filter(|it| !it.is_learner).count(),
+        clients.len(),
+    );
+    ensure!(
+        voters <= named,
+        "the cluster has {voters} voters, but only {named} are among the endpoints; name all of them"
+    );
     Ok(())
 }
 
