@@ -259,7 +259,9 @@ impl ScheduleRunner {
                 self.active.is_empty() && !self.operator.is_busy() && self.roll_call.is_empty();
             let over = Duration::from_millis(schedule.ends_ms) <= elapsed;
             let all = steps.peek().is_none() && last_act.is_none();
-            if done && (interrupted || (over && all)) {
+            // An edited schedule may leave no time after its last fault. A last act ends with a roll call instead.
+            let has_ended = over && all && (schedule.last_act.is_some() || self.has_recovered());
+            if done && (interrupted || has_ended) {
                 let since: Instant = *done_since.get_or_insert_with(Instant::now);
                 match self.examine().await {
                     Ok(()) => return interrupted,

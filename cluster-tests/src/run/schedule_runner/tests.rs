@@ -224,6 +224,24 @@ async fn late_exit_of_a_paused_member_is_attributed_to_its_disk_fault() {
     assert_eq!(runner.take_errors().len(), 1);
 }
 
+#[tokio::test(start_paused = true)]
+async fn schedule_that_ends_with_its_fault_leaves_time_to_recover() {
+    let mut runner = runner(&MockCluster::three()).await;
+    runner.set_time_unit(300);
+    let schedule = Schedule {
+        nodes: 3,
+        steps: vec![step(1000, "kill-one", Fault::Kill { who: Who::Node(2) })],
+        ends_ms: 1000,
+        ..Schedule::default()
+    };
+    runner
+        .run(&schedule, &mut JoinSet::new(), &mut Silent)
+        .await;
+    let recorder = &runner.context.recorder;
+    let fault = recorder.notes().windows[0].clone();
+    assert!(recorder.now() >= fault.ended + crate::judge::liveness::bound(&fault, 300_000));
+}
+
 #[tokio::test]
 async fn member_that_exits_unexpectedly_is_reported_and_restarted() {
     let mock = MockCluster::three();
