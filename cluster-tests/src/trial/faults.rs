@@ -147,6 +147,8 @@ pub async fn run(
 pub fn findings(recording: &Recording) -> Vec<Finding> {
     let mut findings = judge(recording);
     let errors = recording.about.trouble.iter().cloned();
+    let errors =
+        errors.chain((recording.about.interrupted).then(|| "it was interrupted".to_owned()));
     let (exits, others): (Vec<_>, Vec<_>) = errors.partition(|it| it.contains(ENDED_BY_ITSELF));
     let exits = exits
         .into_iter()
@@ -219,4 +221,20 @@ fn merge(mut runs: Vec<(Vec<Finding>, Recording)>) -> (Vec<Finding>, Option<Reco
         }
     }
     (merged, Some(recording))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interrupted_run_is_not_conclusive() {
+        for is_interrupted in [false, true] {
+            let mut recording = Recording::default();
+            recording.about.interrupted = is_interrupted;
+            let findings = findings(&recording);
+            let run = findings.iter().find(|it| it.judge == "coverage-run");
+            assert_eq!(run.unwrap().verdict.fails_run(), is_interrupted);
+        }
+    }
 }

@@ -141,7 +141,7 @@ pub fn faults(recording: &Recording) -> Finding {
         ));
     }
     let summary = format!(
-        "{} faults of {} kinds; a leader struck {} times; {} terms led{}",
+        "{} faults of {} kinds; {} of them had to depose a leader; {} terms led{}",
         happened(recording).count(),
         struck.len(),
         deposed.len(),
