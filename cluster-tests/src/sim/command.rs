@@ -6,7 +6,7 @@ use super::minimize::FailingRun;
 use super::process::Simulator;
 use super::regressions::{self, Regressions};
 use super::summary::Summary;
-use super::sweep::{DETERMINISM, Sweep, SweepResult, is_story};
+use super::sweep::{DETERMINISM, Sweep, SweepResult, interruption, is_story};
 use crate::report::text::counted;
 use crate::run::command::duration;
 use crate::schedule::marks::MARKS;
@@ -150,12 +150,19 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
     }
     let swept = sweep.run(&simulator, &mut ledger).await?;
     if !arguments.shrink_budget.is_zero() && !swept.interrupted {
+        let mut interruption = std::pin::pin!(interruption()?);
         // A story has no schedule to shrink.
         for failure in firsts(&swept.failures)
             .into_iter()
             .filter(|it| !is_story(&it.wishes))
         {
-            shrink(arguments, &sweep, &simulator, failure).await?;
+            tokio::select! {
+                shrunk = Box::pin(shrink(arguments, &sweep, &simulator, failure)) => shrunk?,
+                () = &mut interruption => {
+                    println!("the shrinking was interrupted");
+                    break;
+                }
+            }
         }
     }
     if !sweep.verbose {

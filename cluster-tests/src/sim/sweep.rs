@@ -131,9 +131,7 @@ impl Sweep {
         }
         let mut running: JoinSet<(Run, Result<Ended>)> = JoinSet::new();
         let mut swept = SweepResult::default();
-        // Simulators have their own process groups, so Ctrl-C doesn't reach them.
-        let mut terminated = signal(SignalKind::terminate()).context("wait for signals")?;
-        let mut interruption = std::pin::pin!(tokio::signal::ctrl_c());
+        let mut interruption = std::pin::pin!(interruption()?);
         loop {
             let late = progress.is_late();
             let enough = late || (self.until_failure && !swept.failures.is_empty());
@@ -147,11 +145,7 @@ impl Sweep {
             }
             let ended = tokio::select! {
                 ended = running.join_next() => ended,
-                _ = &mut interruption => {
-                    swept.interrupted = true;
-                    break;
-                }
-                _ = terminated.recv() => {
+                () = &mut interruption => {
                     swept.interrupted = true;
                     break;
                 }
@@ -230,6 +224,19 @@ impl Sweep {
             println!("  report:  {}", report.display());
         }
     }
+}
+
+/// Resolves at SIGINT or SIGTERM. Simulators have their own process groups, so Ctrl-C doesn't reach them. After the first call,
+/// those signals don't end this process, so everything that takes long must wait for them too.
+pub(super) fn interruption() -> Result<impl Future<Output = ()>> {
+    let mut interrupted = signal(SignalKind::interrupt()).context("wait for signals")?;
+    let mut terminated = signal(SignalKind::terminate()).context("wait for signals")?;
+    Ok(async move {
+        tokio::select! {
+            _ = interrupted.recv() => {}
+            _ = terminated.recv() => {}
+        }
+    })
 }
 
 pub fn is_story(wishes: &[String]) -> bool {
