@@ -189,6 +189,26 @@ existing_program() (
     realpath --no-symlinks -- "$path"
 )
 
+# locate_inputs ARGUMENT...: sets ARGUMENTS to the same, with absolute paths for the input files that exist in $CALLED_FROM.
+# Other paths keep starting at $ROOT.
+locate_inputs() {
+    local word flag before=''
+    ARGUMENTS=()
+    for word in "$@"; do
+        flag=''
+        [[ "$word" != --*=* ]] || { before="${word%%=*}" flag="$before="; }
+        case "$before" in
+            --schedule | --control | --upgrade-from | --cacert | --cert | --key | --strict | --update | script | check | export | *.script)
+                if [ "$CALLED_FROM" != "$ROOT" ] && [ -n "${word#"$flag"}" ] && [ -e "$CALLED_FROM/${word#"$flag"}" ]; then
+                    word="$flag$CALLED_FROM/${word#"$flag"}"
+                fi
+                ;;
+        esac
+        ARGUMENTS+=("$word")
+        before="$word"
+    done
+}
+
 OWN_CRATES=(base bitnami client ctl dev kubectl node raft server store)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more

@@ -36,6 +36,37 @@ fn retired_scripts_and_flags_say_what_replaces_them() {
     }
 }
 
+#[test]
+fn partition_finds_files_in_its_callers_directory_and_builds_no_server_to_read_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let here = dir.path().canonicalize().unwrap();
+    for name in ["my run", "slow", "a.script", "b.script"] {
+        std::fs::write(here.join(name), "").unwrap();
+    }
+    for (arguments, expected) in [
+        (&["check", "my run"][..], "check @/my run --strict"),
+        (&["export", "target/other"], "export target/other"),
+        (&["list"], "list"),
+        (
+            &["--program=echo", "--nemesis", "slow", "--schedule=slow"],
+            "run --nemesis slow --schedule=@/slow",
+        ),
+        (
+            &["--program=echo", "script", "a.script", "b.script"],
+            "script @/a.script @/b.script",
+        ),
+    ] {
+        let output = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/partition"))
+            .args(arguments)
+            .current_dir(&here)
+            .env("LAB_BIN", "echo")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout).replace(here.to_str().unwrap(), "@");
+        assert_eq!(text.trim_end(), expected, "{output:?}");
+    }
+}
+
 /// Runs the runner of `scripts/test` on fake parts: ones that pass, fail once, are skipped, or fail during setup.
 struct Suite(tempfile::TempDir);
 
