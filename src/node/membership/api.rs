@@ -5,7 +5,7 @@ use super::peer_calls::{attempt_from_wire, change_to_wire};
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::{Reconfiguration, Refused};
 use crate::NodeError;
-use crate::availability::AvailabilityWatch;
+use crate::availability::{Availability, AvailabilityWatch};
 use crate::replica::Replica;
 use crate::rounds::next_leader;
 use quorate_base::types::NodeId;
@@ -56,7 +56,7 @@ impl Membership {
     }
 
     /// The peer that takes relayed calls, and the connection to it: the leader, or a detour. Waits if an election is in progress,
-    /// or if this member is still handing over leadership.
+    /// or if this member is still handing over leadership, but only until it can serve the calls itself.
     pub async fn relay_channel(&self) -> Option<(NodeId, RelayChannel)> {
         if let Some(peer) = self.availability.detour() {
             let links = self.links.to(peer, &MemberNode::default()).ok()?;
@@ -77,7 +77,18 @@ impl Membership {
                 leaders.changed(election).await;
             }
         };
-        timeout(election * 2, channel).await.ok()?
+        // If this member wins the election, no other leader will come. After slow links, the limit is several seconds.
+        let serves = || self.availability.now() == Availability::Serving;
+        let recovery = async {
+            while !serves() {
+                self.availability.changes().await;
+            }
+        };
+        tokio::select! {
+            biased;
+            route = timeout(election * 2, channel) => route.ok()?,
+            () = recovery, if !serves() => None,
+        }
     }
 
     /// Changes the membership through the leader, and returns all members after the change.
