@@ -6,6 +6,7 @@ use crate::dial;
 use crate::member_client::MemberClient;
 use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::{HashKvRequest, StatusResponse};
+use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::peer_client::PeerClient;
 use quorate_proto::peer::{InspectRequest, InspectResponse, Position};
 use std::fmt;
@@ -51,6 +52,8 @@ pub struct Observation {
     pub knows_damage: bool,
     /// Whether it has met a member with another history.
     pub knows_fork: bool,
+    /// Whether it passes its clients' calls on to the leader, because it lags or its disk is full.
+    pub relays: bool,
     /// Changes whenever a Quorate member starts, even within one process.
     pub process: u64,
     pub fingerprint: Option<Fingerprint>,
@@ -146,6 +149,7 @@ async fn from_inspect(
         at: at.index,
         hash: answer.state_hash.to_vec(),
     });
+    let condition = answer.condition.unwrap_or_default();
     let repairs = answer.repairs.unwrap_or_default();
     let damage = [repairs.repairing, repairs.state_damage, repairs.log_damage];
     Ok(Observation {
@@ -154,7 +158,8 @@ async fn from_inspect(
         term_lags: false,
         repairs: repairs.total,
         knows_damage: damage.iter().any(|it| !it.is_empty()),
-        knows_fork: (answer.condition).is_some_and(|it| it.history_conflict.is_some()),
+        knows_fork: condition.history_conflict.is_some(),
+        relays: condition.service() == Service::Relaying,
         process: answer.process,
         leader: answer.leader,
         role: answer.role,

@@ -87,6 +87,9 @@ pub struct Sample {
     /// Whether it has met a member with another history.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub knows_fork: bool,
+    /// Whether it passes its clients' calls on to the leader.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub relays: bool,
     /// How many times the process has been started.
     pub boot: u32,
 }

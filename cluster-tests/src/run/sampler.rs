@@ -185,6 +185,7 @@ fn sample(at: u64, node: usize, boot: u32, seen: &Observation) -> Sample {
         repairs: seen.repairs,
         knows_damage: seen.knows_damage,
         knows_fork: seen.knows_fork,
+        relays: seen.relays,
         boot,
     }
 }

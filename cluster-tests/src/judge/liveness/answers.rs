@@ -2,7 +2,7 @@
 //!
 //! The client has one endpoint and no retries, so members hold its calls instead of rejecting them. Only simulations record it.
 
-use super::seconds;
+use super::{happened, seconds};
 use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
 use crate::history::timeline::Life;
@@ -52,11 +52,12 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
     }
     let fact = match revision_of(case, put) {
         Some(_) if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
+        Some(_) if put.is_timeout() && has_lost_relayed_response(recording, node, put) => None,
         Some(revision) => {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
         // A timeout is the documented answer to a write that was lost on its way.
-        None if put.is_timeout() => None,
+        None if put.is_timeout() && may_be_lost(recording, put) => None,
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -76,6 +77,28 @@ fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
     let mut versions = case.log.history(key).iter();
     let version = versions.find(|it| it.value.is_some_and(|it| it.starts_with(&prefix)))?;
     Some(version.revision)
+}
+
+/// Whether a fault lasted during the put, or had hit a link or a member so recently that TCP could still be backing off.
+fn may_be_lost(recording: &Recording, put: &Request) -> bool {
+    let recent = put.invoked.saturating_sub(RETRANSMISSION_MAX)..=put.completed;
+    happened(recording).any(|it| it.began <= put.completed && put.invoked <= it.ended)
+        || recording.links.iter().any(|it| recent.contains(&it.at))
+        || recording.lives.iter().any(|it| recent.contains(&it.at))
+}
+
+/// A relayed call has no stamp, so only its response tells its outcome. After a cut, TCP can hold that back for seconds.
+fn has_lost_relayed_response(recording: &Recording, node: usize, put: &Request) -> bool {
+    let own = || recording.samples.iter().filter(|it| it.node == node);
+    let around = [
+        own().rfind(|it| it.at <= put.invoked),
+        own().find(|it| it.at > put.invoked),
+    ];
+    let first = recording.links.partition_point(|it| it.at <= put.invoked);
+    let changes = recording.links.iter().skip(first.saturating_sub(1));
+    let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
+    around.into_iter().flatten().any(|it| it.relays)
+        && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
 }
 
 /// A member that gets an entry in a snapshot doesn't learn its outcome.
@@ -98,4 +121,42 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
     let last = probes.clone().rfind(|it| it.completed <= from);
     last.is_some_and(|it| it.is_ok() && it.completed + NOTICE > from)
         && probes.all(|it| it.is_ok() || !(from..=to).contains(&it.invoked))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::link_state::{Cut, LinkState};
+    use crate::history::timeline::{LinkChange, Sample};
+
+    #[test]
+    fn response_counts_as_lost_only_if_a_relaying_member_was_cut_off_meanwhile() {
+        let is_lost = |relays, to, cut_at| {
+            let mut recording = Recording::default();
+            recording.samples.push(Sample {
+                node: 3,
+                relays,
+                ..Sample::default()
+            });
+            for (at, ways) in [
+                (cut_at, vec![(1, to, LinkState::cut(Cut::Drop))]),
+                (cut_at + 30, Vec::new()),
+            ] {
+                recording.links.push(LinkChange { at, ways });
+            }
+            let put = Request {
+                kind: Kind::PlainPut,
+                invoked: 100,
+                completed: 150,
+                asked: vec![3],
+                attempts: 1,
+                members: vec![1, 2, 3],
+                error: None,
+            };
+            has_lost_relayed_response(&recording, 3, &put)
+        };
+        assert!(is_lost(true, 3, 90) && is_lost(true, 3, 101));
+        assert!(!is_lost(false, 3, 90) && !is_lost(true, 2, 90));
+        assert!(!is_lost(true, 3, 60) && !is_lost(true, 3, 150));
+    }
 }
