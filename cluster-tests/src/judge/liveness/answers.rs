@@ -57,7 +57,7 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
         // A timeout is the documented answer to a write that was lost on its way.
-        None if put.is_timeout() && may_be_lost(recording, put) => None,
+        None if got_no_answer(put, node) && may_be_lost(recording, put) => None,
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -77,6 +77,11 @@ fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
     let mut versions = case.log.history(key).iter();
     let version = versions.find(|it| it.value.is_some_and(|it| it.starts_with(&prefix)))?;
     Some(version.revision)
+}
+
+/// A member that is replaced gets killed, which ends its calls before they time out.
+fn got_no_answer(put: &Request, node: usize) -> bool {
+    put.is_timeout() || !put.members.contains(&node)
 }
 
 /// Whether a fault lasted during the put, or had hit a link or a member so recently that TCP could still be backing off.
