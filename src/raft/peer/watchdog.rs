@@ -1,8 +1,8 @@
 //! Closes a connection to a peer when data stops arriving on it.
 //!
 //! HTTP/2's keep-alive timeout can't tell a dead link from a slow one, because its ping waits behind everything that
-//! was sent before it. So any byte counts as a sign of life here. An idle connection receives ping responses, and one
-//! that is busy sending receives [pulses](super::pulse).
+//! was sent before it. So any byte counts as a sign of life here, except for the peer's own pings. An idle connection
+//! receives ping responses, and one that is busy sending receives [pulses](super::pulse).
 
 use super::link_health::{LinkHealth, LinkState};
 use super::link_times::LinkTimes;
@@ -19,6 +19,13 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// The extra time that `waits_for_paused_peer` allows while the peer is silent on all connections: one request timeout.
 const PAUSE_GRACE: Duration = Duration::from_secs(5);
+
+/// Whether these bytes are only an HTTP/2 ping that the peer sent by itself. It does that when it receives nothing, so
+/// the ping doesn't show that our calls arrive.
+fn is_ping(bytes: &[u8]) -> bool {
+    // The length, the type, no ACK flag, stream 0, and the payload.
+    matches!(bytes, [0, 0, 8, 6, 0, 0, 0, 0, 0, payload @ ..] if payload.len() == 8)
+}
 
 pub(super) struct Watchdog<S> {
     stream: S,
@@ -113,6 +120,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watchdog<S> {
         let Poll::Ready(read) = Pin::new(&mut self.stream).poll_read(context, buffer) else {
             return self.poll_silence(context).map(Err);
         };
+        if is_ping(&buffer.filled()[before..]) {
+            return Poll::Ready(read);
+        }
         if buffer.filled().len() > before {
             self.last_read = Instant::now();
             self.health.set(LinkState::Working);
@@ -194,6 +204,19 @@ mod tests {
         assert_eq!(near.health.get(), LinkState::Silent);
         assert!(!stays_open(&mut near, ms(500)).await);
         assert_eq!(near.health.get(), LinkState::Down);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_response_to_a_ping_is_a_sign_of_life_but_the_peers_own_ping_is_not() {
+        for (flags, state) in [(1, LinkState::Working), (0, LinkState::Silent)] {
+            let (mut near, mut far) = connection();
+            assert!(stays_open(&mut near, ms(1200)).await);
+            let frame = [&[0, 0, 8, 6, flags, 0, 0, 0, 0], &b"12345678"[..]].concat();
+            far.write_all(&frame).await.unwrap();
+            assert_eq!(near.read(&mut [0; 64]).await.unwrap(), frame.len());
+            assert_eq!(near.health.get(), state);
+            assert_eq!(stays_open(&mut near, ms(500)).await, flags == 1);
+        }
     }
 
     #[tokio::test(start_paused = true)]
