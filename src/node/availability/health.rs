@@ -1,6 +1,6 @@
 //! The rules that turn observations into a [`Verdict`]. They read no clock and do no I/O.
 
-use super::symptoms::{Progress, Symptoms};
+use super::symptoms::{Leader, Progress, Symptoms};
 use super::verdict::Availability::{self, CutOff, Relaying, Serving, Starting, Stranded};
 use super::verdict::{Verdict, WriteFault};
 use crate::NodeError;
@@ -20,15 +20,6 @@ const STREAM_LAG_MAX: Duration = Duration::from_secs(4);
 /// After its first successful probe, a member that lagged needs this many quick ones in a row, so that its state doesn't
 /// flap.
 const QUICK_PROBES: u32 = 6;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leader {
-    Unknown,
-    /// Its heartbeats arrive, but this member's own connections to it fail.
-    OnlyHeard,
-    Connected,
-    Me,
-}
 
 #[derive(Clone, Copy)]
 pub(super) struct Observation {
@@ -63,6 +54,8 @@ pub(super) struct ElectionTimes {
 pub(super) struct Health {
     verdict: Verdict,
     symptoms: Symptoms,
+    /// Whether the leader's entries don't arrive. The verdict may name another fault instead.
+    is_starved: bool,
     /// `None` until a probe succeeds in the current state.
     quick_probes: Option<u32>,
 }
@@ -75,6 +68,7 @@ impl Health {
     /// An older report that a peer has a leader could predate a cluster-wide loss of the leader.
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
         match self.symptoms.leaderless {
+            _ if self.is_starved => Duration::MAX,
             Duration::ZERO if self.seeks_detour() => Duration::MAX,
             leaderless => leaderless.saturating_sub(election_timeout * ELECTIONS_MAX),
         }
@@ -94,15 +88,19 @@ impl Health {
         let (now, is_on_standby) = (self.verdict.state, seen.disk.is_on_standby);
         // A new member has no data to read, and considers itself a learner.
         let is_new = now == Starting && !seen.is_in_membership;
-        let has_leader = is_new || matches!(seen.leader, Leader::Connected | Leader::Me);
-        self.symptoms.update(elapsed, &seen.progress, has_leader);
+        let leader = match is_new {
+            true => Leader::Connected,
+            false => seen.leader,
+        };
+        self.symptoms.update(elapsed, &seen.progress, leader);
         if seen.disk.is_low || is_on_standby {
             self.symptoms.starved = Duration::ZERO;
         }
         let is_lost = self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
-        if is_lost {
+        if is_lost && leader == Leader::Unknown {
             (self.symptoms.lag, self.symptoms.starved) = Default::default();
         }
+        self.is_starved = self.starves(seen);
         self.verdict.fault = self.fault(seen, is_lost);
         self.verdict.stuck = self.stuck(seen);
         // Standby ends when the other members are gone, but the entries that it skipped are still missing then. So it
@@ -113,9 +111,9 @@ impl Health {
             Serving if is_on_standby => Relaying,
             _ if is_lost && now.has_started() => CutOff,
             _ if is_lost => Stranded,
-            _ if is_new || !has_leader => now,
+            Serving | Relaying if self.is_starved => CutOff,
+            _ if is_new || !leader.takes_calls() => now,
             _ if is_on_standby => Relaying,
-            Serving | Relaying if self.verdict.is_starved() => CutOff,
             Serving | Relaying | CutOff if self.shares_long_delete(seen) => Serving,
             Serving if lag > lag_max(seen) => Relaying,
             // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
@@ -163,7 +161,7 @@ impl Health {
             Relaying => self.verdict.has_lagged = !seen.disk.is_on_standby,
             Serving => {
                 (self.verdict.stuck, self.verdict.fault, self.symptoms) = Default::default();
-                self.verdict.has_detoured = false;
+                (self.verdict.has_detoured, self.is_starved) = (false, false);
             }
             Starting | Stranded | CutOff => {}
         }
@@ -178,17 +176,20 @@ impl Health {
         (self.verdict.state == Relaying).then(|| current.relay_cause())
     }
 
-    fn fault(&self, seen: &Observation, is_lost: bool) -> Option<WriteFault> {
+    fn starves(&self, seen: &Observation) -> bool {
         // After a full disk, the leader may just be slow to send a snapshot. So the member keeps relaying unless its calls have
         // another way.
         let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
             && (self.symptoms.starved <= LAG_MAX || seen.detour.is_none());
-        let is_starved = self.symptoms.lag.waited > lag_max(seen)
+        self.symptoms.lag.waited > lag_max(seen)
             && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
-            && !keeps_relaying;
+            && !keeps_relaying
+    }
+
+    fn fault(&self, seen: &Observation, is_lost: bool) -> Option<WriteFault> {
         if is_lost && seen.leader == Leader::OnlyHeard {
             Some(WriteFault::Disconnected)
-        } else if is_starved {
+        } else if self.is_starved {
             Some(WriteFault::Starved)
         } else {
             let is_overdue =
@@ -204,7 +205,10 @@ impl Health {
                 && !self.report_age_max(seen.election.timeout).is_zero()
                 && (self.verdict.fault != Some(WriteFault::Disconnected)
                     || self.symptoms.missed.waited > LAG_MAX);
-            return (is_left_out || self.verdict.is_starved()).then_some(NodeError::NoQuorum);
+            // A member that can't send gets no reports. Its leader gives up on it a little later.
+            let is_given_up = self.symptoms.is_left_behind && seen.leader == Leader::Unknown;
+            let is_stuck = is_left_out || is_given_up || self.verdict.is_starved();
+            return is_stuck.then_some(NodeError::NoQuorum);
         }
         let is_far_behind = self.symptoms.lag.waited > STREAM_LAG_MAX;
         let cause = self.relay_cause(seen);
@@ -250,7 +254,9 @@ mod tests {
                     },
             },
             progress: Progress {
+                term: has("successor").into(),
                 last: has("uncommitted").into(),
+                cluster_committed: has("commits").into(),
                 leader_applied: (has("lags") || has("starves")).into(),
                 is_writing: has("lags"),
                 is_deleting: has("deletes"),
@@ -330,6 +336,10 @@ mod tests {
             ("probe deletes+lags+leads*99", Serving),
             ("deletes*99", Starting),
             ("probe starves*22", CutOff),
+            ("probe starves*17 starves+one-way*4", Serving),
+            ("probe starves*17 starves+one-way*5", CutOff),
+            ("probe starves*9 starves+one-way*5 starves*8", CutOff),
+            ("probe starves+one-way*5 starves+successor*21", Serving),
             ("probe starves+full*99", Relaying),
             ("probe starves+full*99 starves*99", Relaying),
             ("probe starves+full*99 starves+bridged*20", Relaying),
@@ -348,6 +358,7 @@ mod tests {
             ("probe left-out+bridged*6 probe", None),
             ("probe starves+bridged*21", None),
             ("probe starves+bridged*99", Some(2)),
+            ("probe starves+one-way*99 starves+bridged", Some(2)),
             ("probe lags+bridged*99", None),
             ("left-out+bridged*5", None),
             ("left-out+bridged*6", Some(2)),
@@ -361,11 +372,24 @@ mod tests {
     }
 
     #[test]
+    fn starved_member_keeps_its_detour_when_its_own_connections_fail_too() {
+        let mut health = Health::default();
+        for conditions in ["starves", "starves+one-way"] {
+            (0..30).for_each(|_| health.step(TICK, &observe(conditions)));
+            assert_eq!(health.report_age_max(TICK), Duration::MAX);
+        }
+    }
+
+    #[test]
     fn streams_count_as_stuck_only_if_another_member_has_their_events() {
         for (story, fault, stuck) in [
             ("alone*99", None, None),
             ("left-out*99", None, Some(NoQuorum)),
             ("one-way*99", Some(Disconnected), None),
+            ("one-way one-way+commits*9", Some(Disconnected), None),
+            ("one-way one-way+commits*9 alone", None, Some(NoQuorum)),
+            ("one-way one-way+commits*9 well alone*9", None, None),
+            ("well one-way+commits*9 alone", None, None),
             ("starves*99", Some(Starved), Some(NoQuorum)),
             ("uncommitted*99", Some(CommitOverdue), None),
             ("lags*41", None, None),

@@ -1,8 +1,8 @@
 //! The tasks that keep a member's availability up to date. They run until they are dropped.
 
 use super::Availability::{CutOff, Relaying, Serving, Starting, Stranded};
-use super::health::{DiskState, ElectionTimes, Health, Leader, Observation};
-use super::symptoms::Progress;
+use super::health::{DiskState, ElectionTimes, Health, Observation};
+use super::symptoms::{Leader, Progress};
 use super::verdict::{Verdict, WriteFault};
 use super::{AvailabilityWatch, Relayed};
 use quorate_base::canary::{Canary, planted};
@@ -88,6 +88,7 @@ impl AvailabilityWatch {
                 write_delay: consensus.log().write_delay(),
             },
             progress: Progress {
+                term: status.term,
                 last: status.last_log_index.unwrap_or(0),
                 committed: index(status.committed),
                 cluster_committed: index(status.cluster_committed),

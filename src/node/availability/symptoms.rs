@@ -5,9 +5,25 @@ use std::time::Duration;
 /// Time in which bytes arrive makes up for this many times as much silence.
 const ARRIVAL_WEIGHT: u32 = 3;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leader {
+    Unknown,
+    /// Its heartbeats arrive, but this member's own connections to it fail.
+    OnlyHeard,
+    Connected,
+    Me,
+}
+
+impl Leader {
+    pub(super) fn takes_calls(self) -> bool {
+        matches!(self, Self::Connected | Self::Me)
+    }
+}
+
 /// How far this member's log has come. Missing indexes are 0.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
+    pub(super) term: u64,
     pub(super) last: u64,
     pub(super) committed: u64,
     pub(super) cluster_committed: u64,
@@ -26,7 +42,7 @@ pub(super) struct Symptoms {
     pub(super) leaderless: Duration,
     /// How long this member has waited to apply an entry that the leader has already applied.
     pub(super) lag: Wait,
-    /// Like `lag`, but it also counts while the leader can be heard and not called.
+    /// Like `lag`, but it also counts while no leader is known.
     pub(super) missed: Wait,
     /// The wait for an entry in this member's log to be committed.
     pub(super) commit: Wait,
@@ -34,33 +50,52 @@ pub(super) struct Symptoms {
     pub(super) starved: Duration,
     /// How long this member has been applying the current delete. Reset to zero while there is no leader.
     pub(super) delete: Wait,
+    /// Whether a leader has gone on committing entries since this member could last call one.
+    pub(super) is_left_behind: bool,
     /// The last log index and the arrival counter, as of the previous update.
     intake: (u64, u64),
+    /// The term and the leader's commit index, as of the previous update.
+    reported: Option<(u64, u64)>,
     /// Whether a leader was lost since this member last caught up.
     has_lost_leader: bool,
 }
 
 impl Symptoms {
-    pub(super) fn update(&mut self, passed: Duration, log: &Progress, has_leader: bool) {
+    pub(super) fn update(&mut self, passed: Duration, log: &Progress, leader: Leader) {
         self.missed.update(log.applied, log.leader_applied, passed);
         self.has_lost_leader &= !self.missed.waited.is_zero();
-        if !has_leader {
-            // A dead leader's silence doesn't count against its successor. Later changes reset nothing, or a member would
-            // never notice its lag while leaders keep changing.
-            if !std::mem::replace(&mut self.has_lost_leader, true) {
-                (self.lag, self.starved) = Default::default();
-            }
+        let reported = (log.term, log.cluster_committed);
+        let (term, cluster_committed) = self.reported.replace(reported).unwrap_or(reported);
+        // A dead leader's silence doesn't count against its successor. Later changes reset nothing, or a member would
+        // never notice its lag while leaders keep changing.
+        if (leader == Leader::Unknown || log.term != term)
+            && !std::mem::replace(&mut self.has_lost_leader, true)
+        {
+            (self.lag, self.starved) = Default::default();
+        }
+        if leader.takes_calls() {
+            (self.leaderless, self.is_left_behind) = (Duration::ZERO, false);
+            let committed = log.cluster_committed.max(log.committed);
+            self.commit.update(committed, log.last, passed);
+            let deleted = log.applied + u64::from(log.is_deleting);
+            self.delete.update(log.applied, deleted, passed);
+        } else {
+            // The first report can be the last one of a dead leader.
+            self.is_left_behind |=
+                !self.leaderless.is_zero() && log.cluster_committed > cluster_committed;
             self.leaderless += passed;
             (self.commit, self.delete) = Default::default();
-            return;
         }
-        self.leaderless = Duration::ZERO;
-        let committed = log.cluster_committed.max(log.committed);
+        // Entries come over the leader's connections. This member's own can fail and return in turn, so that it is
+        // neither leaderless nor connected for long.
+        if leader != Leader::Unknown {
+            self.update_lag(passed, log);
+        }
+    }
+
+    fn update_lag(&mut self, passed: Duration, log: &Progress) {
         let (last, applied, leader_applied) = (log.last, log.applied, log.leader_applied);
         self.lag.update(applied, leader_applied, passed);
-        self.commit.update(committed, last, passed);
-        self.delete
-            .update(applied, applied + u64::from(log.is_deleting), passed);
         let intake = (last, log.arrivals);
         let before = std::mem::replace(&mut self.intake, intake);
         // Not the end of its log, because a deposed leader keeps its uncommitted entries until new ones replace them.
