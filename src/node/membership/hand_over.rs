@@ -2,7 +2,7 @@
 
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
-use quorate_raft::{Consensus, LeaderHint, PeerTable, Role, Status};
+use quorate_raft::{Consensus, LeaderHint, PeerTable, Role, Status, position_from_proto};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -52,6 +52,9 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
 
 /// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond and have disk space
 /// are preferred.
+///
+/// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
+/// how long that follower's log is.
 pub(crate) fn successor(
     status: &Status,
     peers: &PeerTable,
@@ -60,13 +63,14 @@ pub(crate) fn successor(
     status
         .matched
         .iter()
-        .filter(|(node, at)| {
-            at.is_some() && Some(**node) != leader_itself(status) && status.voters.contains(node)
-        })
+        .filter(|(node, _)| Some(**node) != leader_itself(status) && status.voters.contains(node))
+        .filter(|(node, at)| at.is_some() || peers.is_responding(**node))
         .filter(|(node, _)| is_eligible(**node))
         .max_by_key(|(node, at)| {
             let answers = peers.is_responding(**node);
-            (answers && peers.has_disk_space(**node), answers, **at)
+            let probed = peers.of(**node).last_probe().and_then(|it| it.last_log);
+            let has_space = answers && peers.has_disk_space(**node);
+            (has_space, answers, **at, probed.map(position_from_proto))
         })
         .map(|(node, _)| *node)
 }
