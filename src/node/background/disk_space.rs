@@ -196,15 +196,45 @@ impl DiskWatch {
             hand_over(consensus).await;
         }
         if step == AlarmStep::Raise {
-            match alarm.raise(Instant::now() + self.time_limit).await {
-                Ok(()) => {}
-                Err(NodeError::Stopped) => return Err(NodeError::Stopped),
-                Err(error) => {
-                    tracing::warn!(%error, free = space.free, "cannot raise NOSPACE alarm");
-                }
-            }
+            self.raise(node, space, alarm).await?;
         }
         Ok(())
+    }
+
+    /// Without a leader, the alarm can wait for seconds. It must not stop a cluster that has recovered by then.
+    async fn raise(
+        &self,
+        node: &Node,
+        space: Space,
+        alarm: &mut DiskAlarm<'_>,
+    ) -> Result<(), NodeError> {
+        let raised = tokio::select! {
+            biased;
+            raised = alarm.raise(Instant::now() + self.time_limit) => raised,
+            () = self.recovers(node, space) => Ok(()),
+        };
+        match raised {
+            Ok(()) | Err(NodeError::Stopped) => raised,
+            Err(error) => {
+                tracing::warn!(%error, free = space.free, "cannot raise NOSPACE alarm");
+                Ok(())
+            }
+        }
+    }
+
+    /// Returns once this member or a majority has space again.
+    async fn recovers(&self, node: &Node, mut space: Space) {
+        loop {
+            sleep(INTERVAL).await;
+            let (disk, dir) = (self.reserve.disk.clone(), self.reserve.data_dir.clone());
+            if let Ok(Ok(free)) = self.worker.run(move || disk.free_bytes(&dir)).await {
+                space.free = free;
+            }
+            let plan = space.plan(DiskSpace::LowButNeeded, &Others::of(node));
+            if plan.disk_space() != DiskSpace::LowButNeeded {
+                return;
+            }
+        }
     }
 }
 
