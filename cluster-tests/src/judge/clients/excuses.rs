@@ -263,7 +263,7 @@ fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Op
 }
 
 /// Whether every other member had purged the entries that this one lacked.
-fn needs_snapshot(recording: &Recording, node: usize, at: u64) -> bool {
+pub(in crate::judge) fn needs_snapshot(recording: &Recording, node: usize, at: u64) -> bool {
     let samples = recording.samples.iter().filter(|it| it.at <= at);
     let latest: BTreeMap<usize, &Sample> = samples.map(|it| (it.node, it)).collect();
     let others = latest

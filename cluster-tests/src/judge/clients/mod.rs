@@ -24,6 +24,8 @@ mod excuses;
 mod links;
 mod repairs;
 
+pub(super) use excuses::needs_snapshot;
+
 use super::finding::{Finding, Violation};
 use super::liveness::seconds;
 use crate::history::recording::Recording;

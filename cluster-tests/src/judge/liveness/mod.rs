@@ -30,6 +30,7 @@ pub use old_disk::{FORGOTTEN, had_to_fork};
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
+use crate::judge::clients::needs_snapshot;
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
 use crate::schedule::nemesis;
 use crate::workload::client::DEADLINE;
@@ -178,6 +179,13 @@ fn is_still_starting(recording: &Recording, window: &Window) -> bool {
     })
 }
 
+/// Whether links begin to lose large packets while a member needs a snapshot. The leader sends that member no entries, and a
+/// slow snapshot is no proof of a broken link. So it takes a second failure to show the leader that it has no majority.
+fn hides_lossy_link(recording: &Recording, window: &Window) -> bool {
+    matches!(&window.fault, Fault::LargeValues { quality, .. } if quality.largest.is_some())
+        && (1..=recording.about.nodes).any(|node| needs_snapshot(recording, node, window.began))
+}
+
 /// Whether no member has led between a power cut and the time `at`.
 fn follows_power_cut(recording: &Recording, at: u64) -> bool {
     let has_led = |since: u64| {
@@ -211,7 +219,7 @@ pub fn during(recording: &Recording) -> Finding {
             overlapping += 1;
             continue;
         };
-        let bound = bound
+        let bound = bound * (1 + u64::from(hides_lossy_link(recording, window)))
             + START * u64::from(is_still_starting(recording, window))
             + torn_write_wait(recording, window);
         if until - window.began <= bound {

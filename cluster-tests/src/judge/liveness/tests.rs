@@ -243,3 +243,29 @@ fn slow_disks_add_the_time_of_five_syncs_to_the_stall_limit() {
     assert_eq!(verdict(200, 5500), Verdict::Failed);
     assert_eq!(verdict(1000, 14_000), Verdict::NotApplicable);
 }
+
+#[test]
+fn lossy_links_may_stall_writes_twice_as_long_while_a_member_needs_a_snapshot() {
+    let verdict = |last_log, stall_ms: u64| {
+        let mut lossy = window("lost-packets-leader", SECOND, 20 * SECOND);
+        let fault =
+            r#"{"kind":"large-values","scope":"leader","quality":{"largest":500},"bytes":900}"#;
+        lossy.fault = serde_json::from_str(fault).unwrap();
+        let writes = every(100, &[(100, 2001), (2000 + stall_ms, 30_000)]);
+        let mut recording = recording(vec![lossy], &writes);
+        recording.about.nodes = 2;
+        recording.samples = Vec::from([(1, 90, 50), (2, last_log, 0)].map(
+            |(node, last_log, purged)| Sample {
+                at: SECOND,
+                node,
+                last_log,
+                purged,
+                ..Sample::default()
+            },
+        ));
+        during(&recording).verdict
+    };
+    assert_eq!(verdict(60, 4000), Verdict::Failed);
+    assert_eq!(verdict(40, 4000), Verdict::Passed);
+    assert_eq!(verdict(40, 6000), Verdict::Failed);
+}
