@@ -15,6 +15,8 @@ const ELECTIONS_MAX: u32 = 2;
 /// A member that lags by more than this relays its calls to the leader. With less lag, calls are merely slow, as on
 /// etcd. The limit is low enough that calls which are already waiting can still be relayed before they time out.
 const LAG_MAX: Duration = Duration::from_secs(2);
+/// A member that receives no entries at all is cut off sooner, because it can't answer the calls that it takes meanwhile.
+const STARVED_LAG_MAX: Duration = Duration::from_millis(1500);
 /// At this lag the member also closes its streams, which clients then reopen through the leader.
 const STREAM_LAG_MAX: Duration = Duration::from_secs(4);
 /// After its first successful probe, a member that lagged needs this many quick ones in a row, so that its state doesn't
@@ -115,7 +117,7 @@ impl Health {
             _ if is_new || !leader.takes_calls() => now,
             _ if is_on_standby => Relaying,
             Serving | Relaying | CutOff if self.shares_long_delete(seen) => Serving,
-            Serving if lag > lag_max(seen) => Relaying,
+            Serving if lag > LAG_MAX.max(silence_max(seen)) => Relaying,
             // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
             Serving if lag > LAG_MAX && seen.disk.write_delay > LAG_MAX / 4 => Relaying,
             // The calls of a leader that was replaced for its hung disk have already waited for seconds.
@@ -181,7 +183,7 @@ impl Health {
         // another way.
         let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
             && (self.symptoms.starved <= LAG_MAX || seen.detour.is_none());
-        self.symptoms.lag.waited > lag_max(seen)
+        self.symptoms.lag.waited > STARVED_LAG_MAX.max(silence_max(seen))
             && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
             && !keeps_relaying
     }
@@ -216,10 +218,9 @@ impl Health {
     }
 }
 
-/// The lag at which a member starts relaying. It is at least three election timeouts, because a follower keeps
-/// reporting a silent leader for two, and that time must not be mistaken for lag.
-fn lag_max(seen: &Observation) -> Duration {
-    LAG_MAX.max(seen.election.configured * 3)
+/// A follower keeps reporting a silent leader for two election timeouts, and that time must not be mistaken for lag.
+fn silence_max(seen: &Observation) -> Duration {
+    seen.election.configured * 3
 }
 
 #[cfg(test)]
@@ -335,11 +336,13 @@ mod tests {
             ("probe deletes+lags*22", Relaying),
             ("probe deletes+lags+leads*99", Serving),
             ("deletes*99", Starting),
-            ("probe starves*22", CutOff),
-            ("probe starves*17 starves+one-way*4", Serving),
-            ("probe starves*17 starves+one-way*5", CutOff),
-            ("probe starves*9 starves+one-way*5 starves*8", CutOff),
-            ("probe starves+one-way*5 starves+successor*21", Serving),
+            ("probe starves*16", Serving),
+            ("probe starves*17", CutOff),
+            ("probe starves+long-timeout*31", Serving),
+            ("probe starves*12 starves+one-way*4", Serving),
+            ("probe starves*12 starves+one-way*5", CutOff),
+            ("probe starves*9 starves+one-way*5 starves*3", CutOff),
+            ("probe starves+one-way*5 starves+successor*16", Serving),
             ("probe starves+full*99", Relaying),
             ("probe starves+full*99 starves*99", Relaying),
             ("probe starves+full*99 starves+bridged*20", Relaying),
@@ -356,7 +359,7 @@ mod tests {
             ("probe left-out+bridged*6", Some(2)),
             ("probe left-out+bridged*6 left-out", None),
             ("probe left-out+bridged*6 probe", None),
-            ("probe starves+bridged*21", None),
+            ("probe starves+bridged*16", None),
             ("probe starves+bridged*99", Some(2)),
             ("probe starves+one-way*99 starves+bridged", Some(2)),
             ("probe lags+bridged*99", None),
