@@ -7,7 +7,7 @@ use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
 use crate::history::timeline::Life;
 use crate::judge::case::Case;
-use crate::judge::clients::RETRANSMISSION_MAX;
+use crate::judge::clients::{RETRANSMISSION_MAX, life};
 use crate::judge::finding::{Finding, Violation};
 use crate::workload::probe::PROBE;
 
@@ -58,6 +58,7 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         }
         // A timeout is the documented answer to a write that was lost on its way.
         None if got_no_answer(put, node) && may_be_lost(recording, put) => None,
+        None if waits_for_paused_leader(recording, node, put, due) => None,
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -94,16 +95,27 @@ fn may_be_lost(recording: &Recording, put: &Request) -> bool {
 
 /// A relayed call has no stamp, so only its response tells its outcome. After a cut, TCP can hold that back for seconds.
 fn has_lost_relayed_response(recording: &Recording, node: usize, put: &Request) -> bool {
+    let first = recording.links.partition_point(|it| it.at <= put.invoked);
+    let changes = recording.links.iter().skip(first.saturating_sub(1));
+    let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
+    is_relayed(recording, node, put) && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
+}
+
+/// Whether the put was relayed to a leader that was paused until `due`. Only that leader can say that it wasn't executed.
+fn waits_for_paused_leader(recording: &Recording, node: usize, put: &Request, due: u64) -> bool {
+    let mut leaders = recording.samples.iter().filter(|it| it.role == "leader");
+    let leader = leaders.rfind(|it| it.at <= put.invoked);
+    is_relayed(recording, node, put)
+        && leader.is_some_and(|it| life(recording, it.node, due) == Life::Paused)
+}
+
+fn is_relayed(recording: &Recording, node: usize, put: &Request) -> bool {
     let own = || recording.samples.iter().filter(|it| it.node == node);
     let around = [
         own().rfind(|it| it.at <= put.invoked),
         own().find(|it| it.at > put.invoked),
     ];
-    let first = recording.links.partition_point(|it| it.at <= put.invoked);
-    let changes = recording.links.iter().skip(first.saturating_sub(1));
-    let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
     around.into_iter().flatten().any(|it| it.relays)
-        && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
 }
 
 /// A member that gets an entry in a snapshot doesn't learn its outcome.
@@ -132,7 +144,41 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
 mod tests {
     use super::*;
     use crate::cluster::link_state::{Cut, LinkState};
-    use crate::history::timeline::{LinkChange, Sample};
+    use crate::history::timeline::{LifeChange, LinkChange, Sample};
+
+    fn put() -> Request {
+        Request {
+            kind: Kind::PlainPut,
+            invoked: 100,
+            completed: 150,
+            asked: vec![3],
+            attempts: 1,
+            members: vec![1, 2, 3],
+            error: None,
+        }
+    }
+
+    #[test]
+    fn only_a_relayed_put_may_wait_for_a_paused_leader() {
+        let waits = |relays, paused, resumed_at| {
+            let mut recording = Recording::default();
+            for (node, role) in [(1, "leader"), (3, "follower")] {
+                recording.samples.push(Sample {
+                    node,
+                    role: role.into(),
+                    relays,
+                    ..Sample::default()
+                });
+            }
+            for (at, life) in [(90, Life::Paused), (resumed_at, Life::Up)] {
+                let node = paused;
+                recording.lives.push(LifeChange { at, node, life });
+            }
+            waits_for_paused_leader(&recording, 3, &put(), 140)
+        };
+        assert!(waits(true, 1, 145));
+        assert!(!waits(false, 1, 145) && !waits(true, 2, 145) && !waits(true, 1, 130));
+    }
 
     #[test]
     fn response_counts_as_lost_only_if_a_relaying_member_was_cut_off_meanwhile() {
@@ -149,16 +195,7 @@ mod tests {
             ] {
                 recording.links.push(LinkChange { at, ways });
             }
-            let put = Request {
-                kind: Kind::PlainPut,
-                invoked: 100,
-                completed: 150,
-                asked: vec![3],
-                attempts: 1,
-                members: vec![1, 2, 3],
-                error: None,
-            };
-            has_lost_relayed_response(&recording, 3, &put)
+            has_lost_relayed_response(&recording, 3, &put())
         };
         assert!(is_lost(true, 3, 90) && is_lost(true, 3, 101));
         assert!(!is_lost(false, 3, 90) && !is_lost(true, 2, 90));
