@@ -30,6 +30,8 @@ pub(super) struct Observation {
     pub(super) others_have_leader: bool,
     /// Such a peer that votes, and to which all connections work, also for large calls.
     pub(super) detour: Option<NodeId>,
+    /// Whether the connection that relays calls to the leader works.
+    pub(super) can_relay: bool,
     pub(super) is_in_membership: bool,
     pub(super) disk: DiskState,
     pub(super) progress: Progress,
@@ -180,9 +182,10 @@ impl Health {
 
     fn starves(&self, seen: &Observation) -> bool {
         // After a full disk, the leader may just be slow to send a snapshot. So the member keeps relaying unless its calls have
-        // another way.
+        // another way, or get lost too.
+        let loses_calls = seen.leader == Leader::Connected && !seen.can_relay;
         let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
-            && (self.symptoms.starved <= LAG_MAX || seen.detour.is_none());
+            && (self.symptoms.starved <= LAG_MAX || (seen.detour.is_none() && !loses_calls));
         self.symptoms.lag.waited > STARVED_LAG_MAX.max(silence_max(seen))
             && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
             && !keeps_relaying
@@ -243,6 +246,7 @@ mod tests {
             },
             others_have_leader: !has("alone"),
             detour: has("bridged").then_some(2),
+            can_relay: !has("loses-calls"),
             is_in_membership: !has("new"),
             disk: DiskState {
                 is_low: has("full"),
@@ -345,6 +349,11 @@ mod tests {
             ("probe starves+one-way*5 starves+successor*16", Serving),
             ("probe starves+full*99", Relaying),
             ("probe starves+full*99 starves*99", Relaying),
+            ("probe starves+full+loses-calls*99", Relaying),
+            (
+                "probe starves+full*99 starves*99 starves+loses-calls starves",
+                CutOff,
+            ),
             ("probe starves+full*99 starves+bridged*20", Relaying),
             ("probe starves+full*99 starves+bridged*21", CutOff),
         ] {

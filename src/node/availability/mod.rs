@@ -148,7 +148,8 @@ impl AvailabilityWatch {
         let meter = self.to_leader.relays.peers().of(peer);
         loop {
             sleep(self.replica.consensus.timers().election / 2).await;
-            let route = self.detour().or(self.replica.raft_status().leader);
+            let leader = self.replica.raft_status().leader;
+            let route = self.detour().or(leader.filter(|_| !self.is_starved()));
             if route != Some(peer) && !(meter.is_active() && meter.is_reachable()) {
                 return reached("relayed-call-abandoned");
             }

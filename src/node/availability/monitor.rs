@@ -81,6 +81,7 @@ impl AvailabilityWatch {
             detour: usable
                 .max_by_key(|(_, report)| report.applied)
                 .map(|(node, _)| *node),
+            can_relay: self.reaches_leader(&self.to_leader.relays, Lane::Relay),
             is_in_membership: status.membership.get_node(&me).is_some(),
             disk: DiskState {
                 is_low: consensus.disk_space() != DiskSpace::Enough,
@@ -132,12 +133,15 @@ impl AvailabilityWatch {
     }
 
     fn can_call_leader(&self) -> bool {
+        self.reaches_leader(&self.to_leader.batches, Lane::Entries)
+            && self.reaches_leader(&self.to_leader.rounds, Lane::Control)
+    }
+
+    fn reaches_leader(&self, links: &Links, lane: Lane) -> bool {
         let LeaderHint::Other(leader, member) = self.replica.leader_watch().hint() else {
             return true;
         };
-        let works = |links: &Links, lane| links.to(leader, &member).is_ok_and(|it| it.works(lane));
-        works(&self.to_leader.batches, Lane::Entries)
-            && works(&self.to_leader.rounds, Lane::Control)
+        links.to(leader, &member).is_ok_and(|it| it.works(lane))
     }
 
     /// Returns how long it took to catch up.
