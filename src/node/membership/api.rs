@@ -72,7 +72,8 @@ impl Membership {
             loop {
                 if let LeaderHint::Other(leader, member) = leaders.hint() {
                     let links = self.links.to(leader, &member).ok()?;
-                    return (!links.is_silent(Lane::Relay)).then(|| (leader, links.relay()));
+                    // A call that has to dial would queue behind other dials, and miss the next leader.
+                    return links.works(Lane::Relay).then(|| (leader, links.relay()));
                 }
                 leaders.changed(election).await;
             }
