@@ -417,6 +417,20 @@ impl World {
         member.with_context(|| format!("there is no node {node}"))
     }
 
+    /// An unconfirmed copy has no vote of its own, so the intact states might be no majority. That needs an operator.
+    fn diverge(&mut self, node: usize) -> Result<String> {
+        let retired = self.roster.lock().retired.clone();
+        let copy = self.members.iter().find(|(other, member)| {
+            **other != node && !retired.contains(other) && member.disk().has_unconfirmed_copy()
+        });
+        match copy {
+            Some((other, _)) => Ok(format!(
+                "it was spared, because n{other}'s copied state is unconfirmed"
+            )),
+            None => self.member(node)?.disk().diverge(),
+        }
+    }
+
     fn execute(&mut self, order: Order) -> Result<String> {
         match order {
             Order::Transition(transition) => self.change_life(transition)?,
@@ -433,7 +447,7 @@ impl World {
             Order::Stop(node) => self.member(node)?.stop(),
             Order::Disks(disks) => self.set_disks(disks),
             Order::Clocks(clocks) => self.set_clocks(clocks),
-            Order::Diverge(node) => return self.member(node)?.disk().diverge(),
+            Order::Diverge(node) => return self.diverge(node),
             Order::KeepImages => {
                 for node in Vec::from_iter(self.members.keys().copied()) {
                     let image = self.image_of(node)?;

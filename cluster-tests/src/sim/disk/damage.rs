@@ -53,6 +53,15 @@ impl SimDisk {
         Ok(self.root().join(MEMBER).join(str::from_utf8(&name)?.trim()))
     }
 
+    /// Whether the member's state came from a peer, and no third member has agreed with it yet.
+    pub fn has_unconfirmed_copy(&self) -> bool {
+        let pins = self
+            .inner
+            .memory
+            .bytes(&Path::new(MEMBER).join("peers.json"));
+        pins.is_ok_and(|it| String::from_utf8_lossy(&it).contains("\"copy_of\""))
+    }
+
     /// Changes the digest in a stopped member's state, as if a command had had another effect there.
     pub fn diverge(&self) -> anyhow::Result<String> {
         let engine = Engine::open(
