@@ -47,6 +47,8 @@ pub const DEPOSED_WITHIN: u64 = 8;
 pub(super) const START: u64 = 3_000_000;
 /// In the first election after a power cut, members wait this long for the longest log that answers.
 const TORN_WRITE_WAIT: u64 = 5_000_000;
+/// How long a slow round trip can still stretch the election timeout after fast ones have resumed.
+const STRETCH_FADES: u64 = 1_000_000;
 
 /// An acknowledged write: (time sent, time acknowledged).
 pub type Write = (u64, u64);
@@ -186,6 +188,17 @@ fn hides_lossy_link(recording: &Recording, window: &Window) -> bool {
         && (1..=recording.about.nodes).any(|node| needs_snapshot(recording, node, window.began))
 }
 
+/// Slow links stretch the election timeout to four round trips, and only new responses from the leader shrink it again. So
+/// if they healed just before the fault, a follower's timeout and the next campaign can each take that long.
+fn stretch_left(recording: &Recording, window: &Window) -> u64 {
+    let recent = window.began.saturating_sub(STRETCH_FADES)..=window.began;
+    let changes = recording.links.windows(2);
+    let before = changes.filter(|it| recent.contains(&it[1].at));
+    let delays_ms = before.flat_map(|it| &it[0].ways).map(|it| it.2.delay_ms);
+    let round_trip = 2000 * delays_ms.max().unwrap_or(0);
+    2 * (4 * round_trip).saturating_sub(recording.election_timeout_us())
+}
+
 /// Whether no member has led between a power cut and the time `at`.
 fn follows_power_cut(recording: &Recording, at: u64) -> bool {
     let has_led = |since: u64| {
@@ -221,6 +234,7 @@ pub fn during(recording: &Recording) -> Finding {
         };
         let bound = bound * (1 + u64::from(hides_lossy_link(recording, window)))
             + START * u64::from(is_still_starting(recording, window))
+            + stretch_left(recording, window)
             + torn_write_wait(recording, window);
         if until - window.began <= bound {
             too_short += 1;

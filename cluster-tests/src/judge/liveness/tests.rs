@@ -1,9 +1,9 @@
 use super::*;
-use crate::cluster::link_state::Cut;
+use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::call::{Answer, Call, Txn};
 use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recording::About;
-use crate::history::timeline::Sample;
+use crate::history::timeline::{LinkChange, Sample};
 use crate::judge::finding::Verdict;
 use crate::schedule::fault::{Shape, Who};
 
@@ -268,4 +268,24 @@ fn lossy_links_may_stall_writes_twice_as_long_while_a_member_needs_a_snapshot() 
     assert_eq!(verdict(60, 4000), Verdict::Failed);
     assert_eq!(verdict(40, 4000), Verdict::Passed);
     assert_eq!(verdict(40, 6000), Verdict::Failed);
+}
+
+#[test]
+fn failover_may_take_longer_just_after_slow_links_have_healed() {
+    let verdict = |delay_ms, healed_ms: u64| {
+        let pause = window("pause-leader", 3 * SECOND, 20 * SECOND);
+        let writes = every(100, &[(100, 3001), (7000, 30_000)]);
+        let mut recording = recording(vec![pause], &writes);
+        let slow = LinkState {
+            delay_ms,
+            ..LinkState::default()
+        };
+        for (at, ways) in [(0, vec![(1, 2, slow)]), (healed_ms * 1000, Vec::new())] {
+            recording.links.push(LinkChange { at, ways });
+        }
+        during(&recording).verdict
+    };
+    assert_eq!(verdict(300, 2800), Verdict::Passed);
+    assert_eq!(verdict(300, 1500), Verdict::Failed);
+    assert_eq!(verdict(100, 2800), Verdict::Failed);
 }
