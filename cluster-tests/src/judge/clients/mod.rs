@@ -24,7 +24,7 @@ mod excuses;
 mod links;
 mod repairs;
 
-pub(super) use excuses::{life, needs_snapshot};
+pub(super) use excuses::needs_snapshot;
 
 use super::finding::{Finding, Violation};
 use super::liveness::seconds;
@@ -93,7 +93,7 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
         .into_iter()
         .any(|at| {
             let links = links::BrokenLinks::at(recording, at);
-            let runs = |other: usize| life(recording, other, at) <= Life::Slowed(100);
+            let runs = |other: usize| excuses::life(recording, other, at) <= Life::Slowed(100);
             let reached = request
                 .members
                 .iter()

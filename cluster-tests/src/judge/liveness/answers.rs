@@ -7,7 +7,7 @@ use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
 use crate::history::timeline::Life;
 use crate::judge::case::Case;
-use crate::judge::clients::{RETRANSMISSION_MAX, life};
+use crate::judge::clients::RETRANSMISSION_MAX;
 use crate::judge::finding::{Finding, Violation};
 use crate::workload::probe::PROBE;
 
@@ -17,6 +17,9 @@ const PROMISE: &str = "A call doesn't wait on a member that has applied it, or t
 const NOTICE: u64 = 1_000_000;
 /// A kill by a trap is recorded at the runner's next turn, so a little after the calls that it has ended.
 const RECORDING_DELAY: u64 = 25_000;
+/// A member ends a hold 100 ms before the client's deadline of 5 s. A later rejection comes from a peer that the put was relayed
+/// to, and leaves no time for another attempt.
+const HOLD_MAX: u64 = 4_940_000;
 /// Below this feature level, a member can't tell from the log whether a write was applied or lost.
 const STAMPS: u32 = 11;
 
@@ -58,7 +61,6 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         }
         // A timeout is the documented answer to a write that was lost on its way.
         None if got_no_answer(put, node) && may_be_lost(recording, put) => None,
-        None if waits_for_paused_leader(recording, node, put, due) => None,
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -82,7 +84,7 @@ fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
 
 /// A member that is replaced gets killed, which ends its calls before they time out.
 fn got_no_answer(put: &Request, node: usize) -> bool {
-    put.is_timeout() || !put.members.contains(&node)
+    put.is_timeout() || put.completed - put.invoked > HOLD_MAX || !put.members.contains(&node)
 }
 
 /// Whether a fault lasted during the put, or had hit a link or a member so recently that TCP could still be backing off.
@@ -95,27 +97,16 @@ fn may_be_lost(recording: &Recording, put: &Request) -> bool {
 
 /// A relayed call has no stamp, so only its response tells its outcome. After a cut, TCP can hold that back for seconds.
 fn has_lost_relayed_response(recording: &Recording, node: usize, put: &Request) -> bool {
-    let first = recording.links.partition_point(|it| it.at <= put.invoked);
-    let changes = recording.links.iter().skip(first.saturating_sub(1));
-    let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
-    is_relayed(recording, node, put) && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
-}
-
-/// Whether the put was relayed to a leader that was paused until `due`. Only that leader can say that it wasn't executed.
-fn waits_for_paused_leader(recording: &Recording, node: usize, put: &Request, due: u64) -> bool {
-    let mut leaders = recording.samples.iter().filter(|it| it.role == "leader");
-    let leader = leaders.rfind(|it| it.at <= put.invoked);
-    is_relayed(recording, node, put)
-        && leader.is_some_and(|it| life(recording, it.node, due) == Life::Paused)
-}
-
-fn is_relayed(recording: &Recording, node: usize, put: &Request) -> bool {
     let own = || recording.samples.iter().filter(|it| it.node == node);
     let around = [
         own().rfind(|it| it.at <= put.invoked),
         own().find(|it| it.at > put.invoked),
     ];
+    let first = recording.links.partition_point(|it| it.at <= put.invoked);
+    let changes = recording.links.iter().skip(first.saturating_sub(1));
+    let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
     around.into_iter().flatten().any(|it| it.relays)
+        && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
 }
 
 /// A member that gets an entry in a snapshot doesn't learn its outcome.
@@ -144,40 +135,23 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
 mod tests {
     use super::*;
     use crate::cluster::link_state::{Cut, LinkState};
-    use crate::history::timeline::{LifeChange, LinkChange, Sample};
-
-    fn put() -> Request {
-        Request {
-            kind: Kind::PlainPut,
-            invoked: 100,
-            completed: 150,
-            asked: vec![3],
-            attempts: 1,
-            members: vec![1, 2, 3],
-            error: None,
-        }
-    }
+    use crate::history::timeline::{LinkChange, Sample};
 
     #[test]
-    fn only_a_relayed_put_may_wait_for_a_paused_leader() {
-        let waits = |relays, paused, resumed_at| {
-            let mut recording = Recording::default();
-            for (node, role) in [(1, "leader"), (3, "follower")] {
-                recording.samples.push(Sample {
-                    node,
-                    role: role.into(),
-                    relays,
-                    ..Sample::default()
-                });
-            }
-            for (at, life) in [(90, Life::Paused), (resumed_at, Life::Up)] {
-                let node = paused;
-                recording.lives.push(LifeChange { at, node, life });
-            }
-            waits_for_paused_leader(&recording, 3, &put(), 140)
+    fn rejection_counts_as_a_timeout_only_after_any_hold_has_ended() {
+        let is_late = |completed| {
+            let put = Request {
+                kind: Kind::PlainPut,
+                invoked: 0,
+                completed,
+                asked: vec![3],
+                attempts: 1,
+                members: vec![1, 2, 3],
+                error: Some("Unavailable".to_owned()),
+            };
+            got_no_answer(&put, 3)
         };
-        assert!(waits(true, 1, 145));
-        assert!(!waits(false, 1, 145) && !waits(true, 2, 145) && !waits(true, 1, 130));
+        assert!(is_late(4_970_000) && !is_late(4_915_000));
     }
 
     #[test]
@@ -195,7 +169,16 @@ mod tests {
             ] {
                 recording.links.push(LinkChange { at, ways });
             }
-            has_lost_relayed_response(&recording, 3, &put())
+            let put = Request {
+                kind: Kind::PlainPut,
+                invoked: 100,
+                completed: 150,
+                asked: vec![3],
+                attempts: 1,
+                members: vec![1, 2, 3],
+                error: None,
+            };
+            has_lost_relayed_response(&recording, 3, &put)
         };
         assert!(is_lost(true, 3, 90) && is_lost(true, 3, 101));
         assert!(!is_lost(false, 3, 90) && !is_lost(true, 2, 90));
