@@ -27,6 +27,7 @@
 //! | [`scheduler`] | whose command goes next, and whose is rejected |
 //! | [`batcher`] [`batch`] | the task that forms batches; one batch and its callers |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
+//! | [`lost_batch`] | when a follower sends only one batch at a time |
 
 mod alarms;
 mod api;
@@ -34,6 +35,7 @@ mod batch;
 mod batcher;
 mod command_size;
 mod in_flight;
+mod lost_batch;
 mod proposer;
 mod router;
 mod scheduler;

@@ -1,6 +1,7 @@
 //! Delivers a batch to the leader, either locally or over the peer port, so that it takes effect at most once.
 
 use super::batch::{Batch, Unanswered};
+use super::lost_batch::LostBatch;
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::pacing::Pacing;
@@ -27,6 +28,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
 /// A distant member learns of each leader late. While leadership keeps moving, its batches may never reach one in time.
 const MISSED_LEADERS_MAX: u32 = 3;
+/// How long a batch waits for its turn before it checks the leader and its callers again.
+const TURN_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -34,8 +37,10 @@ pub(super) struct Router {
     availability: Arc<AvailabilityWatch>,
     links: Links,
     /// Shared by the batches being forwarded that were stuck here. This member's link may be unable to carry them, and
-    /// every batch behind them would be lost too. So other batches wait, where they can still be rejected safely.
+    /// every batch behind them would be lost too. So other batches wait, where they can still be rejected safely. After
+    /// a batch was lost, each one takes this lock for itself.
     suspects: Arc<RwLock<()>>,
+    lost: Arc<Mutex<LostBatch>>,
     /// The leader that batches can't be sent to, and when that first and last happened.
     blocked: Arc<Mutex<Option<(NodeId, Instant, Instant)>>>,
 }
@@ -47,6 +52,7 @@ impl Router {
             availability,
             links,
             suspects: Arc::default(),
+            lost: Arc::default(),
             blocked: Arc::default(),
         }
     }
@@ -141,7 +147,7 @@ impl Router {
                 LeaderHint::Me => self.propose_here(batch.encode(stamp), &mut batch).await,
                 // Boxed, or its future would be copied ten times with the batch's task, even when nothing is forwarded.
                 LeaderHint::Other(leader, member) => {
-                    Box::pin(self.forward(leader, &member, &mut batch, &mut receipt)).await
+                    Box::pin(self.forward(leader, term, &member, &mut batch, &mut receipt)).await
                 }
             };
             match attempt {
@@ -230,6 +236,7 @@ impl Router {
     async fn forward(
         &self,
         leader: NodeId,
+        term: u64,
         member: &MemberNode,
         batch: &mut Batch,
         receipt: &mut Option<Receipt>,
@@ -237,10 +244,16 @@ impl Router {
         let Ok(links) = self.links.to(leader, member) else {
             return Attempt::NotTaken;
         };
-        if links.is_silent(Lane::Entries) {
+        let goes_alone = self.lost.lock().is_recent(term, Instant::now());
+        let turn = match goes_alone {
+            true => timeout(TURN_WAIT, self.suspects.write()).await.ok(),
+            false => None,
+        };
+        if links.is_silent(Lane::Entries) || (goes_alone && turn.is_none()) {
             return self.held_back(leader, batch);
         }
         let suspect = match batch.was_stuck_here {
+            _ if goes_alone => None,
             true => Some(self.suspects.read().await),
             false if self.suspects.try_write().is_err() => return self.held_back(leader, batch),
             false => None,
@@ -254,10 +267,14 @@ impl Router {
             }
         };
         let pacing = self.availability.replica.pacing.clone();
+        let bytes = encoded.len();
         let mut call = Box::pin(send(links.entries, encoded, batch, pacing));
         let attempt = tokio::select! {
             biased;
             sent = timeout_at(batch.deadline, &mut call) => {
+                if matches!(sent, Ok(Attempt::Unknown)) {
+                    self.lost.lock().note_loss(term, bytes, Instant::now());
+                }
                 sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
             }
             () = outruns_leader => {
@@ -266,8 +283,9 @@ impl Router {
                 Attempt::Unknown
             }
         };
-        drop(suspect);
+        drop((suspect, turn));
         if let Attempt::Applied(done) = &attempt {
+            self.lost.lock().note_delivery(bytes);
             if !done.replies.iter().any(Reply::is_omitted) {
                 // This member needn't compute the replies again.
                 *receipt = None;
