@@ -247,7 +247,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(15),
+    .first_seed(20),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
