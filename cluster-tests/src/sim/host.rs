@@ -1,93 +1,78 @@
 //! A simulated host: software on its own runtime, whose time the driver controls.
 //!
-//! Each host is a turmoil simulation with one node: a current-thread runtime whose clock advances only on a tick.
+//! Each host is a current-thread runtime whose clock advances only on a tick.
 //! Skipping a host's ticks pauses it, like SIGSTOP. When it resumes, its clock jumps before any task runs, as a
 //! kernel's does. A fast clock gets an occasional extra tick. A crash drops the runtime with all its tasks.
 
 use std::future::Future;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::{JoinHandle, LocalSet};
 
 /// The simulation's time step.
 pub const TICK: Duration = Duration::from_millis(1);
-/// Longer than any run.
-const FOR_EVER: Duration = Duration::from_secs(1 << 30);
 
 pub struct Host {
-    sim: turmoil::Sim<'static>,
-    jumps: mpsc::UnboundedSender<Duration>,
+    runtime: Runtime,
+    local: LocalSet,
+    /// `None` once the software has ended.
+    software: Option<JoinHandle<()>>,
     /// The ticks skipped since the host last ran.
     missed: u32,
     /// How far its clock is ahead, in thousandths of a tick.
     ahead: i64,
     /// The clock's drift, in thousandths. Positive means too fast.
     rate_per_mille: i64,
-    ended: bool,
 }
 
 impl Host {
     /// Spawns `software` on the host's runtime. It first runs in the first tick.
-    pub fn start(
-        name: &str,
-        seed: u64,
-        software: impl Future<Output = ()> + Send + 'static,
-    ) -> Self {
-        Self::with(name, seed, async move {
-            let software = tokio::spawn(software);
-            // Propagate a panic to `tick`, which reports it.
-            if let Err(error) = software.await {
-                std::panic::resume_unwind(error.into_panic());
-            }
-        })
+    pub fn start(software: impl Future<Output = ()> + Send + 'static) -> Self {
+        let mut host = Self::new();
+        host.software = Some(host.runtime.spawn(software));
+        host
     }
 
-    /// Starts software that isn't `Send`. Such a host must never be paused.
-    pub fn with(name: &str, seed: u64, software: impl Future<Output = ()> + 'static) -> Self {
-        let mut sim = turmoil::Builder::new()
-            .tick_duration(TICK)
-            .simulation_duration(FOR_EVER)
-            .rng_seed(seed)
+    /// Starts software that isn't `Send`.
+    pub fn start_local(software: impl Future<Output = ()> + 'static) -> Self {
+        let mut host = Self::new();
+        host.software = Some(host.local.spawn_local(software));
+        host
+    }
+
+    fn new() -> Self {
+        let runtime = Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
             .build();
-        let (jumps, mut queue) = mpsc::unbounded_channel();
-        sim.client(name, async move {
-            // This task is in the local set, so it runs before the runtime's other tasks.
-            let mut software = std::pin::pin!(software);
-            loop {
-                tokio::select! {
-                    biased;
-                    Some(missed) = queue.recv() => tokio::time::advance(missed).await,
-                    () = &mut software => return Ok(()),
-                }
-            }
-        });
         Self {
-            sim,
-            jumps,
+            runtime: runtime.expect("a runtime without I/O needs nothing from the system"),
+            local: LocalSet::new(),
+            software: None,
             missed: 0,
             ahead: 0,
             rate_per_mille: 0,
-            ended: false,
         }
     }
 
     /// Runs one tick. Returns whether the software has ended, or an error if it panicked.
     pub fn tick(&mut self) -> Result<bool, String> {
-        if self.ended {
-            return Ok(true);
-        }
-        if self.missed > 0 {
-            // This can't fail, because the receiver lives as long as the software.
-            self.jumps.send(TICK * self.missed).unwrap_or_default();
-            self.missed = 0;
-            // The jump ends the step that it happens in, so it needs one of its own.
-            self.ahead += 1000;
-        }
         self.ahead += 1000 + self.rate_per_mille;
-        while self.ahead >= 1000 && !self.ended {
+        while self.ahead >= 1000 && self.software.is_some() {
             self.ahead -= 1000;
-            self.ended = self.sim.step().map_err(|error| error.to_string())?;
+            let missed = TICK * std::mem::take(&mut self.missed);
+            // A paused clock advances only when no task can run, so the sleep ends after all the work of this tick.
+            self.local.block_on(&self.runtime, async {
+                if !missed.is_zero() {
+                    tokio::time::advance(missed).await;
+                }
+                tokio::time::sleep(TICK).await;
+            });
+            if let Some(ended) = self.software.take_if(|it| it.is_finished()) {
+                self.runtime.block_on(ended).map_err(|it| it.to_string())?;
+            }
         }
-        Ok(self.ended)
+        Ok(self.software.is_none())
     }
 
     /// Skips a tick unless its timers would be more than `slack_ms` late. Returns whether it did.
@@ -115,9 +100,17 @@ mod tests {
 
     #[test]
     fn dozing_delays_a_timer_by_the_slack_but_does_not_slow_the_clock() {
-        let mut host = Host::start("n1", 1, async { tokio::time::sleep(TICK * 1000).await });
+        let mut host = Host::start(async { tokio::time::sleep(TICK * 1000).await });
         assert_eq!(host.tick(), Ok(false));
         let end = (1..2000).find(|_| !host.doze(10) && host.tick().unwrap());
         assert!((1000..=1011).contains(&end.unwrap()), "{end:?}");
+    }
+
+    #[test]
+    fn panic_is_reported_with_its_message() {
+        let error = Host::start(async { panic!("out of order") })
+            .tick()
+            .unwrap_err();
+        assert!(error.contains("out of order"), "{error}");
     }
 }

@@ -174,7 +174,7 @@ impl Member {
                 *error_slot.lock() = Some(format!("{error:#}"));
             }
         };
-        let mut host = Host::start(&format!("n{}", self.node), seed, software);
+        let mut host = Host::start(software);
         host.set_clock_rate(self.rate_per_mille);
         fabric.power_on(self.node);
         self.share = None;

@@ -362,8 +362,7 @@ impl World {
 
     /// Sets the future that the test harness's host runs. The simulation is done when it completes.
     pub fn set_laboratory(&mut self, software: impl Future<Output = ()> + 'static) {
-        let seed = self.random.random();
-        self.laboratory = Some(Host::with("laboratory", seed, software));
+        self.laboratory = Some(Host::start_local(software));
     }
 
     /// Runs one tick. Returns true once the test harness is done.

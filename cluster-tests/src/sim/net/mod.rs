@@ -1,6 +1,6 @@
 //! The simulated network: TCP-like connections over links that can be cut, slow or lossy.
 //!
-//! turmoil runs the hosts, but its TCP is unrealistic where it matters most. It never retransmits, it connects over a
+//! The TCP of the crate turmoil is unrealistic where it matters most. It never retransmits, it connects over a
 //! link that is cut one way, and an unreachable host refuses at once. This network behaves like Linux instead:
 //!
 //! * Lost data is retransmitted with exponential backoff. After a link heals, a connection resumes by itself some time
