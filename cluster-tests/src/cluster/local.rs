@@ -360,8 +360,16 @@ impl Cluster {
 
     /// Sends SIGTERM to all members at once. Kills and returns those that are still running after `limit`.
     pub async fn terminate_all(&mut self, limit: Duration) -> Vec<(usize, anyhow::Error)> {
+        let is_quorate = self.spec.program == Program::Quorate;
         let members = self.members.iter_mut();
-        let stopping = members.map(|member| process::terminate(member, limit));
+        let stopping = members.map(async |member| {
+            let ended = process::terminate(member, limit).await;
+            // Another store may survive the panic of a task.
+            if is_quorate {
+                process::check_no_panic(member.log())?;
+            }
+            ended
+        });
         let ends = futures_util::future::join_all(stopping).await;
         let failed = (1..).zip(ends);
         failed

@@ -31,6 +31,9 @@ pub trait ClusterMembers: Send + Sync {
     }
 }
 
+/// Part of every error about a member's exit. Such an error stands even if the run's other ones are excused.
+pub const ENDED_BY_ITSELF: &str = "has ended by itself";
+
 /// Fetches the status of `node`.
 pub async fn observe(
     members: &dyn ClusterMembers,

@@ -3,6 +3,7 @@
 //! No child process outlives this program. [`new`] starts each one through `setpriv --pdeathsig`, so the kernel kills
 //! it when this program exits for any reason.
 
+use super::members::ENDED_BY_ITSELF;
 use super::throttle::Throttle;
 use crate::wait::{Attempt, until};
 use anyhow::{Context, Result, ensure};
@@ -12,6 +13,7 @@ use nix::unistd::Pid;
 pub use quorate_fault_injection::process::Process;
 use quorate_fault_injection::process_handle::Signal;
 use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -49,6 +51,25 @@ pub async fn terminate(process: &mut Process, limit: Duration) -> Result<()> {
     process.kill();
     end_group(group);
     ended
+}
+
+/// Searches a member's whole log, because a fault can excuse an exit, and a kill or a restart can hide one.
+pub fn check_no_panic(log: &Path) -> Result<()> {
+    let file = match std::fs::File::open(log) {
+        // The member was never started.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
+        file => file.with_context(|| format!("read {}", log.display()))?,
+    };
+    for line in BufReader::new(file).split(b'\n') {
+        let line = line.with_context(|| format!("read {}", log.display()))?;
+        let line = String::from_utf8_lossy(&line);
+        ensure!(
+            !line.contains("panicked"),
+            "it {ENDED_BY_ITSELF}; {} says: {line}",
+            log.display()
+        );
+    }
+    Ok(())
 }
 
 /// Kills the process, and waits until its child processes are gone too. A store's wrapper script can otherwise leave
@@ -281,6 +302,16 @@ mod tests {
         )
         .await
         .unwrap();
+    }
+
+    #[test]
+    fn panic_before_a_restart_is_found_in_the_log() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&log, b"ready\n\xff\n").unwrap();
+        check_no_panic(log.path()).unwrap();
+        std::fs::write(&log, b"\xff\nthread 'apply' panicked at a.rs:1\nready\n").unwrap();
+        let error = check_no_panic(log.path()).unwrap_err().to_string();
+        assert!(error.ends_with("panicked at a.rs:1"), "{error}");
     }
 
     #[test]

@@ -137,15 +137,16 @@ impl FaultApplier {
             if self.stopped_by_disk.contains(&node) || self.given_up.contains(&node) {
                 is = is.max(Life::Down);
             }
-            if was != is {
-                transitions.push(Transition { node, was, is });
-            } else if is == Life::Up
+            // This comes first, because a kill would hide the exit.
+            if matches!(was, Life::Up | Life::Slowed(_))
                 && api_faults.expects(node)
                 && let Some(why) = cluster.has_ended(node)?
             {
                 self.lives.insert(node, Life::Down);
                 self.recorder.life(node, Life::Down);
                 self.classify_exit(node, why);
+            } else if was != is {
+                transitions.push(Transition { node, was, is });
             }
         }
         Ok(transitions)

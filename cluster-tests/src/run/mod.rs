@@ -47,6 +47,7 @@ pub mod target_cluster;
 pub mod verdict;
 mod visit;
 
+use crate::cluster::members::ENDED_BY_ITSELF;
 use crate::history::recording::{About, FinalState, Recording};
 use crate::judge::liveness;
 use crate::namespace;
@@ -56,7 +57,7 @@ use load::Load;
 use plan::{Kind, Plan};
 use progress::{Progress, Terminal};
 use sampler::Sampler;
-use schedule_runner::{ENDED_BY_ITSELF, ScheduleRunner};
+use schedule_runner::ScheduleRunner;
 use std::sync::Arc;
 use target_cluster::TargetCluster;
 

@@ -88,7 +88,7 @@ pub fn play(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<(Summary, Vec<
         lines: Vec::new(),
     };
     let played = story.play_accidents();
-    Ok(Summary::of_story(JUDGE, &story.world, &played, story.lines))
+    Ok(Summary::of_story(JUDGE, &story.world, played, story.lines))
 }
 
 impl Story {

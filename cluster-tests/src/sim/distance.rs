@@ -80,6 +80,7 @@ impl Distance {
         let check = async move { time_writes(watch.await?, round_trip).await };
         world.set_laboratory(async move { drop(sender.send(check.await)) });
         while !world.tick()? {}
+        world.check_panics()?;
         verdict.try_recv()?
     }
 }

@@ -77,6 +77,7 @@ pub fn simulate(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<()> {
     let check = check(world.cluster());
     world.set_laboratory(async move { drop(sender.send(check.await)) });
     while !world.tick()? {}
+    world.check_panics()?;
     verdict.try_recv()?
 }
 

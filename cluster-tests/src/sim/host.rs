@@ -4,13 +4,32 @@
 //! Skipping a host's ticks pauses it, like SIGSTOP. When it resumes, its clock jumps before any task runs, as a
 //! kernel's does. A fast clock gets an occasional extra tick. A crash drops the runtime with all its tasks.
 
+use std::cell::RefCell;
 use std::future::Future;
+use std::sync::Once;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::{JoinHandle, LocalSet};
 
 /// The simulation's time step.
 pub const TICK: Duration = Duration::from_millis(1);
+
+thread_local! {
+    /// The first panic of the current tick.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+/// Any panic ends a real member. tokio would only drop the task, and the rest of a simulated member would carry on.
+fn notice_panics() {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            PANIC.set(PANIC.take().or(Some(panic.to_string().replace('\n', " "))));
+            report(panic);
+        }));
+    });
+}
 
 pub struct Host {
     runtime: Runtime,
@@ -41,6 +60,7 @@ impl Host {
     }
 
     fn new() -> Self {
+        notice_panics();
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -55,8 +75,10 @@ impl Host {
         }
     }
 
-    /// Runs one tick. Returns whether the software has ended, or an error if it panicked.
+    /// Runs one tick. Returns whether the software has ended, or an error if any of its tasks panicked.
     pub fn tick(&mut self) -> Result<bool, String> {
+        // A killed member's destructors run between ticks, and a real one wouldn't run them at all.
+        PANIC.take();
         self.ahead += 1000 + self.rate_per_mille;
         while self.ahead >= 1000 && self.software.is_some() {
             self.ahead -= 1000;
@@ -68,9 +90,10 @@ impl Host {
                 }
                 tokio::time::sleep(TICK).await;
             });
-            if let Some(ended) = self.software.take_if(|it| it.is_finished()) {
-                self.runtime.block_on(ended).map_err(|it| it.to_string())?;
+            if let Some(panic) = PANIC.take() {
+                return Err(panic);
             }
+            self.software.take_if(|it| it.is_finished());
         }
         Ok(self.software.is_none())
     }
@@ -107,10 +130,12 @@ mod tests {
     }
 
     #[test]
-    fn panic_is_reported_with_its_message() {
-        let error = Host::start(async { panic!("out of order") })
-            .tick()
-            .unwrap_err();
+    fn panic_of_a_detached_task_fails_the_host() {
+        let mut host = Host::start(async {
+            tokio::spawn(async { panic!("out of order") });
+            std::future::pending::<()>().await;
+        });
+        let error = host.tick().unwrap_err();
         assert!(error.contains("out of order"), "{error}");
     }
 }

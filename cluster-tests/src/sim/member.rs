@@ -63,6 +63,7 @@ struct Process {
 pub(super) enum Exit {
     Clean,
     Failed(String),
+    Panicked(String),
     Trapped(Trap),
 }
 
@@ -210,12 +211,14 @@ impl Member {
         let exit = match marks::with_traps(kill, || self.knobs.during(|| process.host.tick())) {
             (_, Some(trap)) => Exit::Trapped(trap),
             (Ok(false), None) => return Ok(None),
-            (Err(panic), None) => Exit::Failed(panic),
-            (Ok(true), None) => process
-                .exit_error
-                .lock()
-                .take()
-                .map_or(Exit::Clean, Exit::Failed),
+            (Err(panic), None) => Exit::Panicked(panic),
+            (Ok(true), None) => match process.exit_error.lock().take() {
+                Some(error) => Exit::Failed(error),
+                None if *process.stop.borrow() => Exit::Clean,
+                None => Exit::Failed(
+                    "it stopped without an error, as if permanently removed".to_owned(),
+                ),
+            },
         };
         self.kill(fabric, false)?;
         Ok(Some(exit))

@@ -111,6 +111,9 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         Some(lost) => archive::last_copy::judge(&world, &lost),
         None => archive::judge(&mut world, &recording, ending),
     });
+    if let Err(panic) = world.check_panics() {
+        recording.about.trouble.push(panic.to_string());
+    }
     Ok(Outcome {
         archive: archive.transpose()?,
         recording,

@@ -7,7 +7,7 @@ use super::roster::{Order, Roster};
 use super::world::{client_url, node_of, peer_url};
 use crate::cluster::controlled::{BoxFuture, ControlledCluster, LocalBoxFuture, Transition};
 use crate::cluster::link_state::LinkStates;
-use crate::cluster::members::ClusterMembers;
+use crate::cluster::members::{ClusterMembers, ENDED_BY_ITSELF};
 use crate::observe::Observer;
 use crate::schedule::effect::{Skew, World};
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
@@ -253,7 +253,10 @@ impl ControlledCluster for SimulatedCluster {
                 }
                 sleep(POLL_INTERVAL).await;
             };
-            let mut errors = Vec::new();
+            let ended = self.roster.lock().ended.clone().into_iter();
+            let mut errors = Vec::from_iter(
+                ended.map(|(node, why)| (node, anyhow::anyhow!("it {ENDED_BY_ITSELF}; {why}"))),
+            );
             for node in late {
                 errors.push((node, anyhow::anyhow!("it did not stop within {limit:?}")));
                 if let Err(error) = self.order(Order::Kill(node)).await {

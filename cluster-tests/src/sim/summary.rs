@@ -84,9 +84,10 @@ impl Summary {
     pub(super) fn of_story(
         judge: &str,
         world: &World,
-        played: &anyhow::Result<()>,
+        played: anyhow::Result<()>,
         mut lines: Vec<String>,
     ) -> (Self, Vec<String>) {
+        let played = world.check_panics().and(played);
         let mut summary = Self {
             seed: world.setup().seed,
             passed: played.is_ok(),

@@ -88,6 +88,8 @@ pub struct World {
     /// Each clock skew, with the time at which it began.
     clocks: BTreeMap<usize, (Skew, u64)>,
     had_true_clocks: bool,
+    /// The first panic of a member.
+    panic: Option<String>,
     bucket: Option<SimBucket>,
     /// The images for [`Order::RollBack`], by node.
     images: BTreeMap<usize, DiskImage>,
@@ -153,6 +155,7 @@ impl World {
             fabric,
             bucket: setup.archive.map(bucket),
             had_true_clocks: true,
+            panic: None,
             now,
             skipped: 0,
             trace,
@@ -343,6 +346,14 @@ impl World {
         }
     }
 
+    /// Fails if a member has ever panicked. A fault can excuse an exit, and a restart can hide one, but not this.
+    pub(super) fn check_panics(&self) -> Result<()> {
+        match &self.panic {
+            Some(panic) => bail!("{panic}"),
+            None => Ok(()),
+        }
+    }
+
     /// Lets time pass without any ticks, so that days cost nothing. No member can be running.
     pub(super) fn skip(&mut self, ms: u64) -> Result<()> {
         ensure!(!self.has_running_members(), "members are still running");
@@ -406,6 +417,10 @@ impl World {
         match exit {
             Exit::Clean => {}
             Exit::Failed(why) => drop(state.ended.insert(node, why)),
+            Exit::Panicked(why) => {
+                self.panic.get_or_insert(format!("n{node} {why}"));
+                state.ended.insert(node, why);
+            }
             Exit::Trapped(trap) => state.trapped.push((node, trap)),
         }
         Ok(())

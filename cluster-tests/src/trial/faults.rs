@@ -1,6 +1,7 @@
 //! Clients work while the store is killed, paused and partitioned. The judges are those of Quorate's own runs.
 
 use super::Subject;
+use crate::cluster::members::ENDED_BY_ITSELF;
 use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::judge::cause::Cause;
@@ -8,7 +9,6 @@ use crate::judge::finding::{Finding, Verdict, Violation};
 use crate::judge::judge;
 use crate::run::command::{duration, nemeses, now};
 use crate::run::plan::{Kind, Plan};
-use crate::run::schedule_runner::ENDED_BY_ITSELF;
 use crate::schedule::Schedule;
 use crate::schedule::generate::ScheduleSpec;
 use crate::workload::Workload;

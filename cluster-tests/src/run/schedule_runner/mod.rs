@@ -17,6 +17,7 @@ use super::roll_call;
 use super::sampler::{Leadership, Sampler};
 use super::target_cluster::TargetCluster;
 use crate::cluster::local::CLUSTER_TIMEOUT;
+use crate::cluster::members::ENDED_BY_ITSELF;
 use crate::history::timeline::Window;
 use crate::judge::liveness::RECOVERS_WITHIN;
 use crate::observe::STATUS_TIMEOUT;
@@ -40,7 +41,6 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-pub const ENDED_BY_ITSELF: &str = "has ended by itself";
 const TICK: Duration = Duration::from_millis(20);
 /// How long a fault waits for a leader to target.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);

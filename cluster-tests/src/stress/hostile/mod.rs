@@ -8,6 +8,7 @@ pub mod messages;
 
 use super::Plan;
 use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
+use crate::cluster::process::check_no_panic;
 use crate::cluster::program::Program;
 use crate::raw::{call, call_as, dial, is_from_server};
 use anyhow::{Context as _, Result, ensure};
@@ -97,10 +98,7 @@ fn processes(cluster: &mut Cluster) -> Result<Vec<u32>> {
 /// Searches the logs, because a panic that a task swallowed shows up only there.
 fn check_no_panics(cluster: &mut Cluster) -> Result<()> {
     for node in cluster.nodes() {
-        let log = std::fs::read(cluster.member(node)?.log()).context("read a member's log")?;
-        let log = String::from_utf8_lossy(&log);
-        let line = log.lines().find(|line| line.contains("panicked"));
-        ensure!(line.is_none(), "n{node}: {line:?}");
+        check_no_panic(cluster.member(node)?.log()).with_context(|| format!("n{node}"))?;
     }
     Ok(())
 }

@@ -66,7 +66,7 @@ struct Story {
 pub fn play(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<(Summary, Vec<String>)> {
     let mut story = Story::draw(seed, root, set_clock)?;
     let played = story.play_lives();
-    Ok(Summary::of_story(JUDGE, &story.world, &played, story.lines))
+    Ok(Summary::of_story(JUDGE, &story.world, played, story.lines))
 }
 
 impl Story {
