@@ -7,6 +7,7 @@ mod hanging_disk;
 pub mod http;
 pub mod kubernetes;
 pub mod name_server;
+mod panics;
 pub mod pods;
 pub mod process;
 pub mod terminal;
@@ -89,7 +90,7 @@ impl Member {
                 .enable_all()
                 .build()
                 .unwrap();
-            runtime.block_on(member)
+            panics::including_tasks(|| runtime.block_on(member))
         });
         Self { stop, thread }
     }
@@ -104,10 +105,14 @@ impl Member {
         self.stop.send_replace(true);
     }
 
-    /// Waits for the member to exit, and ignores the result.
+    /// Waits for the member to exit, and ignores its errors, but not a panic.
     pub fn end_quietly(self) {
         if self.ends(TIMEOUT) {
-            self.thread.join().ok();
+            let has_panicked = self.thread.join().is_err();
+            assert!(
+                !has_panicked || std::thread::panicking(),
+                "a member has panicked"
+            );
         }
     }
 
