@@ -498,17 +498,25 @@ async fn a_canceled_backup_leaves_nothing_behind() {
     let files = || dir.path().read_dir().unwrap().count();
     for (timeout, signal) in [
         ("300ms", None),
-        ("1m", Some(Signal::HUP)),
-        ("1m", Some(Signal::INT)),
-        ("1m", Some(Signal::TERM)),
+        ("5m", Some(Signal::HUP)),
+        ("5m", Some(Signal::INT)),
+        ("5m", Some(Signal::TERM)),
     ] {
-        let mut client = server.client();
+        // The client leaves ignored signals alone, and a suite that runs in the background ignores some.
+        let mut client = command("/usr/bin/env".as_ref());
+        client.args([
+            "--default-signal",
+            BINARY,
+            "--endpoints",
+            &server.place.endpoint,
+        ]);
         client.args(["snapshot", "save", "backup", "--command-timeout", timeout]);
         let mut client = client.current_dir(&dir).spawn().unwrap();
         if let Some(signal) = signal {
             eventually("the partial file", async || (files() == 1).then_some(())).await;
             kill_process(Pid::from_child(&client), signal).unwrap();
         }
+        eventually("the client to exit", async || client.try_wait().unwrap()).await;
         assert_eq!((client.wait().unwrap().code(), files()), (Some(5), 0));
     }
 }
