@@ -3,12 +3,14 @@
 use super::expiry::Expiry;
 use super::keeper::{Keeper, Question};
 use super::questions::{LeaseQuestions, PeerQuestions, ask_leader};
+use super::renewal_wait::{RenewalWait, Situation};
 use super::shared::Shared;
 use crate::NodeError;
 use crate::propose::Writes;
 use crate::read::Reads;
 use crate::replica::Replica;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_base::config::request_timeout;
 use quorate_base::types::{Lease, LeaseId, Position, Revision};
 use quorate_raft::{Links, PeerService};
@@ -19,9 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
-
-/// A renewal needs no disk, so one that takes this long has met a broken link.
-const RENEWAL_WAIT_MIN: Duration = Duration::from_secs(3);
 
 /// Our default election timeout. It is shorter than etcd's, but with this timeout we still use etcd's default minimum
 /// TTL.
@@ -45,6 +44,7 @@ pub struct Leases {
     writes: Arc<Writes>,
     keeper: Arc<Keeper>,
     questions: LeaseQuestions,
+    renewal_wait: Mutex<RenewalWait>,
 }
 
 impl Leases {
@@ -75,6 +75,7 @@ impl Leases {
             writes,
             keeper,
             questions,
+            renewal_wait: Mutex::default(),
         }
     }
 
@@ -177,18 +178,25 @@ impl Leases {
         if self.replica.is_auth_enabled() {
             self.may_renew(caller, id, deadline).await?;
         }
-        // A member whose links keep failing and returning never counts as cut off. Its client must move on while the lease lasts.
-        let limit =
-            Instant::now() + RENEWAL_WAIT_MIN.max(self.replica.consensus.election_duration() * 3);
+        let consensus = &self.replica.consensus;
+        let seen = Situation {
+            configured: consensus.timers().election,
+            election: consensus.election_duration(),
+            // Only the leader keeps leases, and this is much cheaper than Raft's status.
+            is_leader: self.keeper.kept() > 0,
+        };
+        let limit = self.renewal_wait.lock().limit(seen, Instant::now());
         let (left, _) = match self
-            .ask_keeper(Question::Renew(id), deadline.min(limit))
+            .ask_keeper(Question::Renew(id), deadline.min(limit.at))
             .await
         {
-            Err(_) if (limit..deadline).contains(&Instant::now()) => {
+            Err(_) if (limit.at..deadline).contains(&Instant::now()) => {
+                self.renewal_wait.lock().ran_out(limit);
                 return Err(NodeError::NoQuorum);
             }
             answer => answer?,
         };
+        self.renewal_wait.lock().was_answered();
         Ok(left.map(|left| left.ttl))
     }
 

@@ -33,6 +33,7 @@
 //! | [`api`] | [`Leases`], and how its tasks start |
 //! | [`overview`] | all leases at once, for the UI |
 //! | [`questions`] | questions to the leader, from here and from other members |
+//! | [`renewal_wait`] | when a renewal gives up on the leader |
 //! | [`keeper`] | the leader's lease timers |
 //! | [`early`] | renewals before a new leader has started those timers |
 //! | [`expiry`] | the leader's task: starts the clock, revokes, checkpoints |
@@ -44,6 +45,7 @@ mod expiry;
 mod keeper;
 mod overview;
 mod questions;
+mod renewal_wait;
 mod shared;
 
 pub use api::{Leases, TimeToLive};

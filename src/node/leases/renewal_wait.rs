@@ -1,0 +1,106 @@
+//! How long a renewal waits for the leader. Its client must move on to another member while the lease lasts, even if this one
+//! doesn't count as cut off: its links may keep failing and returning, or its election timeout may be long.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A renewal rarely writes anything, so one that takes this long has probably met a broken link.
+const FULL: Duration = Duration::from_secs(3);
+/// A rejected client can pick this member again, and a lease of 10 s doesn't last for two full waits.
+const BRIEF: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy)]
+pub(super) struct Situation {
+    /// `--election-timeout`.
+    pub(super) configured: Duration,
+    /// How long an election can take with the current links and disks.
+    pub(super) election: Duration,
+    pub(super) is_leader: bool,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
+    pub(super) at: Instant,
+    is_brief: bool,
+}
+
+#[derive(Default)]
+pub(super) struct RenewalWait {
+    /// Brief waits must end, or a leader that is only slow could never answer in time.
+    brief_until: Option<Instant>,
+}
+
+impl RenewalWait {
+    pub(super) fn limit(&self, seen: Situation, now: Instant) -> Limit {
+        // A long election timeout makes a follower slow to notice a broken link, but it makes no lease longer.
+        let notices_late = seen.configured * 3 > FULL && !seen.is_leader;
+        let is_brief = notices_late && self.brief_until.is_some_and(|until| now < until);
+        let stretch = seen.election.saturating_sub(seen.configured) * 3;
+        let wait = match (notices_late, is_brief) {
+            (false, _) => FULL.max(seen.election * 3),
+            (true, false) => FULL + stretch,
+            (true, true) => BRIEF + stretch,
+        };
+        Limit {
+            at: now + wait,
+            is_brief,
+        }
+    }
+
+    pub(super) fn ran_out(&mut self, limit: Limit) {
+        if !limit.is_brief {
+            self.brief_until = Some(limit.at + FULL);
+        }
+    }
+
+    pub(super) fn was_answered(&mut self) {
+        self.brief_until = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn seen(configured: u64, election: u64, is_leader: bool) -> Situation {
+        Situation {
+            configured: ms(configured),
+            election: ms(election),
+            is_leader,
+        }
+    }
+
+    #[test]
+    fn only_a_follower_with_a_long_timeout_shortens_its_waits() {
+        for (seen, expected) in [
+            (seen(300, 300, false), [3000; 5]),
+            (seen(1000, 2000, false), [6000; 5]),
+            (seen(2500, 2500, true), [7500; 5]),
+            (seen(2500, 2500, false), [3000, 500, 500, 500, 3000]),
+            (seen(2500, 3500, false), [6000, 3500, 6000, 3500, 6000]),
+        ] {
+            let (mut wait, mut now) = (RenewalWait::default(), Instant::now());
+            for expected in expected {
+                let limit = wait.limit(seen, now);
+                assert_eq!(limit.at - now, ms(expected));
+                wait.ran_out(limit);
+                now = limit.at + ms(500);
+            }
+        }
+    }
+
+    #[test]
+    fn answer_restores_the_full_wait_even_if_a_brief_one_runs_out_later() {
+        let (mut wait, seen) = (RenewalWait::default(), seen(2500, 2500, false));
+        let full = wait.limit(seen, Instant::now());
+        wait.ran_out(full);
+        let brief = wait.limit(seen, full.at);
+        wait.was_answered();
+        wait.ran_out(brief);
+        assert_eq!(wait.limit(seen, brief.at).at, brief.at + FULL);
+    }
+}
