@@ -1,9 +1,12 @@
 //! Measures how long this member has been leaderless, lagging or unable to commit.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 /// Time in which bytes arrive makes up for this many times as much silence.
 const ARRIVAL_WEIGHT: u32 = 3;
+/// A wait that has this many targets is far beyond every limit.
+const TARGETS_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leader {
@@ -56,21 +59,21 @@ pub(super) struct Symptoms {
     intake: (u64, u64),
     /// The term and the leader's commit index, as of the previous update.
     reported: Option<(u64, u64)>,
-    /// Whether a leader was lost since this member last caught up.
-    has_lost_leader: bool,
+    /// What a lost leader had applied, until this member has caught up with that.
+    lost_leader_at: Option<u64>,
 }
 
 impl Symptoms {
     pub(super) fn update(&mut self, passed: Duration, log: &Progress, leader: Leader) {
         self.missed.update(log.applied, log.leader_applied, passed);
-        self.has_lost_leader &= !self.missed.waited.is_zero();
+        self.lost_leader_at
+            .take_if(|at| log.applied >= log.leader_applied.min(*at));
         let reported = (log.term, log.cluster_committed);
         let (term, cluster_committed) = self.reported.replace(reported).unwrap_or(reported);
         // A dead leader's silence doesn't count against its successor. Later changes reset nothing, or a member would
         // never notice its lag while leaders keep changing.
-        if (leader == Leader::Unknown || log.term != term)
-            && !std::mem::replace(&mut self.has_lost_leader, true)
-        {
+        if (leader == Leader::Unknown || log.term != term) && self.lost_leader_at.is_none() {
+            self.lost_leader_at = Some(log.leader_applied);
             (self.lag, self.starved) = Default::default();
         }
         if leader.takes_calls() {
@@ -116,18 +119,31 @@ impl Symptoms {
 /// complete stall and a growing delay.
 #[derive(Default)]
 pub(super) struct Wait {
-    target: u64,
+    /// The values not yet reached, in rising order, and when each was first seen. With only one target at a time, an index that
+    /// advances in bursts would always be timed on the last entry of a burst, which has waited least.
+    targets: VecDeque<(u64, Duration)>,
+    clock: Duration,
     pub(super) waited: Duration,
 }
 
 impl Wait {
     fn update(&mut self, reached: u64, wanted: u64, passed: Duration) {
-        // The target can move backward, because a new leader may have applied fewer entries or truncated the log.
-        if reached >= self.target.min(wanted) {
-            (self.target, self.waited) = (wanted, Duration::ZERO);
-        } else {
-            self.waited += passed;
+        self.clock += passed;
+        let mut newest = reached;
+        self.targets.retain_mut(|(target, _)| {
+            // A target can move backward, because a new leader may have applied fewer entries or truncated the log.
+            *target = wanted.min(*target);
+            let is_ahead = *target > newest;
+            newest = newest.max(*target);
+            is_ahead
+        });
+        if wanted > newest && self.targets.len() < TARGETS_MAX {
+            self.targets.push_back((wanted, self.clock));
         }
+        self.waited = self
+            .targets
+            .front()
+            .map_or(Duration::ZERO, |(_, since)| self.clock - *since);
     }
 }
 
@@ -155,6 +171,13 @@ mod tests {
     fn wait_grows_if_the_index_stalls_or_keeps_falling_behind() {
         assert_eq!(longest((0..10).map(|_| (7, 8))), 9);
         assert!(longest((0..50).map(|at| (at, at * 2))) > 10);
+    }
+
+    #[test]
+    fn index_that_advances_in_bursts_shows_the_wait_of_its_oldest_entry() {
+        // Entry 11 misses the burst at second 20, and waits for the one at 30.
+        let bursts = (0..99_u64).map(|at| ((at / 10 * 10).saturating_sub(10), at));
+        assert_eq!(longest(bursts), 18);
     }
 
     #[test]
