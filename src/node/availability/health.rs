@@ -138,6 +138,10 @@ impl Health {
 
     /// A linearizable read has succeeded. It must have begun in the current state, or it could end a newer outage.
     pub(super) fn probed(&mut self, took: Duration, seen: &Observation) {
+        // Writes have their own connection, which can return later than that of reads. Until then, only the detour takes them.
+        if seen.leader == Leader::OnlyHeard && self.verdict.detour.is_some() {
+            return;
+        }
         let quick_probes = match self.quick_probes {
             Some(count) if took < LAG_MAX / 2 + seen.election.timeout => count + 1,
             _ => 0,
@@ -368,6 +372,7 @@ mod tests {
             ("probe left-out+bridged*6", Some(2)),
             ("probe left-out+bridged*6 left-out", None),
             ("probe left-out+bridged*6 probe", None),
+            ("probe left-out+bridged*6 probe+one-way+bridged", Some(2)),
             ("probe starves+bridged*16", None),
             ("probe starves+bridged*99", Some(2)),
             ("probe starves+one-way*99 starves+bridged", Some(2)),
