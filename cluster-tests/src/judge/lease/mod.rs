@@ -5,7 +5,7 @@
 //!   proportionally earlier.
 //! - *Not late*: without a renewal, the key is deleted within the TTL plus [`GRACE`]. As in etcd, a new leader resets
 //!   every lease to its full TTL. So time also counts from the last leader change, and from the end of any fault that
-//!   can block commits.
+//!   can block commits. A leader with a slow disk gets five of its syncs more.
 //! - *Not again*: a key that expired or was revoked never reappears.
 //! - *Expires* ([`expiry`]): a weaker "not late" that every store must meet. It applies only while there are no faults,
 //!   elections or stalls.
@@ -187,7 +187,9 @@ fn deadline(lease: &Lease<'_>, asked: u64, extensions: &Extensions) -> Option<u6
     }
     let led = extensions.elections.iter().filter(|at| **at <= asked).max();
     latest = latest.max(led.copied().unwrap_or(0));
-    Some(latest + lease.ttl + GRACE)
+    let slow = extensions.slow_leaders.iter();
+    let delays = slow.filter(|(began, ended, _)| *began <= asked && latest <= *ended);
+    Some(latest + lease.ttl + GRACE + delays.map(|it| it.2).max().unwrap_or(0))
 }
 
 /// The events that can reset a lease to its full TTL.
@@ -198,6 +200,8 @@ struct Extensions {
     blocking_faults: Vec<(u64, u64)>,
     /// Periods longer than [`STALL`] in which no write was acknowledged.
     stalls: Vec<(u64, u64)>,
+    /// The times of slow disks whose members led meanwhile, and the delay that each causes.
+    slow_leaders: Vec<(u64, u64, u64)>,
     /// The recorded election timeout, or more if the TTLs imply it. etcd's minimum TTL is 1.5 election timeouts.
     election_timeout: u64,
 }
@@ -212,6 +216,23 @@ fn stalls(case: &Case<'_>) -> Vec<(u64, u64)> {
     times.sort_unstable();
     let gaps = times.iter().copied().zip(times.iter().copied().skip(1));
     gaps.filter(|(from, to)| to - from > STALL).collect()
+}
+
+/// A leader waits for its own disk to start its lease clock, to confirm an expiry, and to send the revoke.
+fn slow_leaders(case: &Case<'_>) -> Vec<(u64, u64, u64)> {
+    let disks = case
+        .windows()
+        .filter(|it| matches!(it.fault, Fault::Disk { .. }));
+    let of_leaders = disks.filter(|window| {
+        case.recording.samples.iter().any(|it| {
+            it.role == "leader"
+                && window.struck.contains(&it.node)
+                && (window.began..=window.ended).contains(&it.at)
+        })
+    });
+    of_leaders
+        .map(|it| (it.began, it.ended, it.fault.delay_ms() * 1000))
+        .collect()
 }
 
 fn extensions(case: &Case<'_>, leases: &BTreeMap<i64, Lease<'_>>) -> Extensions {
@@ -238,6 +259,7 @@ fn extensions(case: &Case<'_>, leases: &BTreeMap<i64, Lease<'_>>) -> Extensions 
     let ttl_min = ttls.filter(|ttl| *ttl > 0).min().unwrap_or(0);
     Extensions {
         stalls: stalls(case),
+        slow_leaders: slow_leaders(case),
         election_timeout: case.recording.election_timeout_us().max(ttl_min * 2 / 3),
         elections: first.into_values().collect(),
         blocking_faults: blocking_faults
@@ -330,11 +352,11 @@ mod tests {
     use super::*;
     use crate::history::call::Txn;
     use crate::history::recording::Recording;
-    use crate::history::timeline::Window;
+    use crate::history::timeline::{Sample, Window};
     use crate::judge::cause::Cause;
     use crate::judge::finding::Verdict;
     use crate::judge::model_store::{ModelStore, finding, header_of};
-    use crate::schedule::fault::Who;
+    use crate::schedule::fault::{DiskFault, Who};
 
     /// The judges that fail for a 10 s lease that is renewed at 3 s, expires at `ends` and is read at `read`, in
     /// seconds.
@@ -471,6 +493,28 @@ mod tests {
     #[test]
     fn flags_a_lease_that_expires_late() {
         assert_eq!(judged(None, 18, false, false), [LATE]);
+    }
+
+    #[test]
+    fn slow_disk_excuses_five_syncs_and_only_on_the_leader() {
+        for (leader, ms, is_late) in [(1, 400, false), (1, 100, true), (2, 400, true)] {
+            let mut recording = told(None, 18, false, false);
+            let fault = Fault::Disk {
+                who: Who::One,
+                trouble: DiskFault::Slow { ms },
+            };
+            recording.windows.push(window("disk-slow", fault, 0, 30));
+            recording.samples = vec![Sample {
+                node: leader,
+                role: "leader".to_owned(),
+                ..Sample::default()
+            }];
+            assert_eq!(
+                failed_in(&recording) == [LATE],
+                is_late,
+                "n{leader}, {ms} ms"
+            );
+        }
     }
 
     /// A 2 s lease that never expires. Its key is read every second until `seconds`.
