@@ -54,6 +54,7 @@ pub struct Observation {
     pub knows_fork: bool,
     /// Whether it passes its clients' calls on to the leader, because it lags or its disk is full.
     pub relays: bool,
+    pub is_cut_off: bool,
     /// Changes whenever a Quorate member starts, even within one process.
     pub process: u64,
     pub fingerprint: Option<Fingerprint>,
@@ -160,6 +161,7 @@ async fn from_inspect(
         knows_damage: damage.iter().any(|it| !it.is_empty()),
         knows_fork: condition.history_conflict.is_some(),
         relays: condition.service() == Service::Relaying,
+        is_cut_off: condition.service() == Service::CutOff,
         process: answer.process,
         leader: answer.leader,
         role: answer.role,

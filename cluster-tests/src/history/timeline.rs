@@ -90,6 +90,9 @@ pub struct Sample {
     /// Whether it passes its clients' calls on to the leader.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub relays: bool,
+    /// Whether it has lost its leader, and doesn't serve again yet. Its calls can only take a detour.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_cut_off: bool,
     /// How many times the process has been started.
     pub boot: u32,
 }

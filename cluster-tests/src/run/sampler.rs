@@ -186,6 +186,7 @@ fn sample(at: u64, node: usize, boot: u32, seen: &Observation) -> Sample {
         knows_damage: seen.knows_damage,
         knows_fork: seen.knows_fork,
         relays: seen.relays,
+        is_cut_off: seen.is_cut_off,
         boot,
     }
 }

@@ -55,7 +55,11 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
     }
     let fact = match revision_of(case, put) {
         Some(_) if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
-        Some(_) if put.is_timeout() && has_lost_relayed_response(recording, node, put) => None,
+        Some(revision)
+            if put.is_timeout() && has_lost_relayed_response(recording, node, put, revision) =>
+        {
+            None
+        }
         Some(revision) => {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
@@ -96,7 +100,12 @@ fn may_be_lost(recording: &Recording, put: &Request) -> bool {
 }
 
 /// A relayed call has no stamp, so only its response tells its outcome. After a cut, TCP can hold that back for seconds.
-fn has_lost_relayed_response(recording: &Recording, node: usize, put: &Request) -> bool {
+fn has_lost_relayed_response(
+    recording: &Recording,
+    node: usize,
+    put: &Request,
+    revision: i64,
+) -> bool {
     let own = || recording.samples.iter().filter(|it| it.node == node);
     let around = [
         own().rfind(|it| it.at <= put.invoked),
@@ -105,8 +114,23 @@ fn has_lost_relayed_response(recording: &Recording, node: usize, put: &Request) 
     let first = recording.links.partition_point(|it| it.at <= put.invoked);
     let changes = recording.links.iter().skip(first.saturating_sub(1));
     let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
-    around.into_iter().flatten().any(|it| it.relays)
+    (around.into_iter().flatten().any(|it| it.relays)
+        || took_detour(recording, node, put.invoked, revision))
         && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
+}
+
+/// A member that is cut off proposes nothing, so a put that was applied meanwhile went through a peer.
+fn took_detour(recording: &Recording, node: usize, invoked: u64, revision: i64) -> bool {
+    let samples = recording.samples.iter();
+    let own = samples.clone().filter(|it| it.node == node);
+    let sent = own.clone().rfind(|it| it.at <= invoked);
+    let applied = samples.clone().find(|it| it.revision >= revision);
+    sent.zip(applied).is_some_and(|(sent, applied)| {
+        sent.is_cut_off
+            && own
+                .filter(|it| (sent.at..=applied.at).contains(&it.at))
+                .all(|it| it.is_cut_off)
+    })
 }
 
 /// A member that gets an entry in a snapshot doesn't learn its outcome.
@@ -155,6 +179,21 @@ mod tests {
     }
 
     #[test]
+    fn put_took_a_detour_only_if_its_member_was_cut_off_until_it_was_applied() {
+        for (cut_off, expected) in [(0..9, true), (3..9, false), (0..4, false)] {
+            let mut recording = Recording::default();
+            recording.samples.extend((0..9).map(|at| Sample {
+                at,
+                node: 3,
+                revision: (at >= 5).into(),
+                is_cut_off: cut_off.contains(&at),
+                ..Sample::default()
+            }));
+            assert_eq!(took_detour(&recording, 3, 2, 1), expected, "{cut_off:?}");
+        }
+    }
+
+    #[test]
     fn response_counts_as_lost_only_if_a_relaying_member_was_cut_off_meanwhile() {
         let is_lost = |relays, to, cut_at| {
             let mut recording = Recording::default();
@@ -178,7 +217,7 @@ mod tests {
                 members: vec![1, 2, 3],
                 error: None,
             };
-            has_lost_relayed_response(&recording, 3, &put)
+            has_lost_relayed_response(&recording, 3, &put, 1)
         };
         assert!(is_lost(true, 3, 90) && is_lost(true, 3, 101));
         assert!(!is_lost(false, 3, 90) && !is_lost(true, 2, 90));
