@@ -3,15 +3,15 @@
 use super::{bound, happened};
 use crate::history::recording::Recording;
 use crate::history::timeline::{Life, Window};
-use crate::schedule::fault::Fault;
+use crate::schedule::fault::{Fault, Scope, Store};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 pub const FORGOTTEN: &str =
     "a disk was rolled back while the other copies of its entries were out of reach";
 
-/// Whether the majority that `window` spares needs a member that has lost entries with an old disk, and hasn't got them back.
-/// That member must not vote. The excuse ends with its time for recovery.
+/// Whether the majority that `window` spares needs a member that has lost entries with an old disk or a damaged log, and hasn't
+/// got them back. That member must not vote. The excuse ends with its time for recovery.
 pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
     let nodes = recording.about.nodes;
     let log_end = |node: usize, during: Range<u64>| {
@@ -19,16 +19,33 @@ pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
         let own = samples.filter(|it| it.node == node && during.contains(&it.at));
         own.map(|it| it.last_log).max()
     };
-    nodes.saturating_sub(window.struck.len() + 1) <= nodes / 2
+    nodes.saturating_sub(window.struck.len() + usize::from(chokes_leader(&window.fault)) + 1)
+        <= nodes / 2
         && happened(recording).any(|loss| {
-            loss.fault == Fault::OldDisk
-                && (loss.ended..loss.ended + bound(loss, recording.election_timeout_us()))
-                    .contains(&window.began)
+            matches!(
+                loss.fault,
+                Fault::OldDisk
+                    | Fault::Damage {
+                        what: Store::Log,
+                        ..
+                    }
+            ) && (loss.ended..loss.ended + bound(loss, recording.election_timeout_us()))
+                .contains(&window.began)
                 && loss.struck.iter().any(|node| {
                     !window.struck.contains(node)
                         && log_end(*node, loss.ended..window.began) < log_end(*node, 0..loss.began)
                 })
         })
+}
+
+/// Such a leader can send no entries, although none of its links is cut.
+fn chokes_leader(fault: &Fault) -> bool {
+    match fault {
+        Fault::Degrade { scope, quality } | Fault::LargeValues { scope, quality, .. } => {
+            *scope == Scope::Leader && quality.largest.is_some()
+        }
+        _ => false,
+    }
 }
 
 /// Whether a rollback has made a second history that no member could prevent. That takes a majority without the forgotten
@@ -82,6 +99,7 @@ mod tests {
     use crate::cluster::link_state::{Cut, LinkState};
     use crate::history::recording::About;
     use crate::history::timeline::{LinkChange, Sample};
+    use crate::schedule::fault::{Corruption, Who};
 
     /// n1 has 100 entries and forgets them between 10 and 20. n3 has them too, and reports a fork at 40.
     fn rollback(log_of_n2: u64, cut_off: Range<u64>) -> Recording {
@@ -129,6 +147,44 @@ mod tests {
         assert!(!had_to_fork(&rollback(100, 15..30)));
         assert!(!had_to_fork(&rollback(50, 12..18)));
         assert!(!had_to_fork(&rollback(50, 45..50)));
+    }
+
+    #[test]
+    fn choked_leader_is_excused_only_while_a_damaged_log_still_lacks_entries() {
+        for (what, largest, last_log, is_excused) in [
+            (Store::Log, Some(500), 99, true),
+            (Store::Log, Some(500), 100, false),
+            (Store::Log, None, 99, false),
+            (Store::State, Some(500), 99, false),
+        ] {
+            let mut recording = rollback(100, 0..1);
+            recording.about.election_timeout_ms = 300;
+            recording.windows[0].fault = Fault::Damage {
+                who: Who::One,
+                what,
+                how: Corruption::Truncate,
+            };
+            recording.samples.push(Sample {
+                at: 45,
+                node: 1,
+                last_log,
+                ..Sample::default()
+            });
+            let quality = LinkState {
+                largest,
+                ..LinkState::default()
+            };
+            let window = Window {
+                fault: Fault::Degrade {
+                    scope: Scope::Leader,
+                    quality,
+                },
+                began: 50,
+                struck: Vec::new(),
+                ..recording.windows[0].clone()
+            };
+            assert_eq!(needs_lost_log(&recording, &window), is_excused);
+        }
     }
 
     #[test]
