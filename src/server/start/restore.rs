@@ -179,6 +179,7 @@ fn fill(
         contents,
         is_checked: what.is_some(),
         as_of_ms: None,
+        previous_ms: None,
         what,
     })
 }

@@ -24,6 +24,8 @@ pub struct Filled<T> {
     pub is_checked: bool,
     /// When the old cluster had this state, if the source records it.
     pub as_of_ms: Option<u64>,
+    /// The order of the last restore that the source's archive records.
+    pub previous_ms: Option<u64>,
     pub what: T,
 }
 
@@ -139,6 +141,7 @@ impl Staging {
             id: origin ^ new_cluster.cluster,
             at_ms: self.env.clock.unix_ms(),
             as_of_ms: filled.as_of_ms,
+            previous_ms: filled.previous_ms,
             ..Restoration::default()
         });
         let head = reset_cluster(

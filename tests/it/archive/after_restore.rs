@@ -5,6 +5,7 @@ use super::{Archive, QUICK, between, caught_up, metric, succeeded};
 use crate::harness::process::Server;
 use crate::harness::{eventually, http};
 use quorate::config::Config;
+use quorate_store::archive::origin::Origin;
 use std::fs;
 use std::process::Command;
 
@@ -44,6 +45,25 @@ async fn superseded(all: &[usize], returning: &[usize]) -> Site {
         fs::rename(dir.with_extension("old"), &dir).unwrap();
     }
     site
+}
+
+#[tokio::test]
+async fn restore_counts_as_later_than_an_archived_one_whose_clock_was_ahead() {
+    let mut site = superseded(&[0], &[]).await;
+    let newest_origin = |site: &Site| {
+        let lines = fs::read_dir(&site.archive.files).unwrap();
+        let files = lines.map(|it| it.unwrap().path().join("origin.json"));
+        let file = files.filter(|it| it.exists()).max().unwrap();
+        (Origin::decode(&fs::read(&file).unwrap()).unwrap(), file)
+    };
+    site.lose(&[0]);
+    let (mut earlier, file) = newest_origin(&site);
+    earlier.restoration.as_mut().unwrap().at_ms += 24 * 3600 * 1000;
+    fs::write(file, earlier.encode().unwrap()).unwrap();
+    site.start(&[0]);
+    site.put_and_archive("newest").await;
+    let order = |origin: Origin| origin.restoration.unwrap().order_ms();
+    assert!(order(earlier) < order(newest_origin(&site).0));
 }
 
 #[tokio::test]

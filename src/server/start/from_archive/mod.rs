@@ -25,9 +25,11 @@ use quorate_base::sha256::Sha256;
 use quorate_node::{Note, write_times};
 use quorate_store::archive::descent::Timeline;
 use quorate_store::archive::object::ObjectError;
-use quorate_store::archive::{ArchiveLine, Bucket, Goal, Keys, LogObject, Point, choice, names};
+use quorate_store::archive::{
+    ArchiveLine, Bucket, BucketError, Goal, Keys, LogObject, Point, choice, names,
+};
 use quorate_store::backup::read::BackupError;
-use quorate_store::mvcc::RestoredFrom;
+use quorate_store::mvcc::{Restoration, RestoredFrom};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use quorate_store::storage::BackgroundWork;
 use replay::Replay;
@@ -215,6 +217,17 @@ fn unpack_base(
     }
 }
 
+/// Until a restored cluster has a timeline, only the order of the restores shows that an earlier one hasn't replaced it. That
+/// one's clock may have been ahead.
+async fn last_restore_ms(bucket: &Bucket) -> Result<Option<u64>, BucketError> {
+    let mut last = None;
+    for line in bucket.lines().await? {
+        let restoration = bucket.origin(line).await?.and_then(|it| it.restoration);
+        last = last.max(restoration.map(Restoration::order_ms));
+    }
+    Ok(last)
+}
+
 /// Rebuilds the state of a new member, for [`make`](super::restore::make).
 pub async fn fill(
     bucket: &Bucket,
@@ -235,6 +248,13 @@ pub async fn fill_reporting(
     env: &Env,
     report: Report<'_>,
 ) -> Result<Filled<Reached>, RestoreError> {
+    // Only a wrong clock makes this matter, so another timeline that can't be read must not stop the restore.
+    let previous_ms = Box::pin(last_restore_ms(bucket))
+        .await
+        .unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the archive's earlier restores");
+            None
+        });
     let (machine, reached) = rebuild_reporting(bucket, line, goal, state, env, report).await?;
     let source = RestoredFrom {
         line,
@@ -263,6 +283,7 @@ pub async fn fill_reporting(
         contents: contents.finalize(),
         is_checked: false,
         as_of_ms: Some(reached.point.unix_ms),
+        previous_ms,
         what: reached,
     })
 }

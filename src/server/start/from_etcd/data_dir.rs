@@ -166,6 +166,7 @@ impl EtcdDataDir {
             contents: contents.finalize(),
             is_checked: true,
             as_of_ms: None,
+            previous_ms: None,
             what: Moved { imported, tail },
         })
     }

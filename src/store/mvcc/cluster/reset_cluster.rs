@@ -82,7 +82,8 @@ pub fn reset_cluster(
     drop(view);
     if let Some(mut restoration) = restoration {
         restoration.revision = writer.head().revision;
-        restoration.previous_ms = Restoration::of(writer.store())?.map(Restoration::order_ms);
+        let inherited = Restoration::of(writer.store())?.map(Restoration::order_ms);
+        restoration.previous_ms = restoration.previous_ms.max(inherited);
         batch.put(Family::Meta, keys::RESTORATION, &restoration.encode());
     }
     let lineage = Lineage {

@@ -20,7 +20,7 @@ pub struct Restoration {
     pub revision: Revision,
     /// When the old cluster had that revision. A snapshot file doesn't record it.
     pub as_of_ms: Option<u64>,
-    /// The [order](Self::order_ms) of the restore that the old cluster began with.
+    /// The [order](Self::order_ms) of the last earlier restore that the backup or its archive knew of.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_ms: Option<u64>,
 }
