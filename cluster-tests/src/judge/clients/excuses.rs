@@ -126,7 +126,7 @@ pub(super) fn lasting(recording: &Recording, at: u64) -> impl Iterator<Item = &W
     happened(recording).filter(move |it| (it.began..=it.ended).contains(&at))
 }
 
-pub(super) fn life(recording: &Recording, node: usize, at: u64) -> Life {
+pub(in crate::judge) fn life(recording: &Recording, node: usize, at: u64) -> Life {
     let change = recording
         .lives
         .iter()

@@ -1,5 +1,6 @@
 //! Which members could talk to each other at a given time, according to the recorded faults.
 
+use super::REJOIN;
 use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::recording::Recording;
 use crate::history::timeline::{Life, LinkChange};
@@ -55,9 +56,17 @@ fn must_redial(
         }
         since = change.at;
     }
-    [a, b].into_iter().any(|node| {
-        let mut lives = recording.lives.iter().filter(|it| it.node == node);
-        super::excuses::life(recording, node, since) > Life::Slowed(100)
-            || lives.any(|it| (since..=at).contains(&it.at) && it.life > Life::Slowed(100))
-    })
+    // A dial that a cut has swallowed is only repeated a second later, which can be too late.
+    let was_just_cut = changes.windows(2).any(|pair| {
+        let mut ways = pair[0].ways.iter();
+        (since.saturating_sub(REJOIN)..=since).contains(&pair[1].at)
+            && ways
+                .any(|it| [(a, b), (b, a)].contains(&(it.0, it.1)) && it.2.cut == Some(Cut::Drop))
+    });
+    was_just_cut
+        || [a, b].into_iter().any(|node| {
+            let mut lives = recording.lives.iter().filter(|it| it.node == node);
+            super::excuses::life(recording, node, since) > Life::Slowed(100)
+                || lives.any(|it| (since..=at).contains(&it.at) && it.life > Life::Slowed(100))
+        })
 }

@@ -24,7 +24,7 @@ mod excuses;
 mod links;
 mod repairs;
 
-pub(super) use excuses::needs_snapshot;
+pub(super) use excuses::{life as life_at, needs_snapshot};
 
 use super::finding::{Finding, Violation};
 use super::liveness::seconds;
@@ -93,7 +93,7 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
         .into_iter()
         .any(|at| {
             let links = links::BrokenLinks::at(recording, at);
-            let runs = |other: usize| excuses::life(recording, other, at) <= Life::Slowed(100);
+            let runs = |other: usize| life_at(recording, other, at) <= Life::Slowed(100);
             let reached = request
                 .members
                 .iter()
@@ -117,7 +117,7 @@ fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) 
         let changes = recording.lives.iter().filter(|it| it.node == node);
         let mut during =
             changes.filter(|it| (from..=request.completed + RECORDING_DELAY).contains(&it.at));
-        excuses::life(recording, node, from) == life || during.any(|it| it.life == life)
+        life_at(recording, node, from) == life || during.any(|it| it.life == life)
     };
     // Connections to a killed member are reset immediately, so the client has time to retry on another member. That
     // retry must succeed.

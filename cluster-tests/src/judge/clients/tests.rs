@@ -370,6 +370,26 @@ fn link_that_refuses_new_connections_breaks_when_an_end_restarts() {
 }
 
 #[test]
+fn link_that_refuses_new_connections_is_broken_only_just_after_a_cut() {
+    let all = |how| {
+        [(1, 2), (1, 3), (2, 3)]
+            .map(|(a, b)| (a, b, LinkState::cut(how)))
+            .to_vec()
+    };
+    for (healed, must_serve) in [(8_900_000, true), (9_400_000, false)] {
+        let mut recording = under("expired-cert-all", Fault::Swizzle, &[]);
+        for (at, ways) in [
+            (SECOND, all(Cut::Drop)),
+            (healed, Vec::new()),
+            (10 * SECOND, all(Cut::NewRefused)),
+        ] {
+            recording.links.push(LinkChange { at, ways });
+        }
+        assert_eq!(rejects(&recording, Kind::Put, 3, 40), must_serve);
+    }
+}
+
+#[test]
 fn check_applies_to_every_fault_that_has_recorded_requests() {
     let recording = under(crate::schedule::nemesis::COMBINED, Fault::Swizzle, &[]);
     assert!(rejects(&recording, Kind::Lease, 2, 20));

@@ -7,7 +7,7 @@ use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
 use crate::history::timeline::Life;
 use crate::judge::case::Case;
-use crate::judge::clients::RETRANSMISSION_MAX;
+use crate::judge::clients::{RETRANSMISSION_MAX, life_at};
 use crate::judge::finding::{Finding, Violation};
 use crate::workload::probe::PROBE;
 
@@ -41,16 +41,23 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         .checked_sub(NOTICE)
         .filter(|it| *it > put.invoked)?;
     // The connection to a member that was paused or lost power can stay silent, and then the put never arrives.
+    let was_off = life_at(
+        recording,
+        node,
+        put.invoked.saturating_sub(RETRANSMISSION_MAX),
+    ) == Life::PowerCut;
     let mut lives = recording.lives.iter();
-    if lives.any(|it| {
-        let silent = match it.life {
-            Life::PowerCut => RETRANSMISSION_MAX,
-            _ => NOTICE,
-        };
-        it.node == node
-            && (put.invoked.saturating_sub(silent)..=put.completed + RECORDING_DELAY)
-                .contains(&it.at)
-    }) {
+    if was_off
+        || lives.any(|it| {
+            let silent = match it.life {
+                Life::PowerCut => RETRANSMISSION_MAX,
+                _ => NOTICE,
+            };
+            it.node == node
+                && (put.invoked.saturating_sub(silent)..=put.completed + RECORDING_DELAY)
+                    .contains(&it.at)
+        })
+    {
         return None;
     }
     let fact = match revision_of(case, put) {
