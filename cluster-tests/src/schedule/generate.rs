@@ -1,9 +1,11 @@
 //! Generates schedules from a seed.
 
-use super::fault::{DiskFault, Fault, Shape, Who};
+use super::fault::{Corruption, DiskFault, Fault, Shape, Store, Who};
 use super::half_broken::{repeated, with_kill};
 use super::marks::traps;
-use super::nemesis::{AT_MARKS, COMBINED, DAMAGE, Nemesis, REPAIRS, StepPattern, find};
+use super::nemesis::{
+    AT_MARKS, COMBINED, DAMAGE, EVERY_STATE, Nemesis, REPAIRS, StepPattern, find,
+};
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;
@@ -215,6 +217,11 @@ impl<'a> ScheduleSpec<'a> {
         };
         let own = step(name, at_ms, for_ms, (nemesis.make)(random));
         let mut steps = self.with_other_faults(own, random);
+        // Otherwise some member's own snapshot nearly always survives, and the archive is never the last copy.
+        if name == EVERY_STATE && random.random_ratio(2, 3) {
+            let (who, what, how) = (Who::All, Store::Snapshot, Corruption::Flip);
+            steps.push(step(name, at_ms, for_ms, Fault::Damage { who, what, how }));
+        }
         if REPAIRS.contains(&name) {
             interrupt_repair(at_ms + for_ms, &mut steps, random)?;
         }

@@ -363,7 +363,11 @@ mod tests {
             let (schedule, settings) = drawn(seed);
             assert!(!schedule.steps.is_empty() && schedule.last_act.is_some());
             assert!(settings.setup.election_ms >= 5 * settings.setup.heartbeat_ms);
-            assert!(schedule.faults().filter_map(|it| it.damages()).count() <= 1);
+            let damages = schedule
+                .steps
+                .iter()
+                .filter(|it| it.fault.damages().is_some());
+            assert!(BTreeSet::from_iter(damages.map(|it| (it.at_ms, &it.nemesis))).len() <= 1);
             let saved = serde_json::to_string(&settings).unwrap();
             assert_eq!(settings, serde_json::from_str(&saved).unwrap());
             sizes.insert(schedule.nodes);

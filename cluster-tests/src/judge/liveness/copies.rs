@@ -38,7 +38,7 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .unwrap_or(0);
     let (damaged, intact): (Vec<&Sample>, Vec<&Sample>) = (1..=nodes)
         .filter_map(last)
-        .partition(|it| damage.struck.contains(&it.node) && it.repairs == 0);
+        .partition(|it| damage.struck.contains(&it.node) && !is_repaired(it));
     let newest_intact = intact.iter().map(|it| it.last_log.max(it.applied)).max();
     let repaired = damage.struck.len() - damaged.len();
     // Members that have come and gone are in the samples too, so this counts only those that were struck.
@@ -74,13 +74,18 @@ pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
         let mut own = recording.samples.iter().filter(|it| it.node == *node);
         let repair = own
             .clone()
-            .find(|it| it.repairs > 0)
+            .find(|it| is_repaired(it))
             .map_or(u64::MAX, |it| it.at);
         let is_purged = own.any(|it| it.at < repair && it.purged > 0);
         repaired.push(if is_purged { repair } else { damage.began });
     }
     repaired.sort_unstable();
     Some(damage.began..*repaired.get(repaired.len() / 2)?).filter(|it| !it.is_empty())
+}
+
+/// A member that has only rebuilt its snapshot counts that as a repair too.
+fn is_repaired(sample: &Sample) -> bool {
+    sample.repairs > 0 && !sample.knows_damage
 }
 
 #[cfg(test)]
@@ -158,6 +163,13 @@ mod tests {
         assert!(proves([50, 50, 50], 0));
         assert!(!proves([50, 50, 0], 0));
         assert!(!proves([50, 50, 50], 1));
+    }
+
+    #[test]
+    fn member_that_still_reports_damage_after_a_repair_is_no_copy() {
+        let mut recording = damaged(Who::All, vec![1, 2, 3], [50, 50, 50], 1);
+        recording.samples[1].knows_damage = true;
+        assert!(lost_copies(&recording).is_some());
     }
 
     #[test]
