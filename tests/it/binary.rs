@@ -186,8 +186,9 @@ fn member_survives_the_signals_that_etcd_ignores_even_during_startup() {
 fn rocksdb_threads_run_at_niceness_10() {
     let server = Server::started(&[]);
     let tasks = std::fs::read_dir(format!("/proc/{}/task", server.child.id())).unwrap();
+    // A thread that only helps with the start can end after it was listed.
     let tasks =
-        tasks.map(|task| std::fs::read_to_string(task.unwrap().path().join("stat")).unwrap());
+        tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("stat")).ok());
     let niceness: Vec<i32> = tasks
         .filter(|stat| stat.contains("(rocksdb:"))
         .map(|stat| {
