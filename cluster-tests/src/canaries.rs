@@ -212,7 +212,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     .first_seed(3),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
-        quick: (5, 5),
+        quick: (7, 5),
         ..hunt(
             "rights-at-door-only",
             &[Workload::Users],
@@ -231,7 +231,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     // A leader that is partitioned still appends to its log for a moment.
-    archive_hunt("archive-uncommitted", &["isolate-leader"]).first_seed(4),
+    archive_hunt("archive-uncommitted", &["isolate-leader"]).first_seed(7),
     archive_hunt("archive-skips-at-takeover", &["kill-leader"]).first_seed(5),
     // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
@@ -247,7 +247,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(20),
+    .first_seed(24),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
