@@ -8,9 +8,10 @@
 use parking_lot::Mutex;
 use std::future::Future;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Once this many bytes are buffered, they are sent without waiting for the poll to end. This is four HTTP/2 frames of
@@ -33,9 +34,39 @@ struct Held<S> {
     bytes: Vec<u8>,
     /// How many of the bytes have been sent.
     sent: usize,
-    /// How many bytes one poll can read and write.
+    /// How many bytes can be read in one poll, and written between two pauses.
     allowed: (usize, usize),
     left: (usize, usize),
+    pause: Option<Arc<Pause>>,
+}
+
+/// Lasts until the runtime has looked at its sockets and timers. A task that merely wakes itself can run 61 times before
+/// that, and send megabytes while a request or a heartbeat waits unnoticed.
+#[derive(Debug)]
+struct Pause {
+    /// The task that produces a response wakes the connection too, which must not end the pause.
+    is_over: AtomicBool,
+    task: Waker,
+}
+
+impl Pause {
+    fn begin(task: &Waker) -> Arc<Self> {
+        let pause = Arc::new(Self {
+            is_over: AtomicBool::new(false),
+            task: task.clone(),
+        });
+        let waker = Waker::from(Arc::clone(&pause));
+        // The first poll hands the waker to the runtime.
+        let _pending = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&waker));
+        pause
+    }
+}
+
+impl Wake for Pause {
+    fn wake(self: Arc<Self>) {
+        self.is_over.store(true, Ordering::Release);
+        self.task.wake_by_ref();
+    }
 }
 
 /// Makes the task continue after the others on its thread.
@@ -52,6 +83,7 @@ pub fn buffered<S>(stream: S) -> (BufferedStream<S>, WriteBuffer<S>) {
         sent: 0,
         allowed: (usize::MAX, usize::MAX),
         left: (usize::MAX, usize::MAX),
+        pause: None,
     }));
     (BufferedStream(Arc::clone(&held)), WriteBuffer(held))
 }
@@ -77,7 +109,15 @@ impl<S: AsyncWrite + Unpin> Held<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         if self.left.1 == 0 {
-            return give_way(context);
+            let pause = self
+                .pause
+                .take()
+                .unwrap_or_else(|| Pause::begin(context.waker()));
+            if !pause.is_over.load(Ordering::Acquire) {
+                self.pause = Some(pause);
+                return Poll::Pending;
+            }
+            self.left.1 = self.allowed.1;
         }
         let length = slices.iter().map(|slice| slice.len()).sum();
         if self.bytes.len() + length > HELD_BYTES_MAX {
@@ -98,9 +138,11 @@ impl<S: AsyncWrite + Unpin> Held<S> {
 
 impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
     /// Ends each turn after about this many bytes. tokio interrupts a task only after 128 reads or writes, by which time it
-    /// can have started thousands of calls.
+    /// can have started thousands of calls. Written bytes add up over turns, because a memory limit keeps each turn short.
     pub fn limit_turns(&self, read_bytes: usize, written_bytes: usize) {
-        self.0.lock().allowed = (read_bytes, written_bytes);
+        let mut held = self.0.lock();
+        held.allowed = (read_bytes, written_bytes);
+        held.left.1 = written_bytes;
     }
 
     /// Polls the connection, then sends what it wrote. Call this instead of polling the connection directly.
@@ -113,7 +155,7 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         // If this is pending, the task is woken when the stream is writable. The connection sees any error when it next
         // reads.
         let mut held = self.0.lock();
-        held.left = held.allowed;
+        held.left.0 = held.allowed.0;
         let _sent = held.poll_send(context);
         // Only now, because a large message would otherwise grow the buffer again for each of its parts.
         if held.bytes.is_empty() {
@@ -188,9 +230,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
 mod tests {
     use super::*;
     use std::future::poll_fn;
-    use std::pin::pin;
-    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
-    use std::task::{Wake, Waker};
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// A mock stream that records each write separately, and accepts a limited number of bytes.
@@ -317,7 +357,7 @@ mod tests {
         let (steps, woken) = (AtomicUsize::new(0), Arc::new(Woken::default()));
         let waker = Waker::from(Arc::clone(&woken));
         let mut context = Context::from_waker(&waker);
-        // New limits take effect when a turn ends.
+        // A new read limit takes effect when a turn ends.
         assert!(buffer.turn(pin!(async {}), &mut context).is_ready());
         let mut connection = pin!(async {
             for _ in 0..20 {
@@ -342,15 +382,34 @@ mod tests {
         assert_eq!(steps_per_turn(&buffer, read), [3; 3]);
     }
 
-    #[test]
-    fn turn_ends_at_the_write_limit_for_buffered_and_large_writes() {
-        for length in [10, HELD_BYTES_MAX + 1] {
+    #[tokio::test]
+    async fn request_on_another_socket_is_noticed_during_a_long_response() {
+        for (length, has_short_turns) in [(10, false), (HELD_BYTES_MAX + 1, false), (10, true)] {
             let (mut stream, buffer) = wire(usize::MAX);
             buffer.limit_turns(1, length + 1);
-            let frame = vec![7; length];
-            let write = async || stream.write_all(&frame).await.unwrap();
-            assert_eq!(steps_per_turn(&buffer, write), [2; 3]);
-            assert_eq!(writes(&buffer).concat().len(), 6 * length);
+            let (buffer, held) = (WriteBuffer(Arc::clone(&buffer.0)), buffer);
+            let (mut client, server) = tokio::net::UnixStream::pair().unwrap();
+            let noticed = tokio::spawn(async move {
+                server.readable().await.unwrap();
+                writes(&held).concat().len() / length
+            });
+            let sent = tokio::spawn(async move {
+                client.write_all(b"request").await.unwrap();
+                let mut connection = pin!(async {
+                    for _ in 0..40 {
+                        stream.write_all(&vec![7; length]).await.unwrap();
+                        let mut ends_turn = has_short_turns;
+                        poll_fn(|context| match std::mem::take(&mut ends_turn) {
+                            true => give_way(context),
+                            false => Poll::Ready(()),
+                        })
+                        .await;
+                    }
+                });
+                poll_fn(|context| buffer.turn(connection.as_mut(), context)).await;
+                writes(&buffer).concat().len() / length
+            });
+            assert_eq!((noticed.await.unwrap(), sent.await.unwrap()), (2, 40));
         }
     }
 }
