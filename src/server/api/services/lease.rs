@@ -5,6 +5,7 @@ use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::stream::{Messages, Replies};
 use crate::api::messages::{audited, header, status, validate};
 use crate::api::services::kv;
+use futures_util::FutureExt;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use quorate_node::NodeError;
 use quorate_proto::etcdserverpb::{
@@ -127,12 +128,12 @@ pub(in crate::api) async fn keep_alive(
     let mut asked = FuturesOrdered::new();
     let mut waiting = Waiting::default();
     let mut is_open = true;
+    let begin = |id, times: u32| renew(call.clone(), id).map(move |answer| (answer, times));
     loop {
         while asked.len() < KEEP_ALIVES_MAX
             && let Some((id, times)) = waiting.next()
         {
-            let renewal = renew(call.clone(), id);
-            asked.push_back(async move { (renewal.await, times) });
+            asked.push_back(begin(id, times));
         }
         tokio::select! {
             Some((answer, times)) = asked.next() => {
@@ -144,6 +145,8 @@ pub(in crate::api) async fn keep_alive(
                 }
             }
             message = messages.next::<LeaseKeepAliveRequest>(), if is_open && !waiting.is_full() => match message? {
+                // With room for more, none is waiting.
+                Some(request) if asked.len() < KEEP_ALIVES_MAX => asked.push_back(begin(request.id, 1)),
                 Some(request) => waiting.push(request.id),
                 None => is_open = false,
             },
@@ -182,14 +185,16 @@ impl Waiting {
 
 async fn renew(mut call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
     let (since, request) = (Instant::now(), LeaseKeepAliveRequest { id });
+    let mut deadline = Deadline::new(since, None, call.limits().request_timeout);
     loop {
-        let deadline = call.next_deadline();
         let renewed = match renew_here(&mut call, id, deadline).await {
             Err(failure) => Box::pin(call.relay_message(failure, &request, deadline)).await,
             renewed => renewed,
         };
         match renewed {
-            Err(failure) if call.hold_stream(&failure, since).await => {}
+            Err(failure) if call.hold_stream(&failure, since).await => {
+                deadline = call.next_deadline();
+            }
             renewed => return renewed,
         }
     }
