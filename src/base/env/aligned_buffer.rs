@@ -30,6 +30,16 @@ impl AlignedBuffer {
         }
     }
 
+    pub fn zeros(bytes: usize) -> Self {
+        let mut space = vec![0; bytes + BLOCK];
+        let start = space.as_ptr().align_offset(BLOCK).min(BLOCK);
+        space.truncate(start + bytes);
+        Self {
+            bytes: space,
+            start,
+        }
+    }
+
     /// Joins `parts`, and fills the rest of the last block with zeros.
     pub(super) fn padded(parts: &[&[u8]]) -> Self {
         let length = parts

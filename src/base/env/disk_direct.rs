@@ -87,10 +87,14 @@ impl DirectFile {
             by.read_exact_at(&mut staged.tail, start)?;
         }
         let Staged { end, tail } = &mut *staged;
-        let blocks = AlignedBuffer::padded(&[tail, bytes]);
+        let is_aligned = before == 0
+            && bytes.len().is_multiple_of(BLOCK)
+            && bytes.as_ptr().align_offset(BLOCK) == 0;
+        let copy = (!is_aligned).then(|| AlignedBuffer::padded(&[tail, bytes]));
+        let blocks = copy.as_deref().unwrap_or(bytes);
         // Invalidate the cached last block until the write has succeeded.
         *end = 0;
-        self.file.write_all_at(&blocks, start)?;
+        self.file.write_all_at(blocks, start)?;
         *end = offset + bytes.len() as u64;
         let whole = (before + bytes.len()) / BLOCK * BLOCK;
         tail.clear();

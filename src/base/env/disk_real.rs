@@ -303,6 +303,21 @@ mod tests {
         assert_eq!(RealDisk.bytes_freed_with(&other).unwrap(), 300);
     }
 
+    #[test]
+    fn durable_write_of_aligned_memory_keeps_its_neighbors() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk.create(&dir.path().join("file")).unwrap();
+        let (zeros, mut expected) = (AlignedBuffer::zeros(BLOCK), Vec::new());
+        let ones = [1; BLOCK - 7];
+        for bytes in [&*zeros, &ones, &zeros, &[2; 7], &zeros, &zeros[..9], &ones] {
+            file.write_durably_at(bytes, expected.len() as u64).unwrap();
+            expected.extend_from_slice(bytes);
+        }
+        let mut found = vec![9; expected.len()];
+        file.read_exact_at(&mut found, 0).unwrap();
+        assert!(found == expected && *zeros == [0; BLOCK]);
+    }
+
     /// Consecutive writes of many sizes, then a few at other offsets.
     #[test]
     fn durable_writes_can_be_read_back() {

@@ -116,6 +116,15 @@ impl Batch {
         }
     }
 
+    /// Expects this member's commands to take `bytes`, which saves copying them as the batch grows.
+    pub(super) fn with_capacity(now: Instant, bytes: usize) -> Self {
+        Self {
+            // The last command can exceed the limit.
+            builder: BatchBuilder::with_capacity(bytes.min(BYTES_MAX + BYTES_MAX / 4)),
+            ..Self::new(now)
+        }
+    }
+
     pub(super) fn has_room(&self, commands: usize, bytes: usize) -> bool {
         self.builder.len() + self.forwarded_size.0 + commands <= COMMANDS_MAX
             && self.builder.bytes() + self.forwarded_size.1 + bytes <= BYTES_MAX

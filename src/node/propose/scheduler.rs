@@ -206,7 +206,10 @@ impl Scheduler {
     /// Returns `None` if no queued write suits `opening`. Drops the writes whose callers have left.
     pub(super) fn next_batch(&mut self, opening: Opening, now: Instant) -> Option<Batch> {
         while self.queues.iter().any(|it| !it.is_empty()) {
-            let mut batch = Batch::new(now);
+            let mut batch = match opening.is_small || opening.busy_limit.is_some() {
+                true => Batch::new(now),
+                false => Batch::with_capacity(now, self.own_bytes()),
+            };
             batch.busy_limit = opening.busy_limit;
             let mut room = self.take_urgent(&mut batch, opening);
             if !opening.is_small {

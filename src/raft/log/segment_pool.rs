@@ -20,7 +20,7 @@ use super::segment::{
 };
 use parking_lot::{Condvar, Mutex, RwLock};
 use quorate_base::disk_space::Purpose;
-use quorate_base::env::{Disk, DiskFile};
+use quorate_base::env::{AlignedBuffer, Disk, DiskFile};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -361,7 +361,8 @@ impl SegmentPool {
             .disk
             .create(&path)
             .map_err(LogError::io("create", &path))?;
-        let zeros = vec![0; usize::try_from(bytes.min(LARGE_PIECE_BYTES)).unwrap_or(0)];
+        let zeros =
+            AlignedBuffer::zeros(usize::try_from(bytes.min(LARGE_PIECE_BYTES)).unwrap_or(0));
         let mut at = 0;
         while at < bytes {
             let piece = next_piece(at)?.min(bytes - at);
