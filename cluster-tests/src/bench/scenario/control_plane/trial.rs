@@ -25,6 +25,9 @@ const FLAGS: [&str; 2] = [
     "--quota-backend-bytes=17179869184",
     "--watch-progress-notify-interval=5s",
 ];
+/// kubeadm sets the first, and the interval of progress notices. Each batch of a compaction blocks etcd's writes, and with
+/// the default of 1,000 revisions it misses the limits at any size.
+const ETCD_FLAGS: [&str; 2] = ["--snapshot-count=10000", "--compaction-batch-limit=100"];
 const IDLE_WATCHES: usize = 50;
 const OBJECTS_PER_FILL: u32 = 64;
 
@@ -71,8 +74,9 @@ pub(super) async fn run(
     figures: &mut Figures,
 ) -> Result<bool> {
     let mut flags = FLAGS.to_vec();
-    // kubeadm sets this, and the interval of progress notices.
-    flags.extend((setup.system == System::Etcd).then_some("--snapshot-count=10000"));
+    if setup.system == System::Etcd {
+        flags.extend(ETCD_FLAGS);
+    }
     let mut servers = setup.start_with_tls(3, &flags).await?;
     let state = fill(&servers, nodes).await?;
     // A follower can be seconds behind after the bulk load.
