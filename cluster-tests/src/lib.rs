@@ -9,7 +9,7 @@
 //! | [`supervisor`] | intercepts a member's file system calls to list, delay, fail or undo them |
 //! | [`member_client`] [`dial`] [`caller`] | a client without hidden retries, its channel and its token |
 //! | [`tls`] [`namespace`] | for a user's own cluster: encrypted channels, and a key prefix that a run stays under |
-//! | [`observe`] [`wait`] | a member's status, and polling with a deadline |
+//! | [`observe`] [`wait`] [`tasks`] | a member's status, polling with a deadline, and the panics of tasks |
 //! | [`feature`] | the parts of the API that a store may lack |
 //! | [`raw`] | calls with raw bytes as the request |
 //! | [`schedule`] | fault schedules as data, and the effect of each fault |
@@ -57,6 +57,7 @@ pub mod sim;
 #[cfg(feature = "product")]
 pub mod stress;
 pub mod supervisor;
+pub mod tasks;
 pub mod tls;
 pub mod trial;
 pub mod wait;

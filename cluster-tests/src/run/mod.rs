@@ -122,7 +122,7 @@ pub async fn run_with(
         0
     };
     let final_states = final_state::look(&target, &plan.lacks, at, &mut errors).await;
-    runner.sampler.stop().await;
+    runner.sampler.stop(&mut errors).await;
     progress.end();
     let duration = recorder.now();
     let about = About {

@@ -4,6 +4,7 @@ use super::target_cluster::TargetCluster;
 use crate::history::recorder::Recorder;
 use crate::history::timeline::Sample;
 use crate::observe::{Observation, POLL_TIMEOUT};
+use crate::tasks::panics;
 use anyhow::Result;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -125,7 +126,8 @@ impl Sampler {
         self.samples.boots.clone()
     }
 
-    pub async fn stop(mut self) {
+    pub async fn stop(mut self, errors: &mut Vec<String>) {
+        errors.extend(panics(&mut self.tasks).map(|it| format!("the sampler failed: {it}")));
         self.tasks.shutdown().await;
     }
 }

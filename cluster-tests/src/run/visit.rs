@@ -86,7 +86,9 @@ pub(super) async fn run(plan: &Plan, endpoints: &Endpoints) -> Result<Recording>
     println!("keys are under {prefix}");
     let mut recording = Box::pin(super::run_on(target, plan, &mut progress)).await?;
     recording.about.namespace = namespace::current();
-    let shortage = guards.try_join_next().and_then(Result::ok);
+    let shortage = guards
+        .try_join_next()
+        .map(|it| it.unwrap_or_else(|error| format!("a guard failed: {error}")));
     recording.about.trouble.extend(shortage);
     if let Err(error) = erase(&clients).await {
         recording

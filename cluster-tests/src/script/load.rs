@@ -64,7 +64,7 @@ impl Load {
     /// Lets every client finish its current write.
     pub async fn stop(&mut self) {
         self.stop.send_replace(true);
-        while self.clients.join_next().await.is_some() {}
+        std::mem::take(&mut self.clients).join_all().await;
     }
 }
 

@@ -84,7 +84,7 @@ pub async fn run(plan: &Plan) -> Result<String> {
     let (last, _) = cluster.client(1, CLUSTER_TIMEOUT)?.get(ALL).await?;
     wait_for_watchers(&recorder, &names, last).await?;
     stop.send_replace(true);
-    while watchers.join_next().await.is_some() {}
+    watchers.join_all().await;
 
     let notes = std::mem::take(&mut *recorder.notes());
     let recording = Recording {

@@ -5,6 +5,7 @@ use super::client::Client;
 use super::watcher::{self, Watch};
 use crate::history::call::{Call, Range, Txn};
 use crate::history::watch::WatchRequest;
+use crate::tasks::reap;
 use rand::Rng;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -24,7 +25,7 @@ pub async fn work(mut client: Client, number: usize) {
     let mut compacted = Instant::now();
     let mut watches: JoinSet<()> = JoinSet::new();
     while client.turn().await {
-        while watches.try_join_next().is_some() {}
+        reap(&mut watches);
         if number == 0 && compacted.elapsed() > COMPACTION_PERIOD && latest > KEPT / 5 {
             compacted = Instant::now();
             let revision = latest - client.random.random_range(KEPT / 2..KEPT).min(latest / 2);
@@ -59,7 +60,7 @@ pub async fn work(mut client: Client, number: usize) {
             _ => {}
         }
     }
-    while watches.join_next().await.is_some() {}
+    watches.join_all().await;
 }
 
 fn from_the_past(client: &mut Client, count: u64, latest: i64) -> Watch {

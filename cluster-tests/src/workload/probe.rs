@@ -10,6 +10,7 @@ use super::wire::perform_in_time;
 use crate::history::call::{Call, Range, Txn};
 use crate::history::operation::{Operation, Outcome};
 use crate::member_client::MemberClient;
+use crate::tasks::reap;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -39,7 +40,7 @@ pub async fn work(mut context: ClientContext, rate: u32) {
         if !context.sleep(next).await {
             break;
         }
-        while probes.try_join_next().is_some() {}
+        reap(&mut probes);
         let members = context.members.all();
         let Some((node, url)) = members.get(count % members.len().max(1)) else {
             continue;
@@ -68,7 +69,7 @@ pub async fn work(mut context: ClientContext, rate: u32) {
             }
         }
     }
-    while probes.join_next().await.is_some() {}
+    probes.join_all().await;
 }
 
 /// Keys are reused, so that the store stays small.

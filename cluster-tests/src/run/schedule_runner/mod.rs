@@ -27,6 +27,7 @@ use crate::schedule::marks::Trap;
 use crate::schedule::nemesis::{AT_MARKS, AT_NEWCOMER};
 use crate::schedule::roles::Roles;
 use crate::schedule::{LastAct, Schedule, Step};
+use crate::tasks::panics;
 use crate::workload::client::ClientContext;
 use crate::workload::{observer, watcher};
 use anyhow::{Context as _, Result};
@@ -211,7 +212,7 @@ impl ScheduleRunner {
                     progress.say("interrupted: healing, stopping, judging what there is");
                 }
             }
-            while self.roll_call.try_join_next().is_some() {}
+            self.reap_roll_call();
             let is_waiting = steps.peek().is_some_and(|(_, step)| self.must_wait(step));
             if !has_set_traps && self.has_recovered() {
                 has_set_traps = true;
@@ -319,6 +320,11 @@ impl ScheduleRunner {
         self.time_unit_ms.is_none_or(|ms| {
             recovery::is_over(&recorder.notes(), &members, recorder.now(), ms * 1000)
         })
+    }
+
+    fn reap_roll_call(&mut self) {
+        let failures = panics(&mut self.roll_call).map(|it| format!("a roll call failed: {it}"));
+        self.errors.extend(failures);
     }
 
     fn call_roll(&mut self, core: &[usize]) {
