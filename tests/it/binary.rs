@@ -183,26 +183,24 @@ fn member_survives_the_signals_that_etcd_ignores_even_during_startup() {
 }
 
 #[test]
-fn rocksdb_threads_run_at_niceness_10() {
+fn flushes_rank_between_requests_and_compactions() {
     let server = Server::started(&[]);
     let tasks = std::fs::read_dir(format!("/proc/{}/task", server.child.id())).unwrap();
     // A thread that only helps with the start can end after it was listed.
     let tasks =
         tasks.filter_map(|task| std::fs::read_to_string(task.unwrap().path().join("stat")).ok());
-    let niceness: Vec<i32> = tasks
+    let mut niceness: Vec<(bool, i32)> = tasks
         .filter(|stat| stat.contains("(rocksdb:"))
         .map(|stat| {
             // In proc(5), niceness is field 19, and the name in parentheses is field 2.
             let behind_name = stat.rsplit(')').next().unwrap();
-            behind_name
-                .split_whitespace()
-                .nth(16)
-                .unwrap()
-                .parse()
-                .unwrap()
+            let nice = behind_name.split_whitespace().nth(16).unwrap();
+            let flushes = stat.contains("(rocksdb:high");
+            (flushes, nice.parse().unwrap())
         })
         .collect();
-    assert_eq!(niceness, [10, 10]);
+    niceness.sort_unstable();
+    assert_eq!(niceness, [(false, 10), (true, 4)]);
 }
 
 #[test]

@@ -22,10 +22,13 @@ pub(crate) const FILE_BYTES: usize = 32 * MIB;
 /// itself, at normal priority.
 const FLUSHES: i32 = 1;
 const COMPACTIONS: i32 = 1;
-/// The nice value of the background threads. At normal priority, they starve the apply thread on small machines (pauses
+/// The nice value of compactions. At normal priority, background threads starve the apply thread on small machines (pauses
 /// of 70-270 ms instead of 13-28 ms). RocksDB's built-in low-priority setting goes too far: it uses the lowest possible
 /// priority, which limits a member to about 1 MB of writes per second when other processes keep the machine busy.
-const NICE: i32 = 10;
+const COMPACTION_NICE: i32 = 10;
+/// Writes and shutdowns wait for flushes, and flushing large values costs as much as applying them. At 10, busy neighbors
+/// stall both for seconds.
+const FLUSH_NICE: i32 = 4;
 
 /// Background threads for a store that isn't serving. More threads would need more memory.
 const FILLING: &str = "max_background_flushes=2;max_background_compactions=1";
@@ -120,8 +123,8 @@ impl EngineOptions {
         let env = Env::new().map_err(Error::engine("create an environment"))?;
         if self.serves {
             let mut env = env.clone();
-            with_low_priority(NICE, move || {
-                env.set_background_threads(COMPACTIONS);
+            with_low_priority(COMPACTION_NICE, || env.set_background_threads(COMPACTIONS));
+            with_low_priority(FLUSH_NICE, || {
                 env.set_high_priority_background_threads(FLUSHES);
             });
         }
