@@ -11,6 +11,7 @@
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
 //! | [`deployment`] | what differs between pods and members that are run by hand |
 //! | [`pacing`] | slows down a flood of requests |
+//! | [`coalesce`] | joins small messages on the client port and the peer port, so that they keep up beside a list |
 //! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
@@ -44,6 +45,7 @@ mod auth;
 mod availability;
 mod background;
 mod barrier;
+mod coalesce;
 mod conflict;
 mod deployment;
 mod disk_budget;
@@ -71,6 +73,7 @@ pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
 pub use auth::{Authenticator, Credentials, check_tokens};
 pub use availability::{Availability, AvailabilityWatch};
 pub use background::{BackgroundTasks, wait_for_room};
+pub use coalesce::Coalesced;
 pub use conflict::conflict_text;
 pub use deployment::Deployment;
 pub use disk_budget::delete_space::SpaceClaim;

@@ -1,8 +1,9 @@
 //! Serves connections on the peer port. When the member stops, it closes them and cancels their calls, whatever the
 //! other end does. So a peer that keeps its connection open cannot keep a stopped member's resources alive.
 
-use futures_util::FutureExt;
+use crate::Coalesced;
 use futures_util::future::Either;
+use futures_util::{FutureExt, TryFutureExt};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use hyper::server::conn::{http1, http2};
@@ -106,17 +107,19 @@ async fn serve_connection(stream: Stream, service: PeerService) {
     let service = service_fn(move |mut request: Request<_>| {
         // Serve non-gRPC requests here too, because curl negotiates HTTP/2 over TLS.
         if request.method() != Method::POST {
-            return Either::Left(ready(Ok(page(&request, &service))));
+            return Either::Left(ready(Ok(page(&request, &service).map(Coalesced::new))));
         }
         // The service uses this to identify the request's connection.
         request.extensions_mut().insert(traffic.clone());
         if let Some(host) = host.filter(|_| request.uri().path().ends_with("/Pulse")) {
             request.extensions_mut().insert(host);
         }
-        Either::Right(match request.headers().contains_key(RELAYED_FOR) {
-            true => Box::pin(service.clone().answer_relayed(request).map(Ok)),
+        let response = match request.headers().contains_key(RELAYED_FOR) {
             false => server.clone().call(request),
-        })
+            true => Box::pin(service.clone().answer_relayed(request).map(Ok)),
+        };
+        // A member's relayed streams and lists share one connection.
+        Either::Right(response.map_ok(|it| it.map(Coalesced::new)))
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder

@@ -22,6 +22,7 @@ use quorate_base::connections::{Connection, Connections};
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
 use quorate_base::memory::{Budget, WAITING_REQUESTS_MAX};
+use quorate_node::Coalesced;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -225,7 +226,7 @@ async fn serve_http2(
             let is_check = is_check(request.uri().path());
             let _check = entrance.connection.begin_request(is_check).await;
             let port = entrance.port(&request).await;
-            Ok(match port.grpc {
+            let response = match port.grpc {
                 Some(service) if http_fallback::is_call(&request) => {
                     let response = service.answer(request).await;
                     if let Some(&Unserved(library)) = response.extensions().get() {
@@ -238,7 +239,8 @@ async fn serve_http2(
                 }
                 // Boxed, like the infrequent gRPC calls, to keep this future small.
                 _ => Box::pin(port.http.answer(request)).await.map(Either::Right),
-            })
+            };
+            Ok(response.map(Coalesced::new))
         })
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
@@ -325,6 +327,8 @@ async fn serve_http1(
 
 #[cfg(test)]
 mod distance_tests;
+#[cfg(test)]
+mod sharing_tests;
 
 #[cfg(test)]
 mod tests {
