@@ -4,7 +4,6 @@ use crate::harness::auth::put;
 use crate::harness::{Cluster, eventually};
 use futures_util::FutureExt;
 use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
-use std::time::Duration;
 
 /// Returns the leader and a follower.
 async fn roles(cluster: &Cluster) -> (usize, usize) {
@@ -38,19 +37,16 @@ async fn follower_answers_from_its_own_log_if_the_leaders_response_is_lost() {
 
 #[tokio::test]
 async fn follower_that_cannot_apply_gets_only_small_replies_from_the_leader() {
-    let cluster = Cluster::started_with_election_timeout(3, Duration::from_secs(2));
+    let cluster = Cluster::started_with_slow_elections(3);
     let (leader, follower) = roles(&cluster).await;
     let value = "v".repeat(100_000);
     cluster.put(follower, "large", &value).await;
+    // With a hung write, the follower soon gives up waiting for entries, and relays new calls. So the large put must come
+    // right after the first entry that it misses.
     cluster.gates[follower].hang();
-    // A member applies committed entries without waiting for its own disk, until too many of them are unwritten.
-    eventually("the follower to stop taking entries", async || {
-        for _ in 0..10 {
-            cluster.put(leader, "filler", "").await;
-        }
-        (cluster.last_log(follower).await + 20 < cluster.last_log(leader).await).then_some(())
-    })
-    .await;
+    cluster.put(follower, "filler", "").await;
+    cluster.cuts.hold_large_requests(leader, follower);
+    cluster.put(leader, "filler", &value).await;
     let mut kv = cluster.kv(follower);
     let mut large = tokio::spawn(async move { kv.put(replacing("large")).await });
     eventually("the leader to apply the put", async || {
@@ -61,6 +57,7 @@ async fn follower_that_cannot_apply_gets_only_small_replies_from_the_leader() {
     assert_eq!(small.into_inner().prev_kv.unwrap().value, "old");
     assert!((&mut large).now_or_never().is_none());
     cluster.gates[follower].release();
+    cluster.cuts.heal();
     let large = large.await.unwrap().unwrap().into_inner();
     assert!(large.prev_kv.unwrap().value == value);
 }

@@ -14,7 +14,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{
-    AsyncRead, AsyncWrite, ReadBuf, ReadHalf, copy_bidirectional, duplex, join, split,
+    AsyncRead, AsyncWrite, Join, ReadBuf, ReadHalf, WriteHalf, copy_bidirectional, duplex, join,
+    split,
 };
 use tokio::sync::watch;
 
@@ -22,6 +23,13 @@ const PIPE_BYTES: usize = 1 << 20;
 
 /// Connections by who opens and who accepts them. `None` stands for any member.
 type Dials = (Option<usize>, Option<usize>);
+
+/// One direction of the connections that the first member has opened to the second.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Flow {
+    LargeRequests(usize, usize),
+    Responses(usize, usize),
+}
 
 /// The current network partitions. All clones share the same state.
 #[derive(Clone, Default)]
@@ -31,8 +39,7 @@ pub struct Cuts {
     severed: Arc<watch::Sender<BTreeSet<usize>>>,
     /// The links whose next new connection fails, as `(from, to)`.
     failing: Arc<Mutex<BTreeSet<(usize, usize)>>>,
-    /// The links on which only the dialing member's bytes arrive, as `(from, to)`.
-    held: Arc<watch::Sender<BTreeSet<(usize, usize)>>>,
+    held: Arc<watch::Sender<BTreeSet<Flow>>>,
 }
 
 impl Cuts {
@@ -62,8 +69,32 @@ impl Cuts {
     /// Holds back what `to` sends on the connections that `from` has opened, without closing them.
     pub fn hold_responses(&self, from: usize, to: usize) {
         self.held.send_modify(|held| {
-            held.insert((from, to));
+            held.insert(Flow::Responses(from, to));
         });
+    }
+
+    /// Stalls each connection that `from` has opened to `to` in its next large request. Heartbeats still arrive.
+    pub fn hold_large_requests(&self, from: usize, to: usize) {
+        self.held.send_modify(|held| {
+            held.insert(Flow::LargeRequests(from, to));
+        });
+    }
+
+    /// Makes reads from `stream` wait while `flow` is held.
+    fn holdable<S: AsyncRead + AsyncWrite>(
+        &self,
+        stream: S,
+        flow: Flow,
+    ) -> Join<Holdable<S>, WriteHalf<S>> {
+        let (inner, writer) = split(stream);
+        let reader = Holdable {
+            inner,
+            flow,
+            held: self.held.subscribe(),
+            release: None,
+            is_in_large_message: false,
+        };
+        join(reader, writer)
     }
 
     pub fn heal(&self) {
@@ -116,15 +147,11 @@ impl Network for CutNetwork {
             if self.cuts.failing.lock().remove(&(self.member, other)) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            let (responses, requests) = split(self.inner.connect(address).await?);
-            let responses = Holdable {
-                inner: responses,
-                link: (self.member, other),
-                held: self.cuts.held.subscribe(),
-                release: None,
-            };
-            let mut far = join(responses, requests);
-            let (near, mut middle) = duplex(PIPE_BYTES);
+            let far = self.inner.connect(address).await?;
+            let (near, middle) = duplex(PIPE_BYTES);
+            let cuts = &self.cuts;
+            let mut far = cuts.holdable(far, Flow::Responses(self.member, other));
+            let mut middle = cuts.holdable(middle, Flow::LargeRequests(self.member, other));
             tokio::spawn(async move {
                 tokio::select! {
                     // Check for a partition first. Otherwise one more request, and even its response, could get through
@@ -152,28 +179,31 @@ impl Network for CutNetwork {
     }
 }
 
-/// What a dialed member sends. See [`Cuts::hold_responses`].
-struct Holdable {
-    inner: ReadHalf<Stream>,
-    link: (usize, usize),
-    held: watch::Receiver<BTreeSet<(usize, usize)>>,
+struct Holdable<S> {
+    inner: ReadHalf<S>,
+    flow: Flow,
+    is_in_large_message: bool,
+    held: watch::Receiver<BTreeSet<Flow>>,
     release: Option<BoxFuture<'static, ()>>,
 }
 
-impl AsyncRead for Holdable {
+impl<S: AsyncRead> AsyncRead for Holdable<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.held.borrow().contains(&self.link) {
-            let (mut held, link) = (self.held.clone(), self.link);
-            let release = async move { drop(held.wait_for(|it| !it.contains(&link)).await) };
+        let is_affected = self.is_in_large_message || matches!(self.flow, Flow::Responses(..));
+        if is_affected && self.held.borrow().contains(&self.flow) {
+            let (mut held, flow) = (self.held.clone(), self.flow);
+            let release = async move { drop(held.wait_for(|it| !it.contains(&flow)).await) };
             let release = self.release.get_or_insert_with(|| Box::pin(release));
             ready!(release.as_mut().poll(context));
         }
         self.release = None;
-        Pin::new(&mut self.inner).poll_read(context, buffer)
+        let read = Pin::new(&mut self.inner).poll_read(context, buffer);
+        self.is_in_large_message = buffer.remaining() == 0;
+        read
     }
 }
 
