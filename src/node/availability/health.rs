@@ -58,6 +58,11 @@ pub(super) struct ElectionTimes {
 pub(super) struct Health {
     verdict: Verdict,
     symptoms: Symptoms,
+    /// Whether the member has given up waiting for a leader that it can call. Only such a leader ends that. The time limit
+    /// grows with every slow write or round trip, and checking it again would take a working detour away.
+    is_lost: bool,
+    /// Whether it has found a detour since then.
+    has_found_detour: bool,
     /// Whether the leader's entries don't arrive. The verdict may name another fault instead.
     is_starved: bool,
     /// `None` until a probe succeeds in the current state.
@@ -73,6 +78,8 @@ impl Health {
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
         match self.symptoms.leaderless {
             _ if self.is_starved => Duration::MAX,
+            // The detour's report was recent enough, and stays so if the timeout grows.
+            _ if self.is_lost && self.has_found_detour => Duration::MAX,
             Duration::ZERO if self.seeks_detour() => Duration::MAX,
             leaderless => leaderless.saturating_sub(election_timeout * ELECTIONS_MAX),
         }
@@ -100,7 +107,10 @@ impl Health {
         if seen.disk.is_low || is_on_standby {
             self.symptoms.starved = Duration::ZERO;
         }
-        let is_lost = self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
+        let is_lost = (self.is_lost && !leader.takes_calls())
+            || self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
+        self.has_found_detour &= self.is_lost;
+        self.is_lost = is_lost;
         if is_lost && leader == Leader::Unknown {
             (self.symptoms.lag, self.symptoms.starved) = Default::default();
         }
@@ -134,6 +144,7 @@ impl Health {
         let needs_detour = is_blocked && !matches!(next, Serving | Relaying);
         self.verdict.detour = seen.detour.filter(|_| needs_detour);
         self.verdict.has_detoured |= self.verdict.detour.is_some();
+        self.has_found_detour |= self.verdict.detour.is_some();
     }
 
     /// A linearizable read has succeeded. It must have begun in the current state, or it could end a newer outage.
@@ -169,7 +180,7 @@ impl Health {
             Relaying => self.verdict.has_lagged = !seen.disk.is_on_standby,
             Serving => {
                 (self.verdict.stuck, self.verdict.fault, self.symptoms) = Default::default();
-                (self.verdict.has_detoured, self.is_starved) = (false, false);
+                (self.verdict.has_detoured, self.is_lost, self.is_starved) = Default::default();
             }
             Starting | Stranded | CutOff => {}
         }
@@ -190,8 +201,13 @@ impl Health {
         let loses_calls = seen.leader == Leader::Connected && !seen.can_relay;
         let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
             && (self.symptoms.starved <= LAG_MAX || (seen.detour.is_none() && !loses_calls));
+        // A longer timeout delays this verdict, but doesn't take it back.
+        let timeout = match self.is_starved {
+            true => seen.election.configured,
+            false => seen.election.timeout,
+        };
         self.symptoms.lag.waited > STARVED_LAG_MAX.max(silence_max(seen))
-            && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
+            && self.symptoms.starved > (LAG_MAX / 2).max(timeout)
             && !keeps_relaying
     }
 
@@ -241,6 +257,7 @@ mod tests {
     fn observe(conditions: &str) -> Observation {
         let has = |word| conditions.split('+').any(|it| it == word);
         let election = TICK * if has("long-timeout") { 10 } else { 3 };
+        let timeout = election * if has("slow-links") { 10 } else { 1 };
         Observation {
             leader: match () {
                 () if has("alone") || has("left-out") => Leader::Unknown,
@@ -273,8 +290,8 @@ mod tests {
             },
             election: ElectionTimes {
                 configured: election,
-                timeout: election,
-                duration: election,
+                timeout,
+                duration: timeout * if has("slow-majority") { 10 } else { 1 },
             },
         }
     }
@@ -389,6 +406,31 @@ mod tests {
     }
 
     #[test]
+    fn slow_links_and_disks_do_not_end_a_detour() {
+        for (fault, ticks) in [("left-out", 7), ("one-way", 7), ("starves", 17)] {
+            for delay in ["slow-links", "slow-majority"] {
+                let mut health = Health::default();
+                health.probed(TICK, &observe("well"));
+                let seen = observe(&format!("{fault}+bridged"));
+                (0..ticks).for_each(|_| health.step(TICK, &seen));
+                let slow = observe(&format!("{fault}+bridged+{delay}"));
+                health.step(TICK, &slow);
+                assert_eq!(health.verdict().detour, Some(2), "{fault} {delay}");
+                // One failed test of the detour must not start the wait again.
+                health.step(TICK, &observe(&format!("{fault}+{delay}")));
+                assert!(health.report_age_max(slow.election.timeout) > TICK);
+            }
+        }
+    }
+
+    #[test]
+    fn each_loss_of_the_leader_gets_the_whole_wait() {
+        assert_eq!(after("probe alone*6 probe alone*5").state, Serving);
+        assert_eq!(after("alone*6 well alone*5").state, Starting);
+        assert_eq!(after("probe alone+slow-links*59").state, Serving);
+    }
+
+    #[test]
     fn starved_member_keeps_its_detour_when_its_own_connections_fail_too() {
         let mut health = Health::default();
         for conditions in ["starves", "starves+one-way"] {
@@ -403,6 +445,7 @@ mod tests {
             ("alone*99", None, None),
             ("left-out*99", None, Some(NoQuorum)),
             ("one-way*99", Some(Disconnected), None),
+            ("one-way+bridged*99 well", None, None),
             ("one-way one-way+commits*9", Some(Disconnected), None),
             ("one-way one-way+commits*9 alone", None, Some(NoQuorum)),
             ("one-way one-way+commits*9 well alone*9", None, None),
