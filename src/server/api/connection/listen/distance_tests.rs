@@ -76,8 +76,20 @@ async fn connect(memory: &Arc<Memory>, sent: Arc<AtomicUsize>) -> SendRequest<By
     let (near, far) = (split(near), split(far));
     delay(near.0, far.1, sent);
     delay(far.0, near.1, Arc::default());
-    let http = Arc::new(Handler(memory.clone()));
-    let gate = Gate::open(Port { grpc: None, http }).with_budget(memory.budget());
+    let client = serve(Handler(memory.clone()), memory.budget(), client, server).await;
+    sleep(2 * ROUND_TRIP).await;
+    client
+}
+
+/// Serves one end of a link, and returns a client with large windows on the other.
+pub(super) async fn serve(
+    handler: impl HttpFallback + 'static,
+    budget: Budget,
+    client: DuplexStream,
+    server: DuplexStream,
+) -> SendRequest<Bytes> {
+    let http = Arc::new(handler);
+    let gate = Gate::open(Port { grpc: None, http }).with_budget(budget);
     tokio::spawn(async move {
         let (_keep, stop) = watch::channel(false);
         let server = Stream::new(server, "test".to_owned());
@@ -88,7 +100,6 @@ async fn connect(memory: &Arc<Memory>, sent: Arc<AtomicUsize>) -> SendRequest<By
     builder.initial_connection_window_size(1 << 30);
     let (client, connection) = builder.handshake::<_, Bytes>(client).await.unwrap();
     tokio::spawn(connection);
-    sleep(2 * ROUND_TRIP).await;
     client
 }
 

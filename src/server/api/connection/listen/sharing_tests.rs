@@ -1,8 +1,6 @@
 //! Streams that share a slow connection, with a paused clock.
 
-use super::tests::admitted;
-use super::{TIMEOUTS, serve_connection};
-use crate::api::connection::gate::{Gate, Port};
+use super::distance_tests::serve;
 use crate::api::connection::http_fallback::{HttpBody, HttpFallback};
 use crate::api::connection::window::RequestBody;
 use bytes::Bytes;
@@ -12,13 +10,10 @@ use h2::client::SendRequest;
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::StreamBody;
-use quorate_base::env::Stream;
 use quorate_base::env::network::BoxFuture;
 use quorate_base::memory::Budget;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, duplex, split};
-use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const TICK: Duration = Duration::from_millis(1);
@@ -57,19 +52,7 @@ async fn connect(budget: Budget) -> SendRequest<Bytes> {
             sleep(TICK).await;
         }
     });
-    let http = Arc::new(Handler);
-    let gate = Gate::open(Port { grpc: None, http }).with_budget(budget);
-    tokio::spawn(async move {
-        let (_keep, stop) = watch::channel(false);
-        let server = Stream::new(server, "test".to_owned());
-        Box::pin(serve_connection(server, admitted(), gate, stop, TIMEOUTS)).await;
-    });
-    let mut builder = h2::client::Builder::new();
-    builder.initial_window_size(1 << 30);
-    builder.initial_connection_window_size(1 << 30);
-    let (client, connection) = builder.handshake::<_, Bytes>(client).await.unwrap();
-    tokio::spawn(connection);
-    client
+    serve(Handler, budget, client, server).await
 }
 
 async fn get(client: &SendRequest<Bytes>, path: &str) -> RecvStream {
