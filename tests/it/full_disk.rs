@@ -45,13 +45,15 @@ impl SmallDisk {
         disk
     }
 
+    fn free(&self) -> u64 {
+        let space = rustix::fs::statvfs(&self.path).unwrap();
+        space.f_bavail * space.f_frsize
+    }
+
     /// Takes all but `free` bytes, until the file is closed.
     fn leave(&self, free: u64) -> std::fs::File {
-        let space = rustix::fs::statvfs(&self.path).unwrap();
         let file = tempfile::tempfile_in(&self.path).unwrap();
-        let bytes = (space.f_bavail * space.f_frsize)
-            .saturating_sub(free)
-            .max(1);
+        let bytes = self.free().saturating_sub(free).max(1);
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
         file
     }
@@ -178,6 +180,25 @@ async fn defragment(server: &Server) {
         (snapshots.read_dir().ok()?.count() <= 1).then_some(())
     })
     .await;
+}
+
+/// A member with the compacted values of [`load_small`], `free` bytes of room, and nothing left that it could free.
+async fn full_of_compacted_values(
+    count: usize,
+    free: u64,
+) -> (SmallDisk, Server, Vec<std::fs::File>) {
+    // One snapshot falls due during the load. Otherwise the shrinking disk starts it, and the log goes at any moment.
+    let flag = format!("--snapshot-count={}", 20 * count);
+    let (disk, server) = SmallDisk::with_flags("2000m", &[&flag]);
+    load_small(&server, count).await;
+    delete_and_compact(&server, "k/0/");
+    defragment(&server).await;
+    let mut taken = fill_until_alarm(&disk, &server, free).await;
+    // Filling takes seconds, and misses what is freed meanwhile.
+    while disk.free() > free {
+        taken.push(disk.leave(free));
+    }
+    (disk, server, taken)
 }
 
 async fn recovers_after_deleting(server: &Server) {
@@ -319,21 +340,19 @@ async fn lease_on_large_compacted_values_ends_without_room_for_a_copy() {
 #[tokio::test]
 #[ignore = "needs user namespaces"]
 async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
-    let (disk, server) = SmallDisk::with_member("2000m");
-    load_small(&server, 20).await;
-    delete_and_compact(&server, "k/0/");
-    defragment(&server).await;
-    let _taken = fill_until_alarm(&disk, &server, 60 << 20).await;
+    let (disk, server, _taken) = full_of_compacted_values(20, 60 << 20).await;
     let everything = DeleteRangeRequest {
         key: "k".into(),
         range_end: "l".into(),
         ..DeleteRangeRequest::default()
     };
-    let refused = connect(&server)
-        .await
-        .delete_range(everything)
-        .await
-        .unwrap_err();
+    let free = disk.free();
+    let Err(refused) = connect(&server).await.delete_range(everything).await else {
+        panic!(
+            "accepted with {free} bytes free before, and {} after",
+            disk.free()
+        );
+    };
     assert!(
         refused.message().contains("compact after each"),
         "{refused}"
@@ -348,11 +367,7 @@ async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
 #[tokio::test]
 #[ignore = "needs user namespaces"]
 async fn concurrent_small_deletes_stop_before_the_disk_is_full() {
-    let (disk, server) = SmallDisk::with_member("2000m");
-    load_small(&server, 10).await;
-    delete_and_compact(&server, "k/0/");
-    defragment(&server).await;
-    let taken = fill_until_alarm(&disk, &server, 40 << 20).await;
+    let (_disk, server, taken) = full_of_compacted_values(10, 40 << 20).await;
     let kv = connect(&server).await;
     let deletes = (10..120).map(async |number| {
         let request = DeleteRangeRequest {
