@@ -20,6 +20,8 @@ const RECORDING_DELAY: u64 = 25_000;
 /// A member ends a hold 100 ms before the client's deadline of 5 s. A later rejection comes from a peer that the put was relayed
 /// to, and leaves no time for another attempt.
 const HOLD_MAX: u64 = 4_940_000;
+/// A member's own proposals have arrived this long after it was cut off, unless TCP holds them back.
+const IN_FLIGHT_MAX: u64 = 500_000;
 /// Below this feature level, a member can't tell from the log whether a write was applied or lost.
 const STAMPS: u32 = 11;
 
@@ -107,6 +109,7 @@ fn may_be_lost(recording: &Recording, put: &Request) -> bool {
 }
 
 /// A relayed call has no stamp, so only its response tells its outcome. After a cut, TCP can hold that back for seconds.
+/// On a detour, it comes from the leader through a peer, so either hop can lose it.
 fn has_lost_relayed_response(
     recording: &Recording,
     node: usize,
@@ -120,18 +123,33 @@ fn has_lost_relayed_response(
     ];
     let first = recording.links.partition_point(|it| it.at <= put.invoked);
     let changes = recording.links.iter().skip(first.saturating_sub(1));
-    let mut ways = (changes.take_while(|it| it.at < put.completed)).flat_map(|it| &it.ways);
-    (around.into_iter().flatten().any(|it| it.relays)
-        || took_detour(recording, node, put.invoked, revision))
-        && ways.any(|(_, to, way)| *to == node && way.cut.is_some())
+    let mut changes = changes.take_while(|it| it.at < put.completed);
+    let applied = recording.samples.iter().find(|it| it.revision >= revision);
+    // After that, the response has left the peer.
+    let during = put.invoked..applied.map_or(put.completed, |it| it.at + NOTICE);
+    let has_led = |peer: usize| {
+        let mut samples = recording.samples.iter();
+        samples.any(|it| it.node == peer && it.role == "leader" && during.contains(&it.at))
+    };
+    let is_detour = took_detour(recording, node, put.invoked, revision);
+    let is_cut = changes.any(|change| {
+        let is_first_hop = |from| is_detour && change.at < during.end && has_led(from);
+        (change.ways.iter())
+            .any(|(from, to, way)| way.cut.is_some() && (*to == node || is_first_hop(*from)))
+    });
+    let peer_fell_silent = (recording.lives.iter())
+        .any(|it| matches!(it.life, Life::PowerCut | Life::Paused) && during.contains(&it.at));
+    (is_detour || around.into_iter().flatten().any(|it| it.relays)) && (is_cut || peer_fell_silent)
 }
 
-/// A member that is cut off proposes nothing, so a put that was applied meanwhile went through a peer.
+/// A member that is cut off proposes nothing, so a put that was applied meanwhile went through a peer. That includes a put
+/// that the member had been holding since before.
 fn took_detour(recording: &Recording, node: usize, invoked: u64, revision: i64) -> bool {
     let samples = recording.samples.iter();
     let own = samples.clone().filter(|it| it.node == node);
-    let sent = own.clone().rfind(|it| it.at <= invoked);
     let applied = samples.clone().find(|it| it.revision >= revision);
+    let since = applied.map_or(0, |it| it.at.saturating_sub(IN_FLIGHT_MAX));
+    let sent = own.clone().rfind(|it| it.at <= invoked.max(since));
     sent.zip(applied).is_some_and(|(sent, applied)| {
         sent.is_cut_off
             && own
@@ -166,7 +184,7 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
 mod tests {
     use super::*;
     use crate::cluster::link_state::{Cut, LinkState};
-    use crate::history::timeline::{LinkChange, Sample};
+    use crate::history::timeline::{LifeChange, LinkChange, Sample};
 
     #[test]
     fn rejection_counts_as_a_timeout_only_after_any_hold_has_ended() {
@@ -200,6 +218,67 @@ mod tests {
         }
     }
 
+    /// n1 leads, and applies a put of n3 after two seconds.
+    fn is_lost_on_detour(cut_off_from: u64, fault: impl Fn(&mut Recording)) -> bool {
+        let mut recording = Recording::default();
+        for at in (0..5_000_000).step_by(100_000) {
+            recording
+                .samples
+                .extend([(1, "leader"), (3, "follower")].map(|(node, role)| Sample {
+                    at,
+                    node,
+                    role: role.to_owned(),
+                    revision: (at >= 2_000_000).into(),
+                    is_cut_off: node == 3 && at >= cut_off_from,
+                    ..Sample::default()
+                }));
+        }
+        fault(&mut recording);
+        has_lost_relayed_response(&recording, 3, &put_at_n3(0, 5_000_000), 1)
+    }
+
+    fn put_at_n3(invoked: u64, completed: u64) -> Request {
+        Request {
+            kind: Kind::PlainPut,
+            invoked,
+            completed,
+            asked: vec![3],
+            attempts: 1,
+            members: vec![1, 2, 3],
+            error: None,
+        }
+    }
+
+    #[test]
+    fn detour_can_lose_a_response_between_the_leader_and_the_peer() {
+        let is_lost = |cut_off_from, from, to| {
+            is_lost_on_detour(cut_off_from, |it| {
+                let ways = vec![(from, to, LinkState::cut(Cut::Drop))];
+                it.links.push(LinkChange {
+                    at: 2_000_000,
+                    ways,
+                });
+            })
+        };
+        assert!(is_lost(0, 1, 2));
+        assert!(!is_lost(0, 2, 1) && !is_lost(u64::MAX, 1, 2));
+    }
+
+    #[test]
+    fn held_put_can_lose_its_response_with_a_peer_that_falls_silent() {
+        let is_lost = |cut_off_from, life, at| {
+            is_lost_on_detour(cut_off_from, |it| {
+                it.lives.push(LifeChange { at, node: 2, life });
+            })
+        };
+        for life in [Life::PowerCut, Life::Paused] {
+            assert!(is_lost(1_000_000, life, 2_100_000));
+            assert!(!is_lost(1_800_000, life, 2_100_000), "it was proposed");
+            assert!(!is_lost(1_000_000, life, 3_100_000), "it was overdue");
+        }
+        assert!(!is_lost(1_000_000, Life::Down, 2_100_000));
+    }
+
     #[test]
     fn response_counts_as_lost_only_if_a_relaying_member_was_cut_off_meanwhile() {
         let is_lost = |relays, to, cut_at| {
@@ -215,16 +294,7 @@ mod tests {
             ] {
                 recording.links.push(LinkChange { at, ways });
             }
-            let put = Request {
-                kind: Kind::PlainPut,
-                invoked: 100,
-                completed: 150,
-                asked: vec![3],
-                attempts: 1,
-                members: vec![1, 2, 3],
-                error: None,
-            };
-            has_lost_relayed_response(&recording, 3, &put, 1)
+            has_lost_relayed_response(&recording, 3, &put_at_n3(100, 150), 1)
         };
         assert!(is_lost(true, 3, 90) && is_lost(true, 3, 101));
         assert!(!is_lost(false, 3, 90) && !is_lost(true, 2, 90));
