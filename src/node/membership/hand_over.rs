@@ -2,7 +2,7 @@
 
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId};
-use quorate_raft::{Consensus, LeaderHint, PeerTable, Role, Status, position_from_proto};
+use quorate_raft::{Consensus, LeaderHint, Role, Status, position_from_proto};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -12,6 +12,21 @@ const WAIT_MAX: Duration = Duration::from_secs(5);
 /// If this member leads, asks the most up-to-date voter to take over once it has caught up, and waits at most two
 /// election timeouts. The request is repeated, because openraft's transfer can fail silently.
 pub(crate) async fn hand_over(consensus: &Consensus) {
+    hand_over_among(consensus, |_| true).await;
+}
+
+/// [`hand_over`] for a member whose state is unusable. It keeps leading if every successor would only hand back.
+pub(crate) async fn hand_over_to_intact(consensus: &Consensus) {
+    let peers = consensus.peers();
+    hand_over_among(consensus, |node| {
+        (peers.is_responding(node) || consensus.current_report(node).is_some())
+            && !consensus.has_unusable_state(node)
+            && !peers.is_on_standby(node)
+    })
+    .await;
+}
+
+async fn hand_over_among(consensus: &Consensus, is_able: impl Fn(NodeId) -> bool) {
     let time_limit = (consensus.election_duration() * 2).min(WAIT_MAX);
     let until = Instant::now() + time_limit;
     let mut leaders = consensus.leader_watch();
@@ -30,7 +45,7 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
         // successor gets half of the time to catch up.
         let is_caught_up = |node| status.matched.get(&node).copied().flatten() >= committed;
         let is_eligible = |node| is_caught_up(node) || Instant::now() + time_limit / 2 < until;
-        let Some(to) = successor(&status, consensus.peers(), is_eligible) else {
+        let Some(to) = successor(&status, consensus, |it| is_able(it) && is_eligible(it)) else {
             return;
         };
         if !asked && !is_caught_up(to) {
@@ -50,16 +65,17 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
     tracing::warn!("leadership handover timed out");
 }
 
-/// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond and have disk space
-/// are preferred.
+/// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond, and have disk space
+/// and a usable state, are preferred.
 ///
 /// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
 /// how long that follower's log is.
 pub(crate) fn successor(
     status: &Status,
-    peers: &PeerTable,
+    consensus: &Consensus,
     is_eligible: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
+    let peers = consensus.peers();
     status
         .matched
         .iter()
@@ -70,7 +86,8 @@ pub(crate) fn successor(
             let answers = peers.is_responding(**node);
             let probed = peers.of(**node).last_probe().and_then(|it| it.last_log);
             let has_space = answers && peers.has_disk_space(**node);
-            (has_space, answers, **at, probed.map(position_from_proto))
+            let health = (has_space, answers, !consensus.has_unusable_state(**node));
+            (health, **at, probed.map(position_from_proto))
         })
         .map(|(node, _)| *node)
 }

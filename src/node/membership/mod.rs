@@ -29,6 +29,6 @@ pub use pod_join::{has_outdated_urls, proof};
 pub use reconfigurer::Reconfigurer;
 pub use rules::{Reconfiguration, Refused, Rules};
 
-pub(super) use hand_over::{hand_over, successor};
+pub(super) use hand_over::{hand_over, hand_over_to_intact, successor};
 pub(super) use peer_calls::PeerCalls;
 pub(super) use pod_join::PodAdmission;

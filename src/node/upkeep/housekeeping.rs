@@ -3,7 +3,7 @@
 
 use super::log_purge::{LogLimits, LogPurge};
 use super::stalled_leader::StalledLeader;
-use crate::membership::hand_over;
+use crate::membership::hand_over_to_intact;
 use quorate_raft::{Consensus, FatalError, RepairStatus, Snapshots, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -93,7 +93,7 @@ impl Housekeeping {
             .await?;
         self.watch_store();
         if self.consensus.is_stuck() || self.repairs.has_diverged() {
-            hand_over(&self.consensus).await;
+            hand_over_to_intact(&self.consensus).await;
         }
         self.count_keys_when_caught_up(&status);
         Ok(())

@@ -79,7 +79,7 @@ impl StalledLeader {
         let pause = consensus.election_duration() * 4;
         let is_better = |node| better.contains(&node);
         if self.last_handover.is_none_or(|at| at.elapsed() > pause)
-            && let Some(successor) = successor(status, consensus.peers(), is_better)
+            && let Some(successor) = successor(status, consensus, is_better)
         {
             tracing::warn!(
                 successor = %HexId(successor),

@@ -26,7 +26,14 @@ impl Consensus {
             write_delay_ms: u32::try_from(write_delay.as_millis()).unwrap_or(u32::MAX),
             applied: *self.applied().borrow(),
             has_leader: self.status().leader.is_some(),
+            has_unusable_state: self.is_stuck(),
         }
+    }
+
+    /// Whether another member has recently reported that it can't serve from its state. Released versions never do.
+    pub fn has_unusable_state(&self, node: NodeId) -> bool {
+        let report = self.links().peers().of(node).report(REPORT_LIFETIME);
+        report.is_some_and(|it| it.has_unusable_state)
     }
 
     /// The report of a follower that is currently responding to heartbeats. Released versions send no reports.

@@ -164,7 +164,7 @@ impl PeerTable {
     }
 
     /// Whether a peer is on standby: it accepts no entries because its disk is full.
-    pub(crate) fn is_on_standby(&self, node: NodeId) -> bool {
+    pub fn is_on_standby(&self, node: NodeId) -> bool {
         self.read(node, |it, _| it.disk() == Some(Disk::StandsBy))
     }
 

@@ -194,6 +194,12 @@ impl PeerService {
         &self.shared.donor
     }
 
+    fn report(&self, consensus: &Consensus) -> peer::MemberReport {
+        let mut report = consensus.report();
+        report.has_unusable_state |= self.donor().status.has_diverged();
+        report
+    }
+
     pub fn into_server(self) -> PeerServer<Self> {
         PeerServer::new(self)
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
@@ -396,7 +402,7 @@ impl Peer for PeerService {
         }
         let answer = heartbeat::answer(consensus, request, purpose).await?;
         Ok(Response::new(peer::AppendResponse {
-            report: report.map(|_| consensus.report()),
+            report: report.map(|_| self.report(consensus)),
             ..wire::answer_to_proto(&answer)
         }))
     }
@@ -615,7 +621,7 @@ impl Peer for PeerService {
             last_log: last_log.map(wire::position_to_proto),
             process: self.shared.pins.process(),
             moved: self.shared.locator.moved(),
-            report: consensus.map(Consensus::report),
+            report: consensus.map(|it| self.report(it)),
         });
         Ok(super::padding::echo(&request, response))
     }
