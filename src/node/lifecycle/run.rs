@@ -682,7 +682,15 @@ impl OpenMember {
             );
         }
         let store = consensus.store().load_full();
-        timeout(time_left, self.closer.run(move || store.finish()))
+        let finish = move || match store.finish().inspect_err(|it| store.record_damage(it)) {
+            // RocksDB accepts no flush after a compaction has met damage. The log has the unflushed entries.
+            Err(error) if store.damage().is_some() => {
+                tracing::warn!(%error, "stopping without flushing the damaged state");
+                Ok(())
+            }
+            flushed => flushed,
+        };
+        timeout(time_left, self.closer.run(finish))
             .await
             .context(DISK_HANGS)??
             .context("cannot flush the state")
