@@ -85,6 +85,7 @@ pub const JUDGES: &[Judge] = &[
     |case| vec![clients::judge(case.recording)],
     |case| vec![raft::one_leader(case.recording)],
     |case| vec![raft::terms_rise(case.recording)],
+    |case| vec![raft::leader_settles(case.recording)],
     |case| vec![raft::order(case.recording)],
     |case| vec![raft::progress(case.recording)],
     |case| vec![coverage::faults(case.recording)],

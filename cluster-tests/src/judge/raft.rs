@@ -6,6 +6,7 @@
 //! | `raft-terms-rise` | a member's term never decreases, even across restarts |
 //! | `raft-order` | purged <= applied <= committed; members store all applied entries, and leaders all committed ones |
 //! | `raft-progress` | the commit index, applied index and revision never decrease while a process runs |
+//! | `raft-leader-settles` | leadership stops moving after the last fault, even if the cluster can't serve |
 //!
 //! A restarted member relearns its commit index and reapplies entries, so progress is checked separately for each
 //! process lifetime. The term is stored on disk, so it is checked across restarts.
@@ -18,6 +19,8 @@ use std::collections::BTreeMap;
 
 /// The maximum number of violations to report.
 const SHOWN: usize = 5;
+/// After the last fault, each of seven members may still hand over for a repair, and again for its stop.
+const LAST_TERMS_MAX: usize = 20;
 
 fn finding(
     judge: &str,
@@ -285,6 +288,25 @@ fn members(recording: &Recording) -> usize {
     nodes.len()
 }
 
+pub fn leader_settles(recording: &Recording) -> Finding {
+    const JUDGE: &str = "raft-leader-settles";
+    const PROMISE: &str = "Leadership stops moving once the faults have ended.";
+    let Some(healed) = recording.windows.iter().map(|it| it.ended).max() else {
+        return Finding::not_applicable(JUDGE, PROMISE, "no fault was recorded");
+    };
+    let leaders = (recording.samples.iter()).filter(|it| it.role == "leader" && it.at > healed);
+    let terms: BTreeMap<u64, &Sample> = leaders.map(|it| (it.term, it)).collect();
+    let summary = format!("{} terms led after the last fault", terms.len());
+    let excess = terms.values().nth(LAST_TERMS_MAX).map(|sample| {
+        violation(
+            sample,
+            summary.clone(),
+            format!("at most {LAST_TERMS_MAX} allowed"),
+        )
+    });
+    finding(JUDGE, PROMISE, recording, summary, Vec::from_iter(excess))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -311,6 +333,27 @@ mod tests {
             samples,
             ..Recording::default()
         }
+    }
+
+    #[test]
+    fn leadership_may_keep_moving_only_during_faults() {
+        let verdict = |ended| {
+            let terms = (1..=100).map(|term| sample(term, 1, "leader", term));
+            let mut recording = recording(terms.collect());
+            recording.windows.push(crate::history::timeline::Window {
+                step: 0,
+                nemesis: "diverge".to_owned(),
+                fault: Fault::Diverge,
+                text: String::new(),
+                began: 0,
+                ended,
+                leader: None,
+                struck: Vec::new(),
+                skipped: None,
+            });
+            leader_settles(&recording).verdict
+        };
+        assert_eq!([80, 79].map(verdict), [Verdict::Passed, Verdict::Failed]);
     }
 
     #[test]
