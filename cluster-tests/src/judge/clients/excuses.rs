@@ -24,7 +24,7 @@ const SNAPSHOT_SYNCS: u64 = 20;
 /// a simulated state is small.
 const REPAIR: u64 = 2 * SECOND;
 /// etcd cancels watches that require a leader once the member has had no leader for this long.
-const LEADERLESS_MAX: u64 = 3 * SECOND;
+pub(super) const LEADERLESS_MAX: u64 = 3 * SECOND;
 
 pub(super) struct Excuse {
     from: u64,

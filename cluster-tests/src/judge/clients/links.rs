@@ -31,6 +31,14 @@ pub(super) fn is_impaired(recording: &Recording, a: usize, b: usize, at: u64) ->
     ways.any(|it| [(a, b), (b, a)].contains(&(it.0, it.1)))
 }
 
+/// The microseconds that faults add to every round trip between two members.
+pub(super) fn round_trip(recording: &Recording, a: usize, b: usize, at: u64) -> u64 {
+    let change = recording.links.iter().rfind(|it| it.at <= at);
+    let ways = change.into_iter().flat_map(|it| &it.ways);
+    let between = ways.filter(|it| [(a, b), (b, a)].contains(&(it.0, it.1)));
+    between.map(|it| it.2.delay_ms * 1000).sum()
+}
+
 fn is_severed(way: &LinkState) -> bool {
     way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
 }

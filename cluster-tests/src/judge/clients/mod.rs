@@ -18,6 +18,7 @@
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
 //! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |
 //! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
+//! | nobody leads, and the member is so far from a majority that a split vote takes over 3 s | watches that require a leader |
 //! | the client picked only such members, many times in a row | its lease |
 
 mod excuses;
@@ -102,6 +103,26 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
         })
 }
 
+/// Whether nobody led while the watch waited for a leader, and the member's links explain that. After a split vote, a leader
+/// is known only after two pre-votes, two votes, a timeout between them, and a first entry.
+fn awaited_distant_election(recording: &Recording, request: &Request, node: usize) -> bool {
+    let at = request
+        .completed
+        .saturating_sub(excuses::LEADERLESS_MAX / 2);
+    let nearby =
+        (recording.samples.iter()).filter(|it| it.at.abs_diff(at) < excuses::LEADERLESS_MAX / 3);
+    let links = links::BrokenLinks::at(recording, at);
+    let reached = (request.members.iter()).filter(|it| {
+        life_at(recording, **it, at) <= Life::Slowed(100) && links.connects(node, **it)
+    });
+    let mut trips = Vec::from_iter(reached.map(|it| links::round_trip(recording, node, *it, at)));
+    trips.sort_unstable();
+    nearby.map(|it| it.leader).max() == Some(0)
+        && trips.get(request.members.len() / 2).is_some_and(|trip| {
+            *trip > 0 && 5 * trip + recording.election_timeout_us() > excuses::LEADERLESS_MAX
+        })
+}
+
 /// Whether the client kept picking members that reached no majority, although they sent it away each time. Its other calls
 /// share the round robin and end on a healthy member, so the next pick is often an isolated one.
 fn was_unlucky(recording: &Recording, request: &Request) -> bool {
@@ -131,10 +152,10 @@ fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) 
             || repairs.occupy(*node, request.invoked..=request.completed)
     };
     match request.kind {
-        Kind::Watch => request
-            .asked
-            .last()
-            .is_some_and(|node| was_isolated(recording, request, *node)),
+        Kind::Watch => request.asked.last().is_some_and(|node| {
+            was_isolated(recording, request, *node)
+                || awaited_distant_election(recording, request, *node)
+        }),
         Kind::Lease => request.asked.iter().any(is_silent) || was_unlucky(recording, request),
         Kind::Event => request.asked.iter().any(is_silent),
         Kind::Put | Kind::Get | Kind::PlainPut | Kind::Undo => {

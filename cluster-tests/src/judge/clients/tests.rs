@@ -101,6 +101,34 @@ fn violation_message_describes_the_failed_request() {
 }
 
 #[test]
+fn watch_may_end_only_if_an_election_needs_a_distant_voter() {
+    let is_rejected = |kind, delay_ms, is_needed, leader| {
+        let mut recording = under("bounce", Fault::Bounce { delay_ms }, &[]);
+        let slow = LinkState {
+            delay_ms,
+            ..LinkState::default()
+        };
+        let ways = vec![(2, 3, slow.clone()), (3, 2, slow)];
+        recording.links.push(LinkChange { at: 0, ways });
+        if is_needed {
+            set_life(&mut recording, 1, Life::Down, 17, 50);
+        }
+        recording.samples.push(Sample {
+            at: 19 * SECOND,
+            node: 3,
+            leader,
+            ..Sample::default()
+        });
+        rejects(&recording, kind, 2, 20)
+    };
+    assert!(!is_rejected(Kind::Watch, 280, true, 0));
+    assert!(is_rejected(Kind::Watch, 250, true, 0));
+    assert!(is_rejected(Kind::Watch, 280, false, 0));
+    assert!(is_rejected(Kind::Watch, 280, true, 3));
+    assert!(is_rejected(Kind::Lease, 280, true, 0));
+}
+
+#[test]
 fn settling_time_exempts_requests_but_not_leases_or_watches() {
     let recording = closed_port();
     for kind in [Kind::Put, Kind::Get, Kind::Event] {
