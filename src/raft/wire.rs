@@ -16,7 +16,7 @@ use super::type_config::{
 };
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use quorate_store::state_machine::{LEVELED_FORMAT_VERSION, codec};
@@ -266,7 +266,20 @@ pub(crate) fn answer_to_proto(answer: &AppendResult<TypeConfig>) -> peer::Append
             Err(AppendError::HigherVote(vote)) => Answer::HigherVote(vote_to_proto(vote)),
         }),
         report: None,
+        hint: match answer {
+            Err(AppendError::Conflict {
+                hint: Some(hint), ..
+            }) => hint.log_ids.iter().map(log_id_to_proto).collect(),
+            _ => Vec::new(),
+        },
     }
+}
+
+/// A hint only saves time, so one that no log can have is ignored. To openraft, an empty one would mean an empty log.
+fn hint_from_proto(positions: &[peer::Position]) -> Option<ConflictHint<TypeConfig>> {
+    let is_valid = positions.last()?.index < u64::MAX
+        && positions.is_sorted_by(|a, b| a.index < b.index && a.term <= b.term);
+    is_valid.then(|| ConflictHint::new(positions.iter().copied().map(log_id_from_proto).collect()))
 }
 
 pub(crate) fn answer_from_proto(
@@ -280,8 +293,41 @@ pub(crate) fn answer_from_proto(
         Answer::Matched(matched) => Ok(Ok(matched.last.map(log_id_from_proto))),
         Answer::Conflict(at) => Ok(Err(AppendError::Conflict {
             log_id: log_id_from_proto(at),
-            hint: None,
+            hint: hint_from_proto(&answer.hint),
         })),
         Answer::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote_from_proto(Some(vote))?))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn conflict(hint: Option<&[(u64, u64)]>) -> AppendError<TypeConfig> {
+        let id = |&(term, index): &(u64, u64)| log_id_of(Position { term, index });
+        AppendError::Conflict {
+            log_id: id(&(9, 660)),
+            hint: hint.map(|it| ConflictHint::new(it.iter().map(id).collect())),
+        }
+    }
+
+    fn received(error: AppendError<TypeConfig>) -> AppendError<TypeConfig> {
+        answer_from_proto(&answer_to_proto(&Err(error)))
+            .unwrap()
+            .unwrap_err()
+    }
+
+    #[test]
+    fn conflict_tells_the_leader_where_the_log_ends() {
+        let sent = conflict(Some(&[(2, 567), (3, 568)]));
+        assert_eq!(received(sent.clone()), sent);
+    }
+
+    #[test]
+    fn missing_or_impossible_hint_leaves_the_search_to_the_leader() {
+        assert_eq!(received(conflict(None)), conflict(None));
+        for hint in [[(2, 7), (2, 7)], [(3, 7), (2, 8)], [(2, 7), (2, u64::MAX)]] {
+            assert_eq!(received(conflict(Some(&hint))), conflict(None), "{hint:?}");
+        }
     }
 }

@@ -86,7 +86,7 @@ async fn voter(network: &MemoryNetwork, node: NodeId) -> mpsc::UnboundedReceiver
 fn answered(answer: Answer) -> http::Response<impl Body<Data = Bytes, Error = Infallible>> {
     let message = peer::AppendResponse {
         answer: Some(answer),
-        report: None,
+        ..peer::AppendResponse::default()
     }
     .encode_to_vec();
     let mut framed = BytesMut::new();
