@@ -147,6 +147,12 @@ impl ElectionTimer {
         self.lease.is_some_and(|(_, at)| now - at < timeout)
     }
 
+    /// Whether a campaign for `term` shows that the leader which this member follows has been replaced: it is the candidate
+    /// itself, and has seen a later term. A leader that only restarted asks for the very next one.
+    pub(super) fn is_deposed_leader(&self, candidate: NodeId, term: u64) -> bool {
+        self.leader() == Some(candidate) && term.saturating_sub(self.term) > 1
+    }
+
     /// Discounts a period in which this process was paused.
     pub(super) fn discount(&mut self, pause: Duration, now: Instant) {
         let lease = self.lease.as_mut().map(|(_, at)| at);
@@ -208,6 +214,15 @@ mod tests {
         let mut restarted = ElectionTimer::new(5, crashed);
         restarted.yield_to_followers(SLOW_DISKS.configured);
         assert_eq!(wait(&restarted, crashed), wait(&follower, crashed));
+    }
+
+    #[test]
+    fn only_the_leader_itself_can_show_that_it_was_deposed() {
+        let (timer, _) = follower();
+        assert!(timer.is_deposed_leader(1, 7));
+        assert!(!timer.is_deposed_leader(1, 6));
+        assert!(!timer.is_deposed_leader(1, 3));
+        assert!(!timer.is_deposed_leader(2, 7));
     }
 
     #[test]

@@ -24,7 +24,7 @@ impl Consensus {
     ) -> Option<VoteResponse<TypeConfig>> {
         let mut response = self.rejection();
         let last = request.last_log_id.as_ref().map(position_of);
-        if self.has_live_leader()
+        if self.protects_leader_from(request)
             || self.is_below_floor(last)
             || self.lacks_committed(request)
             || !self.voters_beyond(last).is_empty()
@@ -50,15 +50,15 @@ impl Consensus {
         Some(response)
     }
 
-    /// Rejects the request while the current leader is alive, unless it is transferring leadership. Otherwise openraft
-    /// checks the term and the log, and saves the vote.
+    /// Rejects the request while the current leader is alive, unless it is transferring leadership or was deposed.
+    /// Otherwise openraft checks the term and the log, and saves the vote.
     pub(crate) async fn vote(
         &self,
         mut request: VoteRequest<TypeConfig>,
         is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
         let last = request.last_log_id.as_ref().map(position_of);
-        if !is_transfer && (self.has_live_leader() || self.is_below_floor(last))
+        if !is_transfer && (self.protects_leader_from(&request) || self.is_below_floor(last))
             || self.lacks_committed(&request)
         {
             return Ok(self.rejection());
@@ -85,6 +85,12 @@ impl Consensus {
         let log = self.log().state();
         let vote: Vote = self.last_vote().unwrap_or_else(|| vote_of(0, 0, false));
         VoteResponse::new(vote, log.last.or(log.purged).map(log_id_of), false)
+    }
+
+    fn protects_leader_from(&self, request: &VoteRequest<TypeConfig>) -> bool {
+        let asked = request.vote.leader_id;
+        let timer = &self.election().timer;
+        self.has_live_leader() && !timer.lock().is_deposed_leader(asked.voted_for, asked.term)
     }
 
     /// Whether this member has recently heard from a leader, or is itself a leader with a majority.
