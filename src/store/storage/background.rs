@@ -21,6 +21,20 @@ pub enum BackgroundWork {
 /// The RocksDB option that flushes a memtable once a reader has skipped 4096 deleted rows in it.
 const FLUSH_AFTER_DELETED_ROWS: &str = "memtable_op_scan_flush_trigger=4096";
 
+impl Engine {
+    /// Changes a family's options, which can start a compaction.
+    pub(super) fn set_options(
+        &self,
+        family: Family,
+        options: &[(&str, &str)],
+    ) -> Result<(), rocksdb::Error> {
+        let saved = self.db.set_options_cf(&self.family(family), options);
+        // The next flush reports a compaction that has failed.
+        self.background.after(self, Ok(())).ok();
+        saved
+    }
+}
+
 impl BackgroundWork {
     /// Database options, in RocksDB's syntax.
     pub(super) fn database_options(self) -> &'static str {

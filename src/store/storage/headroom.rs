@@ -62,8 +62,7 @@ impl Engine {
             if pause { "true" } else { "false" },
         )];
         // RocksDB applies an option before it saves it, so try all families even if the disk is full.
-        let results =
-            Family::ALL.map(|family| self.db.set_options_cf(&self.family(family), &option));
+        let results = Family::ALL.map(|family| self.set_options(family, &option));
         let saved: Result<(), _> = results.into_iter().collect();
         saved
             .map(|()| true)
@@ -94,7 +93,6 @@ mod tests {
         }
         assert!(engine.headroom().unwrap().compaction > 40 * 4096);
         assert!(engine.pause_compactions(false).unwrap());
-        engine.flush().unwrap();
         assert_eq!(engine.files(Family::Current).unwrap(), 1);
     }
 }

@@ -17,7 +17,7 @@ impl Engine {
         let results = Family::ALL.map(|family| {
             let bytes = options.memtables(family).0.to_string();
             let option = [("write_buffer_size", bytes.as_str())];
-            self.db.set_options_cf(&self.family(family), &option)
+            self.set_options(family, &option)
         });
         let saved: Result<(), _> = results.into_iter().collect();
         saved.map_err(Error::engine("save an option"))
