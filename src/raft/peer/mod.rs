@@ -20,6 +20,7 @@
 //! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
 //! [`state`] holds what is known about one peer, and [`meters`] is the table of all peers. [`prober`],
 //! [`probe_history`] and [`round_trip`] measure the links, and [`link_times`] derives the timeouts.
+//! [`retry_delay`] spaces out attempts at a follower that fails.
 
 pub(super) mod address_book;
 pub(super) mod append;
@@ -43,6 +44,7 @@ mod probe_history;
 pub(super) mod prober;
 mod pulse;
 pub(super) mod reply_rule;
+mod retry_delay;
 pub(super) mod reversal;
 mod round_trip;
 pub(super) mod service;

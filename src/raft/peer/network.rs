@@ -10,19 +10,20 @@ use super::append::acknowledged::Acknowledged;
 use super::append::read_ahead::ReadAhead;
 use super::links::{Links, PeerLinks};
 use super::meters::PeerMeter;
+use super::retry_delay;
 use crate::consensus::election::state::ElectionState;
 use crate::snapshot::dir::SnapshotDir;
 use crate::snapshot::refresh::Refresher;
 use crate::snapshot::send;
 use crate::type_config::{MemberNode, TypeConfig, Vote};
 use crate::wire;
-use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
-use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, NetBackoff, NetSnapshot, NetTransferLeader, NetVote, RPCOption};
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use openraft::{OptionalSend, RPCTypes};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
@@ -173,10 +174,15 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
             };
             match refreshed {
                 Ok(false) => {}
-                // openraft tries again at once, with the newer snapshot.
+                // openraft tries again, with the newer snapshot. A timeout makes it do so without a delay.
                 Ok(true) => {
                     self.is_snapshot_fresh = true;
-                    return Err(NetworkError::from_string("the snapshot is outdated").into());
+                    return Err(StreamingError::Timeout(Timeout {
+                        action: RPCTypes::InstallSnapshot,
+                        id: self.links.me().node,
+                        target: self.node,
+                        timeout: Duration::ZERO,
+                    }));
                 }
                 // The old snapshot can still be sent.
                 Err(error) => tracing::warn!(%error, "cannot build a newer snapshot"),
@@ -206,6 +212,8 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
 
 impl NetBackoff<TypeConfig> for PeerNetwork {
     fn backoff(&self) -> Option<Backoff> {
-        None
+        let meter = self.meter.clone();
+        let snapshots_sent = move || meter.snapshots_sent.succeeded.value();
+        Some(Backoff::new(retry_delay::delays(snapshots_sent)))
     }
 }
