@@ -8,6 +8,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The runs in a [brief](History::brief) description. They cover the last two elections.
 const BRIEF_RUNS: usize = 4;
+/// The runs in a [recent](History::recent) description: eight elections, in a few hundred bytes.
+const RECENT_RUNS: usize = 16;
 const VERSION: u8 = 1;
 
 /// A part that is missing or 0 is unknown, and never counts as a difference.
@@ -68,12 +70,21 @@ impl History {
 
     /// The newest runs and the last entry. That is small enough for every call between members.
     pub fn brief(&self) -> Option<Self> {
+        self.newest(BRIEF_RUNS)
+    }
+
+    /// Like [`Self::brief`], but also conclusive for a member that has missed several elections.
+    pub fn recent(&self) -> Option<Self> {
+        self.newest(RECENT_RUNS)
+    }
+
+    fn newest(&self, count: usize) -> Option<Self> {
         let runs = &self.lineage.runs;
         let end = self.end.filter(|_| !runs.is_empty())?;
         let lineage = Lineage {
             root: self.lineage.root,
             parent: None,
-            runs: runs[runs.len().saturating_sub(BRIEF_RUNS)..].to_vec(),
+            runs: runs[runs.len().saturating_sub(count)..].to_vec(),
         };
         Some(Self {
             lineage: Arc::new(lineage),

@@ -72,6 +72,16 @@ fn member_that_only_lags_is_behind() {
 }
 
 #[test]
+fn recent_runs_are_conclusive_after_several_missed_elections() {
+    let leader = (2..=8).fold(first(), |history, term| led(history, term, 2, 50));
+    assert_eq!(compare(&first(), &leader.brief().unwrap()), Unknown);
+    let recent = leader.recent().unwrap();
+    assert_eq!(compare(&first(), &recent), Behind);
+    assert_eq!(compare(&written(first(), 1), &recent), Forked);
+    assert!(recent.encode().len() < 500);
+}
+
+#[test]
 fn clones_are_forked_even_at_the_same_term_and_index() {
     let [one, other] = [2, 3].map(|process| led(first(), 2, process, 4));
     assert_eq!(one.end, other.end);

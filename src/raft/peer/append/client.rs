@@ -7,6 +7,7 @@
 use super::acknowledged::Acknowledged;
 use super::commit_notices::NoticeFilter;
 use super::server::MERGE_ANSWERS;
+use crate::peer::identity::OpensEntries;
 use crate::peer::meters::PeerMeter;
 use crate::peer::network::{CALL_TIMEOUT, PeerNetwork, RpcResult, unreachable};
 use crate::stopwatch::timed;
@@ -127,6 +128,7 @@ impl PeerNetwork {
         let mut call = tonic::Request::new(requests);
         let yes = MetadataValue::from_static("1");
         call.metadata_mut().insert(MERGE_ANSWERS, yes);
+        call.extensions_mut().insert(OpensEntries);
         let answers = timeout(CALL_TIMEOUT, client.append(call)).await;
         let answers = answers
             .map_err(unreachable)?

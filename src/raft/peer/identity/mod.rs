@@ -101,8 +101,17 @@ impl IdentityHeaders {
     }
 }
 
+/// Marks the call that opens a stream of entries. It describes more of the history, because a follower that must ask for the
+/// rest loses two round trips, and the quorum may be waiting for it.
+#[derive(Clone)]
+pub(super) struct OpensEntries;
+
 impl tonic::service::Interceptor for IdentityHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let history = match request.extensions().get::<OpensEntries>() {
+            Some(_) => self.pins.history().recent(),
+            None => self.pins.history().brief(),
+        };
         let metadata = request.metadata_mut();
         for (key, value) in self.headers.iter() {
             metadata.insert(*key, value.clone());
@@ -121,8 +130,8 @@ impl tonic::service::Interceptor for IdentityHeaders {
             let urls = MetadataValue::from_bytes(moved_to.join(",").as_bytes());
             metadata.insert_bin(MOVED_TO, urls);
         }
-        if let Some(brief) = self.pins.history().brief() {
-            metadata.insert_bin(HISTORY, MetadataValue::from_bytes(&brief.encode()));
+        if let Some(history) = history {
+            metadata.insert_bin(HISTORY, MetadataValue::from_bytes(&history.encode()));
         }
         Ok(request)
     }
