@@ -127,7 +127,7 @@ impl Router {
             if hint != LeaderHint::Me {
                 batch.fail_other_members(ProposeFailure::NotLeader);
             }
-            if self.is_cut_off() || missed >= MISSED_LEADERS_MAX {
+            if should_reject_clients(self.availability.now(), missed) {
                 batch.reject_clients();
             }
             if !batch.is_awaited() {
@@ -306,6 +306,18 @@ impl Router {
             }
         }
         attempt
+    }
+}
+
+/// Whether to reject a batch's clients after it has missed this many leaders. A member that has begun to relay passes their
+/// retry on, and a relayed call needn't reach the leader itself.
+fn should_reject_clients(state: Availability, missed: u32) -> bool {
+    match state {
+        Availability::CutOff => true,
+        Availability::Relaying => missed > 0,
+        Availability::Starting | Availability::Stranded | Availability::Serving => {
+            missed >= MISSED_LEADERS_MAX
+        }
     }
 }
 
