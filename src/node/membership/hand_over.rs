@@ -85,8 +85,14 @@ pub(crate) fn successor(
         .max_by_key(|(node, at)| {
             let answers = peers.is_responding(**node);
             let probed = peers.of(**node).last_probe().and_then(|it| it.last_log);
-            let has_space = answers && peers.has_disk_space(**node);
-            let health = (has_space, answers, !consensus.has_unusable_state(**node));
+            let can_write = answers && !consensus.has_hung_disk(**node);
+            let has_space = can_write && peers.has_disk_space(**node);
+            let health = (
+                has_space,
+                can_write,
+                answers,
+                !consensus.has_unusable_state(**node),
+            );
             (health, **at, probed.map(position_from_proto))
         })
         .map(|(node, _)| *node)

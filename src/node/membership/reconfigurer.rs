@@ -105,6 +105,7 @@ impl Reconfigurer {
             members: &self.consensus.members(),
             me: self.me,
             connected_for: &|node| self.consensus.peers().connected_for(node),
+            has_hung_disk: &|node| self.consensus.has_hung_disk(node),
             is_ready: &|node| is_ready(&status, node),
         })
     }

@@ -70,6 +70,8 @@ pub(super) struct Situation<'a> {
     pub me: NodeId,
     /// How long a member has been connected; `None` if it is not.
     pub connected_for: &'a dyn Fn(NodeId) -> Option<Duration>,
+    /// Such a member stays connected, but can't store an entry.
+    pub has_hung_disk: &'a dyn Fn(NodeId) -> bool,
     /// Whether a learner has at least 90% of the leader's log.
     pub is_ready: &'a dyn Fn(NodeId) -> bool,
 }
@@ -155,13 +157,13 @@ impl Situation<'_> {
         started.count()
     }
 
-    /// The number of voters that have been connected long enough, including this leader.
+    /// Whether a member has been connected long enough, or is this leader.
+    fn is_healthy(&self, id: NodeId) -> bool {
+        id == self.me || (self.connected_for)(id).is_some_and(|since| since >= HEALTHY_AFTER)
+    }
+
     fn healthy(&self) -> usize {
-        let is_healthy = |member: &&Member| {
-            let connected = (self.connected_for)(member.id);
-            member.id == self.me || connected.is_some_and(|since| since >= HEALTHY_AFTER)
-        };
-        self.voters().filter(is_healthy).count()
+        self.voters().filter(|it| self.is_healthy(it.id)).count()
     }
 
     pub(super) fn has_healthy_majority(&self) -> bool {
@@ -198,7 +200,8 @@ impl Situation<'_> {
             return Ok(());
         }
         let others = self.voters().count().saturating_sub(1);
-        if self.healthy() < 2 + others / 2 {
+        let storing = stay().filter(|it| self.is_healthy(it.id) && !(self.has_hung_disk)(it.id));
+        if self.healthy() < 2 + others / 2 || storing.count() < quorum(others) {
             return Err(Refused::Unhealthy);
         }
         Ok(())
@@ -266,6 +269,7 @@ mod tests {
             members,
             me: 1,
             connected_for: &|id| connected.contains(&id).then_some(Duration::from_secs(60)),
+            has_hung_disk: &|_| false,
             is_ready: &|id| id != 9,
         };
         rules.check(change, &situation, false)
@@ -320,6 +324,7 @@ mod tests {
                 members: &three,
                 me: 1,
                 connected_for: &|_| Some(Duration::from_secs(seconds)),
+                has_hung_disk: &|_| false,
                 is_ready: &|_| true,
             };
             STRICT.check(&add(8, false), &situation, false)
@@ -351,6 +356,25 @@ mod tests {
             check(STRICT, &members(2, 2), &[7], &remove(7)),
             Err(Refused::NotFound)
         );
+    }
+
+    #[test]
+    fn removal_must_not_make_the_quorum_depend_on_a_hung_disk() {
+        let with_hung_n3 = |count, change| {
+            let situation = Situation {
+                members: &members(count, count),
+                me: 1,
+                connected_for: &|_| Some(HEALTHY_AFTER),
+                has_hung_disk: &|id| id == 3,
+                is_ready: &|_| true,
+            };
+            STRICT.check(&change, &situation, false)
+        };
+        assert_eq!(with_hung_n3(3, remove(1)), Err(Refused::Unhealthy));
+        assert_eq!(with_hung_n3(3, remove(2)), Err(Refused::Unhealthy));
+        assert_eq!(with_hung_n3(3, remove(3)), Ok(()));
+        assert_eq!(with_hung_n3(3, add(8, false)), Ok(()));
+        assert_eq!(with_hung_n3(4, remove(2)), Ok(()));
     }
 
     #[test]
