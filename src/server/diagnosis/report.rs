@@ -31,7 +31,7 @@ pub struct Report {
 pub struct MemberRow {
     pub name: String,
     pub id: String,
-    /// `healthy`, or a word or two for what is wrong.
+    /// `healthy`, `unknown` without a recent report, or a word or two for what is wrong.
     pub state: String,
     pub votes: bool,
     pub role: Option<String>,

@@ -135,6 +135,6 @@ pub struct Verdict {
     pub detail: String,
     /// The worst first, and causes before their symptoms.
     pub findings: Vec<Finding>,
-    /// A word or two for each member that isn't healthy, by its ID in 16 hex digits.
+    /// A word or two for each member that isn't known to be healthy, by its ID in 16 hex digits.
     pub unhealthy: BTreeMap<String, String>,
 }

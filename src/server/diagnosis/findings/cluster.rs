@@ -1,5 +1,6 @@
 //! The conclusions that all rules share: which members run, which can reach each other, and how many can be lost.
 
+use super::members::REPORT_AGE_MS_MAX;
 use crate::diagnosis::frame::{Frame, MemberState, id_text};
 use crate::diagnosis::health::STALLED_AFTER_MS;
 use crate::diagnosis::histories::separates_histories;
@@ -202,6 +203,13 @@ impl<'a> Cluster<'a> {
         })
     }
 
+    /// Whether the member's own, recent report shows no trouble. Peers can only tell that it is running, even if its
+    /// disk is full or hung.
+    pub(super) fn is_known_healthy(self, state: &MemberState) -> bool {
+        let is_recent = self.is_dev() || self.since(state.evidence.reported) < REPORT_AGE_MS_MAX;
+        runs(state) && is_recent && self.trouble(state).is_none()
+    }
+
     fn is_stopped_by_damage(self, state: &MemberState) -> bool {
         let mut alarms = self.frame.alarms.iter();
         let is_named = alarms.any(|it| it.alarm == "CORRUPT" && it.id == state.id);
@@ -231,7 +239,7 @@ impl<'a> Cluster<'a> {
         if planted(Canary::DoctorCountsEveryone) {
             return self.votes(|_| true).saturating_sub(self.majority());
         }
-        let healthy = self.having(|it| it.evidence.votes && self.trouble(it).is_none());
+        let healthy = self.having(|it| it.evidence.votes && self.is_known_healthy(it));
         let reach = |state| {
             healthy
                 .iter()

@@ -82,7 +82,11 @@ pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
     let unhealthy = frame
         .of
         .iter()
-        .filter_map(|it| Some((id_text(it.id), cluster.trouble(it)?.name().to_owned())));
+        .filter(|it| !cluster.is_known_healthy(it))
+        .map(|it| {
+            let state = cluster.trouble(it).map_or("unknown", Trouble::name);
+            (id_text(it.id), state.to_owned())
+        });
     Verdict {
         detail,
         findings,
@@ -184,14 +188,18 @@ fn margin(cluster: Cluster<'_>) -> Option<String> {
     if spare + needed == voters && healthy == voters {
         return None;
     }
-    let count = format!("{} healthy", cluster.share(healthy));
+    let known = cluster.votes(|it| cluster.is_known_healthy(it));
+    let count = match known < healthy {
+        true => format!("{} known to be healthy", cluster.share(known)),
+        false => format!("{} healthy", cluster.share(healthy)),
+    };
     let is_certain = cluster.votes(|it| cluster.trouble(it) != Some(Trouble::Down)) <= needed;
     Some(match spare {
         _ if cluster.is_blocked() => format!(
             "{count}, and {needed} {} needed.",
             agreeing(needed, "is", "are")
         ),
-        0 if healthy == voters => "If one member fails, writes can stop.".to_owned(),
+        0 if known == voters => "If one member fails, writes can stop.".to_owned(),
         0 if is_certain => format!("{count}. If one more fails, writes stop."),
         0 => format!("{count}. If one more fails, writes can stop."),
         _ => format!("{count}. You can lose {spare} more."),

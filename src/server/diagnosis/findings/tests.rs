@@ -244,6 +244,29 @@ fn member_that_only_the_observer_cannot_reach_is_not_called_down() {
 }
 
 #[test]
+fn member_without_a_recent_report_of_its_own_is_no_spare() {
+    let out_of_reach: fn(&mut Frame, u64) = |frame, id| {
+        frame.silence(id);
+        frame.fail(2, id, "timed out");
+    };
+    let overdue = |frame: &mut Frame, id| frame.member(id).evidence.reported = NOW - 3000;
+    for hide in [out_of_reach, overdue] {
+        let mut frame = healthy(5);
+        hide(&mut frame, 3);
+        assert_eq!(
+            frame.diagnosed().detail,
+            "4 of 5 members are known to be healthy. You can lose 1 more."
+        );
+        hide(&mut frame, 4);
+        assert_eq!(
+            frame.diagnosed().detail,
+            "3 of 5 members are known to be healthy. If one more fails, writes can stop."
+        );
+        assert_eq!(frame.diagnosed().unhealthy[&id_text(4)], "unknown");
+    }
+}
+
+#[test]
 fn closed_port_differs_from_a_dead_member() {
     let mut frame = healthy(3);
     frame.lose(3, "timed out");
