@@ -65,8 +65,8 @@ async fn hand_over_among(consensus: &Consensus, is_able: impl Fn(NodeId) -> bool
     tracing::warn!("leadership handover timed out");
 }
 
-/// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond, and have disk space
-/// and a usable state, are preferred.
+/// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond, and have a working disk
+/// with space and a usable state, are preferred.
 ///
 /// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
 /// how long that follower's log is.

@@ -105,7 +105,8 @@ impl Reconfigurer {
             members: &self.consensus.members(),
             me: self.me,
             connected_for: &|node| self.consensus.peers().connected_for(node),
-            has_hung_disk: &|node| self.consensus.has_hung_disk(node),
+            // Asking about this member would add it to its own peers, and so to their metrics.
+            has_hung_disk: &|node| node != self.me && self.consensus.has_hung_disk(node),
             is_ready: &|node| is_ready(&status, node),
         })
     }
@@ -150,7 +151,7 @@ impl Reconfigurer {
         }
     }
 
-    /// Finds an added voter that has claimed its id, responds, and has caught up.
+    /// Finds an added voter that has claimed its id, responds, can write, and has caught up.
     fn ready_to_vote(&self, status: &Status) -> Option<NodeId> {
         let last = status.last_log_index.unwrap_or(0);
         let roster = self.consensus.store().load().members();
@@ -159,6 +160,7 @@ impl Reconfigurer {
             let lacks = matched.map(|at| last.saturating_sub(at.index));
             roster.claim(node).is_some()
                 && self.consensus.peers().is_responding(node)
+                && !self.consensus.has_hung_disk(node)
                 && lacks.is_some_and(|entries| entries <= CAUGHT_UP_ENTRIES)
         };
         let mut waiting = status

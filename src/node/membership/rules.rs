@@ -124,7 +124,7 @@ impl Rules {
                 if !member.is_learner {
                     return Err(Refused::NotLearner);
                 }
-                if !(now.is_ready)(*id) {
+                if !(now.is_ready)(*id) || (self.is_strict && (now.has_hung_disk)(*id)) {
                     return Err(Refused::LearnerNotReady);
                 }
                 // The learner counts as started.
@@ -195,12 +195,17 @@ impl Situation<'_> {
         if started < quorum(stay().count()) {
             return Err(Refused::NotEnoughStarted);
         }
+        let can_store = || stay().filter(|member| !(self.has_hung_disk)(member.id));
+        // Even a vetted removal needs this check, because a released leader doesn't make it.
+        if leaver.is_some() && can_store().count() < quorum(stay().count()) {
+            return Err(Refused::Unhealthy);
+        }
         let is_down = id != self.me && (self.connected_for)(id).is_none();
         if vetted || is_down || leaver.is_none() {
             return Ok(());
         }
         let others = self.voters().count().saturating_sub(1);
-        let storing = stay().filter(|it| self.is_healthy(it.id) && !(self.has_hung_disk)(it.id));
+        let storing = can_store().filter(|member| self.is_healthy(member.id));
         if self.healthy() < 2 + others / 2 || storing.count() < quorum(others) {
             return Err(Refused::Unhealthy);
         }
@@ -375,6 +380,27 @@ mod tests {
         assert_eq!(with_hung_n3(3, remove(3)), Ok(()));
         assert_eq!(with_hung_n3(3, add(8, false)), Ok(()));
         assert_eq!(with_hung_n3(4, remove(2)), Ok(()));
+    }
+
+    #[test]
+    fn neither_a_vetted_removal_nor_a_promotion_counts_on_a_hung_disk() {
+        let mut four = members(3, 3);
+        four.push(learner(4));
+        let check = |hung, change| {
+            let situation = Situation {
+                members: &four,
+                me: 1,
+                connected_for: &|_| Some(HEALTHY_AFTER),
+                has_hung_disk: &|id| id == hung,
+                is_ready: &|_| true,
+            };
+            STRICT.check(&change, &situation, true)
+        };
+        assert_eq!(check(3, remove(2)), Err(Refused::Unhealthy));
+        assert_eq!(check(4, remove(2)), Ok(()));
+        let promote = || Reconfiguration::Promote { id: 4 };
+        assert_eq!(check(4, promote()), Err(Refused::LearnerNotReady));
+        assert_eq!(check(3, promote()), Ok(()));
     }
 
     #[test]
