@@ -36,12 +36,16 @@ impl Expiry {
     pub(super) async fn run(self) {
         let mut leaders = self.shared.consensus.leader_watch();
         loop {
+            let (hint, term) = leaders.hint_and_term();
             // Planted bug, here and below: every member expires leases by its own clock, and never stops.
-            if leaders.hint() != LeaderHint::Me && !planted(Canary::LeaseExpiryByLocalClock) {
+            if hint != LeaderHint::Me && !planted(Canary::LeaseExpiryByLocalClock) {
                 leaders.changed(Duration::MAX).await;
                 continue;
             }
-            match self.begin_term().await {
+            if !self.wait_until_applied(term, &mut leaders).await {
+                continue;
+            }
+            match self.begin_term(term).await {
                 Some(term) => {
                     self.serve(term, &mut leaders).await;
                     self.shared.keeper.end_term();
@@ -51,18 +55,32 @@ impl Expiry {
         }
     }
 
-    /// Starts the clock once a quorum has confirmed this member as the leader, and it has applied everything
-    /// acknowledged before. TTLs count from that point, not from the election. Returns the term, or `None` if the clock
-    /// was not started.
-    async fn begin_term(&self) -> Option<u64> {
+    /// Waits until this member has applied its log, including an entry of `term`. Returns false if another term begins first.
+    ///
+    /// A quorum has stored that entry, so everything acknowledged before is applied too. A read barrier would show the same, but
+    /// costs up to two more round trips, and renewals have already waited for the whole election.
+    async fn wait_until_applied(&self, term: u64, leaders: &mut LeaderWatch) -> bool {
+        let consensus = &self.shared.consensus;
+        let (last, mut applied) = (consensus.status().last_log_index, consensus.applied());
+        while leaders.hint_and_term().1 == term {
+            let at = consensus.store().load().applied();
+            if at.is_some_and(|at| at.term == term && Some(at.index) >= last) {
+                return true;
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = applied.changed() => {}
+                () = leaders.changed(RETRY) => {}
+            }
+        }
+        false
+    }
+
+    /// Starts the clock. TTLs count from now, not from the election. Returns the term, or `None` if the clock was not started.
+    async fn begin_term(&self, term: u64) -> Option<u64> {
         let Shared {
-            keeper,
-            consensus,
-            barrier,
-            ..
+            keeper, consensus, ..
         } = &*self.shared;
-        let deadline = Instant::now() + self.shared.time_limit;
-        let term = barrier.wait(deadline).await.ok()?.term;
         if !consensus.leads(term) && !planted(Canary::LeaseExpiryByLocalClock) {
             return None;
         }
