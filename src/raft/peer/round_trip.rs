@@ -33,6 +33,11 @@ impl RoundTrip {
         self.updated = Some(now);
     }
 
+    /// Keeps only a delay that several samples have shown.
+    pub(super) fn forget_peak(&mut self) {
+        self.peak = Duration::ZERO;
+    }
+
     pub(super) fn estimate(&self, now: Instant) -> Duration {
         let lasting = self.recent.into_iter().take(SAMPLES).min().flatten();
         let lasting = lasting.filter(|_| self.age(now) < LIFETIME);

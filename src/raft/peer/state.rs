@@ -68,8 +68,10 @@ impl PeerState {
         });
     }
 
+    /// The peer has probably died, so one slow response is no reason to wait for it any longer.
     pub(super) fn hung_up(&mut self) {
         self.contact = None;
+        self.round_trip.forget_peak();
     }
 
     /// Records a response's round-trip time, and the report that came with the response.
@@ -151,6 +153,18 @@ impl PeerState {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn closed_connection_ends_the_allowance_for_one_slow_response_but_not_for_distance() {
+        let (mut state, now) = (PeerState::default(), Instant::now());
+        let [distance, slow] = [80, 900].map(Duration::from_millis);
+        for round_trip in [distance, distance, distance, slow] {
+            state.measured(round_trip, None, now);
+        }
+        assert_eq!(state.round_trip.estimate(now), slow);
+        state.hung_up();
+        assert_eq!(state.round_trip.estimate(now), distance);
+    }
 
     #[test]
     fn long_silence_counts_as_a_disconnect_but_a_pause_does_not() {
