@@ -12,6 +12,9 @@ use crate::history::operation::{Operation, Outcome};
 use crate::member_client::MemberClient;
 use crate::tasks::reap;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -24,6 +27,13 @@ const STRETCHED_MEMBERS_MAX: usize = 5;
 /// The workload name under which probes are recorded.
 pub const PROBE: &str = "probe";
 
+#[derive(Clone)]
+struct Connection {
+    client: MemberClient,
+    /// Later probes then reconnect. After a long power cut, TCP's backoff can keep this connection silent for just as long.
+    has_timed_out: Arc<AtomicBool>,
+}
+
 pub async fn work(mut context: ClientContext, rate: u32) {
     let period = if rate < LIGHT_RATE {
         2 * PERIOD
@@ -31,7 +41,7 @@ pub async fn work(mut context: ClientContext, rate: u32) {
         PERIOD
     };
     let mut probes = JoinSet::new();
-    let mut member_clients: BTreeMap<String, MemberClient> = BTreeMap::new();
+    let mut connections: BTreeMap<String, Connection> = BTreeMap::new();
     let mut next = Instant::now();
     for count in 0_usize.. {
         let is_small = context.members.all().len() <= STRETCHED_MEMBERS_MAX;
@@ -45,13 +55,18 @@ pub async fn work(mut context: ClientContext, rate: u32) {
         let Some((node, url)) = members.get(count % members.len().max(1)) else {
             continue;
         };
-        if !member_clients.contains_key(url) {
-            let Ok(member_client) = MemberClient::open(url, DEADLINE) else {
+        connections.retain(|_, it| !it.has_timed_out.load(Relaxed));
+        if !connections.contains_key(url) {
+            let Ok(client) = MemberClient::open(url, DEADLINE) else {
                 continue;
             };
-            member_clients.insert(url.clone(), member_client);
+            let connection = Connection {
+                client,
+                has_timed_out: Arc::default(),
+            };
+            connections.insert(url.clone(), connection);
         }
-        if let Some(member_client) = member_clients.get(url) {
+        if let Some(connection) = connections.get(url) {
             let write = Call::Txn(Txn::put(key(count), count.to_string()));
             let read = Call::Range(Range::one(key(count.saturating_sub(1))));
             // Probes overlap, so each is recorded as a separate client.
@@ -61,7 +76,7 @@ pub async fn work(mut context: ClientContext, rate: u32) {
             ] {
                 probes.spawn(probe(
                     context.clone(),
-                    member_client.clone(),
+                    connection.clone(),
                     *node,
                     call,
                     client,
@@ -79,16 +94,19 @@ fn key(count: usize) -> String {
 
 async fn probe(
     context: ClientContext,
-    mut member_client: MemberClient,
+    mut connection: Connection,
     node: usize,
     call: Call,
     client: String,
 ) {
-    let invoked = context.recorder.now();
-    let outcome = match perform_in_time(&mut member_client, &call).await {
+    let (invoked, deadline) = (context.recorder.now(), Instant::now() + DEADLINE);
+    let outcome = match perform_in_time(&mut connection.client, &call).await {
         Ok((header, answer)) => Outcome::Ok { header, answer },
         Err(status) => failure(&status),
     };
+    if Instant::now() >= deadline {
+        connection.has_timed_out.store(true, Relaxed);
+    }
     context.recorder.operation(Operation {
         client,
         workload: PROBE.to_owned(),
