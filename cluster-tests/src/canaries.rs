@@ -212,7 +212,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     .first_seed(3),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
-        quick: (7, 5),
+        quick: (10, 5),
         ..hunt(
             "rights-at-door-only",
             &[Workload::Users],
@@ -255,8 +255,8 @@ pub(crate) const HUNTS: &[Hunt] = &[
     )
     .first_seed(12),
     repair_hunt("repair-forgets-vote").first_seed(4),
-    repair_hunt("repair-ends-early").first_seed(9),
-    repair_hunt("repair-never-resumes").first_seed(19),
+    repair_hunt("repair-ends-early").first_seed(11),
+    repair_hunt("repair-never-resumes").first_seed(24),
     simulated_hunt("held-call-never-released", &["isolate-follower"]),
     light_hunt(
         "stays-cut-off",
