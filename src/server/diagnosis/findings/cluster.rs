@@ -1,6 +1,5 @@
 //! The conclusions that all rules share: which members run, which can reach each other, and how many can be lost.
 
-use super::members::REPORT_AGE_MS_MAX;
 use crate::diagnosis::frame::{Frame, MemberState, id_text};
 use crate::diagnosis::health::STALLED_AFTER_MS;
 use crate::diagnosis::histories::separates_histories;
@@ -16,6 +15,8 @@ use quorate_proto::peer::{Condition, LinkCondition};
 const FAR_BEHIND: u64 = 10_000;
 /// Members notice a stop or a restart at different times. Only a longer disagreement is blamed on a link.
 const SETTLED_MS: u64 = 3_000;
+/// An older report no longer shows that its member is healthy.
+pub(in crate::diagnosis) const REPORT_AGE_MS_MAX: u64 = 2_500;
 
 /// Why a member isn't healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

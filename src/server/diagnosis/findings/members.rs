@@ -1,6 +1,6 @@
 //! Findings about the quorum, and about members that are down, paused or behind.
 
-use super::cluster::{Cluster, Trouble, condition, failure, runs};
+use super::cluster::{Cluster, REPORT_AGE_MS_MAX, Trouble, condition, failure, runs};
 use super::damage::is_repairing;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::histories::is_other_history;
@@ -10,8 +10,6 @@ use quorate_base::types::HexId;
 
 /// After this long, a member may need replacing.
 const LONG_DOWN_MS: u64 = 60_000;
-/// An older report no longer shows that its member is healthy.
-pub(in crate::diagnosis) const REPORT_AGE_MS_MAX: u64 = 2_500;
 const ELECTION_MS_MAX: u64 = 5_000;
 /// A tenth of the 30 seconds that a member reports on.
 const PAUSED_MS_MIN: u64 = 3_000;

@@ -16,8 +16,8 @@ mod tests;
 use super::frame::{Frame, id_text};
 use super::text::{agreeing, latency_text};
 use super::verdict::{Finding, Health, KINDS, Kind, Severity, Verdict};
+pub(super) use cluster::REPORT_AGE_MS_MAX;
 use cluster::{Cluster, Trouble, condition, runs};
-pub(super) use members::REPORT_AGE_MS_MAX;
 use quorate_node::Member;
 use std::cmp::Reverse;
 
