@@ -123,6 +123,25 @@ fn alone_until(recording: &Recording, window: &Window) -> Option<u64> {
         .filter(|began| window.began < *began)
 }
 
+/// When a member that `window` spares first stops to repair the damage of an earlier fault. That is a second fault, although the
+/// first one has long ended: damage can lie unnoticed, and a repair can wait for a donor.
+fn stop_for_repair(recording: &Recording, window: &Window) -> Option<u64> {
+    let damages = happened(recording).filter(|it| it.fault.damages().is_some());
+    let damaged = damages
+        .filter(|it| it.began < window.began)
+        .flat_map(|it| &it.struck)
+        .filter(|node| !window.struck.contains(node));
+    let stops = damaged.filter_map(|node| {
+        let own = || recording.samples.iter().filter(|it| it.node == *node);
+        let mut steps = own().zip(own().skip(1));
+        let stop = steps.find(|(last, next)| {
+            window.began <= last.at && last.boot != next.boot && last.repairs < next.repairs
+        });
+        stop.map(|(last, _)| last.at)
+    });
+    stops.min()
+}
+
 fn is_half_broken(window: &Window) -> bool {
     nemesis::find(&window.nemesis).is_some_and(nemesis::Nemesis::is_half_broken)
 }
@@ -232,6 +251,7 @@ pub fn during(recording: &Recording) -> Finding {
             overlapping += 1;
             continue;
         };
+        let until = until.min(stop_for_repair(recording, window).unwrap_or(until));
         let bound = bound * (1 + u64::from(hides_lossy_link(recording, window)))
             + START * u64::from(is_still_starting(recording, window))
             + stretch_left(recording, window)

@@ -5,7 +5,7 @@ use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recording::About;
 use crate::history::timeline::{LinkChange, Sample};
 use crate::judge::finding::Verdict;
-use crate::schedule::fault::{Shape, Who};
+use crate::schedule::fault::{Corruption, Shape, Store, Who};
 
 const SECOND: u64 = 1_000_000;
 
@@ -104,6 +104,34 @@ fn overlapping_faults_are_reported_as_not_judged() {
     let finding = during(&recording(windows, &every(40, &[(8100, 12_000)])));
     assert_eq!(finding.verdict, Verdict::NotApplicable);
     assert!(finding.summary.contains("2 because they met another fault"));
+}
+
+#[test]
+fn fault_is_judged_until_a_member_that_it_spares_stops_for_a_repair() {
+    let verdict = |damaged: usize, stops: u64| {
+        let damage = Window {
+            step: 1,
+            fault: Fault::DamageRunning {
+                what: Store::Log,
+                how: Corruption::Flip,
+            },
+            struck: vec![damaged],
+            ..window("damage-running", 0, SECOND)
+        };
+        let windows = vec![damage, window("isolate-leader", 2 * SECOND, 12 * SECOND)];
+        let mut recording = recording(windows, &every(40, &[(0, 6000), (9000, 13_000)]));
+        recording.samples = Vec::from([(stops, 0_u32), (10, 1)].map(|(at, repairs)| Sample {
+            at: at * SECOND,
+            node: damaged,
+            repairs: u64::from(repairs),
+            boot: repairs,
+            ..Sample::default()
+        }));
+        during(&recording).verdict
+    };
+    assert_eq!(verdict(2, 6), Verdict::Passed);
+    assert_eq!(verdict(2, 9), Verdict::Failed);
+    assert_eq!(verdict(1, 6), Verdict::Failed);
 }
 
 #[test]
