@@ -371,7 +371,16 @@ impl Links {
             let endpoint = endpoint(windows)
                 .http2_keep_alive_interval(times.keep_alive_interval)
                 .keep_alive_timeout(LinkTimes::PING_TIMEOUT);
-            let channel = channel(&endpoint, dialler.clone(), health.clone(), move |stream| {
+            let failed = {
+                let (meter, health) = (meter.clone(), health.clone());
+                move |error: &io::Error| {
+                    health.set(LinkState::Down);
+                    if error.kind() == io::ErrorKind::ConnectionRefused {
+                        meter.state.lock().refused();
+                    }
+                }
+            };
+            let channel = channel(&endpoint, dialler.clone(), failed, move |stream| {
                 Watchdog::new(
                     stream,
                     times,
@@ -410,7 +419,7 @@ pub fn anonymous_client(
     let endpoint = endpoint(WINDOWS)
         .http2_keep_alive_interval(times.keep_alive_interval)
         .keep_alive_timeout(times.keep_alive_interval * 2);
-    PeerClient::new(channel(&endpoint, dialler, Arc::default(), |stream| stream))
+    PeerClient::new(channel(&endpoint, dialler, |_| {}, |stream| stream))
 }
 
 fn endpoint(windows: (u32, u32)) -> Endpoint {
@@ -424,17 +433,17 @@ fn endpoint(windows: (u32, u32)) -> Endpoint {
 fn channel<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
     endpoint: &Endpoint,
     dialler: Dialler,
-    health: Arc<LinkHealth>,
+    failed: impl Fn(&io::Error) + Send + Sync + 'static,
     wrap: impl Fn(Stream) -> S + Send + Sync + 'static,
 ) -> Channel {
     let attempts = tokio::sync::Mutex::new(Attempts::default());
-    let shared = Arc::new((dialler, attempts, health, wrap));
+    let shared = Arc::new((dialler, attempts, failed, wrap));
     let connector = tower::service_fn(move |_: Uri| {
         let shared = shared.clone();
         async move {
-            let (dialler, attempts, health, wrap) = &*shared;
+            let (dialler, attempts, failed, wrap) = &*shared;
             let dialled = dialler.dial_briefly(&mut *attempts.lock().await).await;
-            let stream = dialled.inspect_err(|_| health.set(LinkState::Down));
+            let stream = dialled.inspect_err(failed);
             Ok::<_, NotConnected>(TokioIo::new(wrap(stream.map_err(NotConnected)?)))
         }
     });

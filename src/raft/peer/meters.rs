@@ -61,6 +61,11 @@ impl PeerMeter {
         self.state.lock().is_reachable()
     }
 
+    /// Whether the peer's process has evidently ended.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.state.lock().is_gone()
+    }
+
     /// Whether the peer responded to the last probe.
     pub fn is_active(&self) -> bool {
         self.last_probe().is_some_and(|it| it.round_trip.is_some())

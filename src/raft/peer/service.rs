@@ -389,10 +389,11 @@ impl Peer for PeerService {
             consensus.outbid(&leader).await;
         }
         let request = self.read_append(caller, request)?;
+        let meter = self.shared.meters.of(caller.node);
+        meter.state.lock().sent_heartbeat();
         if let Some(report) = report {
             consensus.election().note_leader_applied(report.applied);
             if let Some(millis) = report.round_trip_ms {
-                let meter = self.shared.meters.of(caller.node);
                 meter
                     .state
                     .lock()

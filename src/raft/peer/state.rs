@@ -5,6 +5,7 @@
 //! | responding | it has answered a heartbeat or a probe within about a second |
 //! | connected | it has answered within five seconds, and hasn't closed its connection since |
 //! | reachable | all connections that are kept open to it work |
+//! | gone | it has closed its connection and then refused a new one, and has shown no sign of life since |
 //!
 //! Every member probes all others every second ([`super::prober`]), so a new leader knows as much as its predecessor
 //! did. A short silence doesn't count as a disconnect, because the peer might just be paused or busy.
@@ -27,12 +28,21 @@ pub(super) struct PeerState {
     /// miss several heartbeats.
     gap: Duration,
     contact: Option<Contact>,
+    presence: Presence,
     /// The peer's last report, and when it arrived.
     report: Option<(MemberReport, Instant)>,
     kept_open: Vec<Weak<LinkHealth>>,
     pub(super) last_probe: Option<LastProbe>,
     pub(super) probes: ProbeHistory,
     pub(super) round_trip: RoundTrip,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Presence {
+    #[default]
+    Assumed,
+    HungUp,
+    Gone,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +71,7 @@ impl PeerState {
     }
 
     pub(super) fn answered(&mut self, now: Instant) {
+        self.presence = Presence::Assumed;
         self.contact = Some(Contact {
             since: now - self.connected_for(now).unwrap_or_default(),
             last: now,
@@ -72,6 +83,27 @@ impl PeerState {
     pub(super) fn hung_up(&mut self) {
         self.contact = None;
         self.round_trip.forget_peak();
+        if self.presence == Presence::Assumed {
+            self.presence = Presence::HungUp;
+        }
+    }
+
+    /// A refusal alone proves nothing, because a firewall can refuse our calls while the peer's heartbeats still arrive.
+    pub(super) fn refused(&mut self) {
+        if self.presence == Presence::HungUp {
+            self.presence = Presence::Gone;
+        }
+    }
+
+    /// A heartbeat that arrives before the refusal can be the peer's last, because each connection has its own delay.
+    pub(super) fn sent_heartbeat(&mut self) {
+        if self.presence == Presence::Gone {
+            self.presence = Presence::Assumed;
+        }
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.presence == Presence::Gone
     }
 
     /// Records a response's round-trip time, and the report that came with the response.
@@ -164,6 +196,26 @@ mod tests {
         assert_eq!(state.round_trip.estimate(now), slow);
         state.hung_up();
         assert_eq!(state.round_trip.estimate(now), distance);
+    }
+
+    #[test]
+    fn peer_is_gone_from_a_refusal_after_it_hung_up_until_its_next_sign_of_life() {
+        let (hung_up, refused) = (PeerState::hung_up, PeerState::refused);
+        let heartbeat = PeerState::sent_heartbeat;
+        let answered = |state: &mut PeerState| state.answered(Instant::now());
+        let is_gone = |events: &[fn(&mut PeerState)]| {
+            let mut state = PeerState::default();
+            events.iter().for_each(|event| event(&mut state));
+            state.is_gone()
+        };
+        assert!(is_gone(&[hung_up, refused]));
+        assert!(is_gone(&[hung_up, refused, hung_up]));
+        assert!(is_gone(&[hung_up, heartbeat, refused]));
+        assert!(!is_gone(&[hung_up, answered, refused]));
+        assert!(!is_gone(&[hung_up]));
+        assert!(!is_gone(&[refused]));
+        assert!(!is_gone(&[hung_up, refused, heartbeat, refused]));
+        assert!(!is_gone(&[hung_up, refused, answered]));
     }
 
     #[test]

@@ -66,6 +66,21 @@ impl<S> Watchdog<S> {
         }
     }
 
+    fn closed_by_peer(&mut self) {
+        self.health.set(LinkState::Down);
+        if std::mem::take(&mut self.is_main) {
+            self.meter.state.lock().hung_up();
+        }
+    }
+
+    /// A write can be the first to meet a reset. The connection is then dropped without another read.
+    fn note_write(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if matches!(written, Poll::Ready(Err(_))) {
+            self.closed_by_peer();
+        }
+        written
+    }
+
     fn poll_silence(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
         loop {
             ready!(self.timer.as_mut().poll(context));
@@ -127,10 +142,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watchdog<S> {
             self.last_read = Instant::now();
             self.health.set(LinkState::Working);
         } else if read.is_err() || buffer.remaining() > 0 {
-            self.health.set(LinkState::Down);
-            if std::mem::take(&mut self.is_main) {
-                self.meter.state.lock().hung_up();
-            }
+            self.closed_by_peer();
         }
         Poll::Ready(read)
     }
@@ -142,7 +154,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watchdog<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.note_write(written)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -158,7 +171,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Watchdog<S> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.note_write(written)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -175,6 +189,21 @@ mod tests {
 
     const fn ms(count: u64) -> Duration {
         Duration::from_millis(count)
+    }
+
+    #[tokio::test]
+    async fn peer_has_hung_up_whether_a_read_or_a_write_notices_it() {
+        for writes in [false, true] {
+            let (mut near, far) = connection();
+            near.is_main = true;
+            drop(far);
+            match writes {
+                true => assert!(near.write_all(b"call").await.is_err()),
+                false => assert!(near.read_u8().await.is_err()),
+            }
+            near.meter.state.lock().refused();
+            assert!(near.meter.is_gone(), "writes: {writes}");
+        }
     }
 
     fn connection() -> (Watchdog<DuplexStream>, DuplexStream) {

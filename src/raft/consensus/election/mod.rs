@@ -118,6 +118,14 @@ impl Consensus {
         })
     }
 
+    /// How long a silent leader counts as alive. One whose process has ended is not waited for.
+    fn wait_for(&self, leader: NodeId) -> Duration {
+        match self.links().peers().of(leader).is_gone() {
+            true => Duration::ZERO,
+            false => self.links().election_timeout(leader),
+        }
+    }
+
     /// Recomputes the timeouts, which are extended for slow links and disks.
     fn stretch(&self, voters: &[NodeId]) -> Timeouts {
         let (links, configured) = (self.links(), self.timers().election);
@@ -131,7 +139,7 @@ impl Consensus {
         let leader = leader.filter(|leader| *leader != links.me().node);
         Timeouts {
             configured,
-            leader: leader.map_or(configured, |leader| links.election_timeout(leader)),
+            leader: leader.map_or(configured, |leader| self.wait_for(leader)),
             network,
             election,
         }

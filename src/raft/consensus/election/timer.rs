@@ -12,7 +12,7 @@ const DOUBLINGS_MAX: u32 = 3;
 pub(super) struct Timeouts {
     /// `--election-timeout`.
     pub(super) configured: Duration,
-    /// The election timeout, extended for the round trip to the leader.
+    /// The election timeout, extended for the round trip to the leader. Zero if the leader is gone.
     pub(super) leader: Duration,
     /// The election timeout, extended for the slowest round trip to a peer.
     pub(super) network: Duration,

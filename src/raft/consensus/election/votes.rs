@@ -103,7 +103,7 @@ impl Consensus {
             Some(leader) if leader == metrics.id => {
                 metrics.state == ServerState::Leader && self.has_quorum(&metrics)
             }
-            Some(leader) => timer.follows(self.links().election_timeout(leader), Instant::now()),
+            Some(leader) => timer.follows(self.wait_for(leader), Instant::now()),
         }
     }
 }
