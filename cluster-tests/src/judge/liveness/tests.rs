@@ -119,7 +119,7 @@ fn fault_is_judged_until_a_member_that_it_spares_stops_for_a_repair() {
             ..window("damage-running", 0, SECOND)
         };
         let windows = vec![damage, window("isolate-leader", 2 * SECOND, 12 * SECOND)];
-        let mut recording = recording(windows, &every(40, &[(0, 6000), (9000, 13_000)]));
+        let mut recording = recording(windows, &every(40, &[(1000, 6000), (9000, 13_000)]));
         recording.samples = Vec::from([(stops, 0_u32), (10, 1)].map(|(at, repairs)| Sample {
             at: at * SECOND,
             node: damaged,
