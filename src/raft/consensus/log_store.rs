@@ -188,7 +188,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.election.begin_vote(vote.leader_id.term);
+        self.election.begin_vote(vote);
         // Planted bug: the vote is not saved.
         let saved = match planted(Canary::VoteNotDurable) {
             true => Ok(()),

@@ -61,9 +61,9 @@ impl PeerMeter {
         self.state.lock().is_reachable()
     }
 
-    /// Whether the peer's process has evidently ended.
-    pub(crate) fn is_gone(&self) -> bool {
-        self.state.lock().is_gone()
+    /// Records a heartbeat or a request for a vote.
+    pub(crate) fn note_call(&self) {
+        self.state.lock().called();
     }
 
     /// Whether the peer responded to the last probe.
@@ -147,6 +147,11 @@ impl PeerTable {
 
     pub fn is_responding(&self, node: NodeId) -> bool {
         self.read(node, PeerState::is_responding)
+    }
+
+    /// Whether a peer's process has evidently ended.
+    pub(crate) fn is_gone(&self, node: NodeId) -> bool {
+        self.read(node, |it, _| it.is_gone())
     }
 
     /// The shortest recent round trip to a peer; `None` if it isn't responding.

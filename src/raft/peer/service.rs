@@ -390,7 +390,7 @@ impl Peer for PeerService {
         }
         let request = self.read_append(caller, request)?;
         let meter = self.shared.meters.of(caller.node);
-        meter.state.lock().sent_heartbeat();
+        meter.note_call();
         if let Some(report) = report {
             consensus.election().note_leader_applied(report.applied);
             if let Some(millis) = report.round_trip_ms {
@@ -466,7 +466,7 @@ impl Peer for PeerService {
             wire::vote_from_proto(request.from_leader).map_err(|error| self.refuse(&error))?;
         check_sender(caller, from.leader_id.voted_for)?;
         let last = request.last_log.map(wire::log_id_from_proto);
-        self.consensus()?.election().release(&from);
+        self.consensus()?.election().release(&from, request.to);
         let request = TransferLeaderRequest::new(from, request.to, last);
         let answer = self
             .consensus()?

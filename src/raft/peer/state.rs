@@ -95,8 +95,8 @@ impl PeerState {
         }
     }
 
-    /// A heartbeat that arrives before the refusal can be the peer's last, because each connection has its own delay.
-    pub(super) fn sent_heartbeat(&mut self) {
+    /// A call that arrives before the refusal can be the peer's last, because each connection has its own delay.
+    pub(super) fn called(&mut self) {
         if self.presence == Presence::Gone {
             self.presence = Presence::Assumed;
         }
@@ -201,7 +201,7 @@ mod tests {
     #[test]
     fn peer_is_gone_from_a_refusal_after_it_hung_up_until_its_next_sign_of_life() {
         let (hung_up, refused) = (PeerState::hung_up, PeerState::refused);
-        let heartbeat = PeerState::sent_heartbeat;
+        let heartbeat = PeerState::called;
         let answered = |state: &mut PeerState| state.answered(Instant::now());
         let is_gone = |events: &[fn(&mut PeerState)]| {
             let mut state = PeerState::default();

@@ -202,7 +202,7 @@ mod tests {
                 false => assert!(near.read_u8().await.is_err()),
             }
             near.meter.state.lock().refused();
-            assert!(near.meter.is_gone(), "writes: {writes}");
+            assert!(near.meter.state.lock().is_gone(), "writes: {writes}");
         }
     }
 

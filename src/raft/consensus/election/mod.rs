@@ -118,10 +118,11 @@ impl Consensus {
         })
     }
 
-    /// How long a silent leader counts as alive. One whose process has ended is not waited for.
+    /// How long a silent leader counts as alive.
     fn wait_for(&self, leader: NodeId) -> Duration {
-        match self.links().peers().of(leader).is_gone() {
-            true => Duration::ZERO,
+        let peers = self.links().peers();
+        match peers.is_gone(leader) {
+            true => timer::grace(self.timers().election, peers.of(leader).round_trip()),
             false => self.links().election_timeout(leader),
         }
     }
@@ -135,11 +136,14 @@ impl Consensus {
         let writes = self.majority_write_delay(voters) * WRITES_PER_ELECTION;
         let election = network + writes.min(STRETCH_MAX);
         *self.election().stretched.lock() = Stretched { network, election };
-        let leader = self.election().timer.lock().leader();
-        let leader = leader.filter(|leader| *leader != links.me().node);
+        let [leader, candidate] = {
+            let timer = self.election().timer.lock();
+            [timer.leader(), timer.candidate()].map(|it| it.filter(|it| *it != links.me().node))
+        };
         Timeouts {
             configured,
             leader: leader.map_or(configured, |leader| self.wait_for(leader)),
+            is_candidate_gone: candidate.is_some_and(|it| links.peers().is_gone(it)),
             network,
             election,
         }

@@ -102,13 +102,14 @@ impl ElectionState {
     }
 
     /// This leader is transferring leadership.
-    pub(crate) fn release(&self, leader: &Vote) {
+    pub(crate) fn release(&self, leader: &Vote, successor: NodeId) {
         let term = leader.leader_id.term;
-        self.timer.lock().release(term, Instant::now());
+        self.timer.lock().release(term, successor, Instant::now());
     }
 
-    pub(crate) fn begin_vote(&self, term: u64) {
-        self.timer.lock().begin_vote(term);
+    pub(crate) fn begin_vote(&self, vote: &Vote) {
+        let (term, candidate) = (vote.leader_id.term, vote.leader_id.voted_for);
+        self.timer.lock().begin_vote(term, candidate);
     }
 
     pub(crate) fn end_vote(&self) {

@@ -6,14 +6,29 @@ use tokio::time::Instant;
 
 /// Each failed election doubles the wait for the next one, this many times at most.
 const DOUBLINGS_MAX: u32 = 3;
+/// A peer needs this many round trips to notice a reset, connect again over TLS, and send a heartbeat.
+const RECONNECTION_ROUND_TRIPS: u32 = 4;
+/// etcd waits no longer by default, and leases are sized for that.
+const RECONNECTION_MAX: Duration = Duration::from_secs(1);
+
+/// How long a peer that seems gone still counts as alive. A firewall may only have reset its connections, so no campaign
+/// begins before it could have reconnected. The random wait that follows already covers half of the `configured` timeout.
+pub(super) fn grace(configured: Duration, round_trip: Duration) -> Duration {
+    let reconnection = round_trip.saturating_mul(RECONNECTION_ROUND_TRIPS);
+    reconnection
+        .min(RECONNECTION_MAX)
+        .saturating_sub(configured / 2)
+}
 
 /// The current timeouts.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
     /// `--election-timeout`.
     pub(super) configured: Duration,
-    /// The election timeout, extended for the round trip to the leader. Zero if the leader is gone.
+    /// The election timeout, extended for the round trip to the leader. Only its [`grace`] if the leader is gone.
     pub(super) leader: Duration,
+    /// The [`ElectionTimer::candidate`] is gone, so its election needs no more time.
+    pub(super) is_candidate_gone: bool,
     /// The election timeout, extended for the slowest round trip to a peer.
     pub(super) network: Duration,
     /// The network timeout, further extended for the disk writes that an election needs.
@@ -37,6 +52,8 @@ pub(super) struct ElectionTimer {
     /// When this member first granted a pre-vote after its own last campaign. Later grants don't update this, because a
     /// candidate that can't win could otherwise keep this member from ever campaigning.
     deferred: Option<Instant>,
+    /// The member that this one last gave way to: by a vote, by a pre-vote, or as the successor in a handover.
+    candidate: Option<NodeId>,
     /// The number of terms that have begun since there was last a leader.
     elections: u32,
     is_saving_vote: bool,
@@ -52,6 +69,7 @@ impl ElectionTimer {
             campaigns: 0,
             voted: None,
             deferred: None,
+            candidate: None,
             elections: 0,
             is_saving_vote: false,
         }
@@ -70,6 +88,10 @@ impl ElectionTimer {
     /// The last known leader of the current term, however long it has been silent.
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.lease.map(|(leader, _)| leader)
+    }
+
+    pub(super) fn candidate(&self) -> Option<NodeId> {
+        self.candidate
     }
 
     pub(super) fn is_saving_vote(&self) -> bool {
@@ -101,14 +123,15 @@ impl ElectionTimer {
     }
 
     /// The leader of `term` is transferring leadership. If its successor fails, this member campaigns.
-    pub(super) fn release(&mut self, term: u64, now: Instant) {
+    pub(super) fn release(&mut self, term: u64, successor: NodeId, now: Instant) {
         if term == self.term {
             (self.lease, self.voted) = (None, Some(now));
+            self.candidate = Some(successor);
         }
     }
 
-    pub(super) fn begin_vote(&mut self, term: u64) {
-        self.is_saving_vote = true;
+    pub(super) fn begin_vote(&mut self, term: u64, candidate: NodeId) {
+        (self.is_saving_vote, self.candidate) = (true, Some(candidate));
         if term > self.term {
             (self.term, self.lease, self.campaigns) = (term, None, 0);
             self.elections = self.elections.saturating_add(1);
@@ -130,7 +153,8 @@ impl ElectionTimer {
 
     /// Records that this member has granted a pre-vote. It then waits for the candidate's real vote request, because
     /// campaigning now would split the vote.
-    pub(super) fn defer(&mut self, now: Instant) {
+    pub(super) fn defer(&mut self, candidate: NodeId, now: Instant) {
+        self.candidate = Some(candidate);
         self.deferred.get_or_insert(now);
     }
 
@@ -170,11 +194,15 @@ impl ElectionTimer {
         let after = |at: Option<Instant>, wait: Duration| Some(at? + wait * per_mille / 1000);
         let lease_end = self.lease.map(|(_, at)| at + timeouts.leader);
         let backoff = 1 << self.elections.saturating_sub(1).min(DOUBLINGS_MAX);
+        let for_candidate = |wait: Duration| match timeouts.is_candidate_gone {
+            true => timeouts.configured,
+            false => wait,
+        };
         let deadlines = [
             after(lease_end, timeouts.configured),
             after(self.campaigned, timeouts.network),
-            after(self.deferred, timeouts.election),
-            after(self.voted, timeouts.election * backoff),
+            after(self.deferred, for_candidate(timeouts.election)),
+            after(self.voted, for_candidate(timeouts.election * backoff)),
         ];
         let latest = deadlines.into_iter().flatten().max();
         latest.filter(|_| !self.is_saving_vote)
@@ -192,6 +220,7 @@ mod tests {
     const SLOW_DISKS: Timeouts = Timeouts {
         configured: ms(300),
         leader: ms(300),
+        is_candidate_gone: false,
         network: ms(300),
         election: ms(1000),
     };
@@ -247,7 +276,7 @@ mod tests {
     fn failed_elections_back_off_until_there_is_a_leader() {
         let (mut timer, now) = follower();
         let waits = (6..12).map(|term| {
-            timer.begin_vote(term);
+            timer.begin_vote(term, 2);
             assert_eq!(wait(&timer, now), None);
             timer.end_vote(now);
             wait(&timer, now).unwrap().as_secs()
@@ -255,6 +284,43 @@ mod tests {
         assert_eq!(waits.collect::<Vec<_>>(), [1, 2, 4, 8, 8, 8]);
         timer.renew(11, 2, now);
         assert_eq!(wait(&timer, now), Some(ms(600)));
+    }
+
+    #[test]
+    fn gone_leader_gets_time_to_reconnect_only_if_it_is_distant() {
+        let (timer, now) = follower();
+        let earliest_campaigns = [1, 30, 150, 2000].map(|round_trip| {
+            let timeouts = Timeouts {
+                leader: grace(SLOW_DISKS.configured, ms(round_trip)),
+                ..SLOW_DISKS
+            };
+            timer.deadline(timeouts, 500).unwrap() - now
+        });
+        assert_eq!(earliest_campaigns, [150, 150, 600, 1000].map(ms));
+    }
+
+    #[test]
+    fn wait_for_a_candidate_is_not_stretched_once_it_is_gone() {
+        let ways_to_yield: [fn(&mut ElectionTimer, Instant); 3] = [
+            |timer, now| timer.release(5, 2, now),
+            |timer, now| timer.defer(2, now),
+            |timer, now| {
+                timer.begin_vote(6, 2);
+                timer.end_vote(now);
+            },
+        ];
+        let gone = Timeouts {
+            is_candidate_gone: true,
+            ..SLOW_DISKS
+        };
+        for give_way in ways_to_yield {
+            let (mut timer, heard) = follower();
+            let now = heard + ms(400);
+            give_way(&mut timer, now);
+            assert_eq!(timer.candidate(), Some(2));
+            assert_eq!(wait(&timer, now), Some(ms(1000)));
+            assert_eq!(timer.deadline(gone, 1000), Some(now + ms(300)));
+        }
     }
 
     #[test]
@@ -271,7 +337,7 @@ mod tests {
     #[test]
     fn other_candidates_delay_a_campaign_only_once() {
         let (mut timer, now) = follower();
-        (0..20).for_each(|round| timer.defer(now + ms(400) + ms(200) * round));
+        (0..20).for_each(|round| timer.defer(2, now + ms(400) + ms(200) * round));
         assert_eq!(wait(&timer, now), Some(ms(1400)));
     }
 

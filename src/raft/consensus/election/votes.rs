@@ -32,7 +32,9 @@ impl Consensus {
             return Some(response);
         }
         let (me, candidate) = (self.links().me().node, request.vote.leader_id.voted_for);
-        let round_trip = self.links().peers().of(candidate).round_trip();
+        let peer = self.links().peers().of(candidate);
+        peer.note_call();
+        let round_trip = peer.round_trip();
         let (mut timer, now) = (self.election().timer.lock(), Instant::now());
         if timer.is_saving_vote() {
             return None;
@@ -45,7 +47,7 @@ impl Consensus {
             && request.last_log_id >= response.last_log_id
             && !wins_tie;
         if response.vote_granted {
-            timer.defer(now);
+            timer.defer(candidate, now);
         }
         Some(response)
     }
@@ -63,6 +65,9 @@ impl Consensus {
         {
             return Ok(self.rejection());
         }
+        // A candidate that has just restarted may still count as gone.
+        let candidate = request.vote.leader_id.voted_for;
+        self.links().peers().of(candidate).note_call();
         // This isn't necessarily a transfer. But openraft ignores its long leader lease only for a request that names
         // the leader which it follows.
         let followed = self.raft().with_raft_state(|state| *state.vote_ref());
