@@ -147,6 +147,10 @@ impl Batch {
         self.own.len() > BYTES_MAX / 8 || self.busy_cost > 0
     }
 
+    pub(super) fn has_forwarded(&self) -> bool {
+        !self.forwarded.is_empty()
+    }
+
     /// The number of commands.
     pub(super) fn commands(&self) -> usize {
         self.waiters.len() + self.forwarded.iter().map(|it| it.commands).sum::<usize>()

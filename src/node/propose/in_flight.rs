@@ -2,6 +2,7 @@
 //!
 //! Between near members, a leader has one entry in flight, because larger entries cost less CPU time per write. Between
 //! distant members, a write would then wait half a round trip for its turn. So more batches are sent, evenly spaced.
+//! The spacing itself costs a millisecond or two, so the first light entries go without it.
 
 use super::batch::Batch;
 use super::scheduler::Opening;
@@ -26,8 +27,10 @@ const DISTANT: Duration = Duration::from_millis(3);
 /// all share the leader's [`quorate_raft::FORWARDS_MAX`].
 const EXTRA_ENTRIES_MAX: u32 = 32;
 const EXTRA_FORWARDS_MAX: u32 = 16;
+/// For each of those entries, a leader can also have this many light ones in flight.
+const LIGHT_PER_EXTRA: usize = 2;
 /// Maximum number of batches that can wait for former leaders before new batches are held back.
-const FORMER_LEADER_BATCHES_MAX: usize = 16 + EXTRA_ENTRIES_MAX as usize;
+const FORMER_LEADER_BATCHES_MAX: usize = 16 + (1 + LIGHT_PER_EXTRA) * EXTRA_ENTRIES_MAX as usize;
 
 /// What is known about the way from this member to a quorum.
 #[derive(Clone, Copy, Default)]
@@ -60,6 +63,8 @@ pub(super) struct Flight {
     busy_cost: usize,
     has_internal: bool,
     is_large: bool,
+    /// It is small, and has no other member's commands, whose replies would take memory that nobody has reserved here.
+    is_light: bool,
     /// An overtaker takes no regular slot, so that small batches can't keep large ones waiting.
     overtakes: bool,
 }
@@ -72,6 +77,7 @@ impl Flight {
             busy_cost: batch.busy_cost,
             has_internal: batch.has_internal,
             is_large: batch.is_large(),
+            is_light: !batch.is_large() && !batch.has_forwarded(),
             overtakes: opening.is_small,
         }
     }
@@ -161,14 +167,7 @@ impl InFlight {
                 path.busy_limit.map(|it| if goes_apart { 0 } else { it }),
             );
         }
-        let extra =
-            u32::try_from(path.distance.as_millis()).map_or(extra_max, |it| it.min(extra_max));
-        if path.distance >= DISTANT
-            && count < regular + extra as usize
-            && let Some((_, last)) = self.current.last_key_value()
-        {
-            // Without the spacing, a burst would take all slots at once, and the next write would wait a round trip.
-            let due = last.begun + path.distance / extra;
+        if let Some(due) = self.extra_slot(path.distance, regular, extra_max) {
             // A paced flood gets no more in flight than it would have in the regular slots.
             let left = |limit: usize| {
                 limit.min(
@@ -189,6 +188,23 @@ impl InFlight {
             true => free(true, None),
             false => Slot::Taken,
         }
+    }
+
+    /// When distance allows a batch beyond the `regular` ones, if it does.
+    fn extra_slot(&self, distance: Duration, regular: usize, extra_max: u32) -> Option<Instant> {
+        if distance < DISTANT {
+            return None;
+        }
+        let (_, last) = self.current.last_key_value()?;
+        let extra = u32::try_from(distance.as_millis()).map_or(extra_max, |it| it.min(extra_max));
+        let light_max = usize::from(self.leads()) * LIGHT_PER_EXTRA * extra as usize;
+        let light = self.sum(|it| it.is_light.into()).min(light_max);
+        let has_room = self.current.len() - light < regular + extra as usize;
+        has_room.then(|| match last.is_light && light < light_max {
+            true => last.begun,
+            // Without the spacing, a burst would take all slots at once, and the next write would wait a round trip.
+            false => last.begun + distance / extra,
+        })
     }
 
     fn sum(&self, size: fn(&Flight) -> usize) -> usize {
@@ -258,8 +274,40 @@ mod tests {
         is_in_doubt: false,
     };
 
-    fn flight(now: Instant) -> Flight {
+    fn light_flight(now: Instant) -> Flight {
         Flight::of(&Batch::new(now), Opening::default(), now)
+    }
+
+    fn flight(now: Instant) -> Flight {
+        Flight {
+            is_light: false,
+            ..light_flight(now)
+        }
+    }
+
+    #[tokio::test]
+    async fn distant_leader_sends_light_entries_at_once_and_keeps_slots_for_after_a_burst() {
+        for (leader, path, expected) in [
+            (LeaderHint::Me, FAR, (60, 31)),
+            (LeaderHint::Me, Path::default(), (1, 0)),
+            (other(2), FAR, (FORWARDS_AT_ONCE, 16)),
+        ] {
+            let (mut in_flight, start) = (InFlight::default(), Instant::now());
+            in_flight.follow(leader);
+            let mut now = start;
+            loop {
+                match in_flight.slot(&path, now) {
+                    Slot::Free(_) => in_flight.begin(light_flight(now), pending()),
+                    Slot::At(time) => now = time,
+                    Slot::Taken => break,
+                }
+            }
+            let flights = in_flight.current.values();
+            let at_once = flights.filter(|it| it.begun == start).count();
+            assert_eq!((at_once, in_flight.current.len() - at_once), expected);
+            in_flight.follow(other(3));
+            assert!(in_flight.has_free_slot());
+        }
     }
 
     #[tokio::test]
