@@ -4,11 +4,16 @@ use super::link_state::{Cut, LinkState};
 use super::network_conditions::View;
 use super::wire::Wire;
 use std::future::pending;
+use std::pin::pin;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until};
 
 /// The maximum size of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
+/// tokio rounds a timer up to a millisecond, and then rounds its sleep up again.
+const TIMER_LATENESS: Duration = Duration::from_millis(2);
 
 /// A pump ended for a reason other than EOF. Both sockets must be reset.
 #[derive(Debug)]
@@ -28,6 +33,7 @@ pub async fn pump(
     let mut ended = false;
     // Set once the receiver has closed, but a partition keeps the sender from noticing.
     let mut receiver_gone = false;
+    let (mut awaited, mut arrival) = (None, pin!(wait(None)));
     loop {
         if ended && wire.is_empty() && !wire.has_lost() && !receiver_gone {
             if to.shutdown().await.is_ok() {
@@ -36,6 +42,9 @@ pub async fn pump(
             receiver_gone = hides(&view)?;
         }
         let due = wire.due();
+        if std::mem::replace(&mut awaited, due) != due {
+            arrival.set(wait(due));
+        }
         let arriving = due.is_some_and(|due| due <= Instant::now());
         let read_limit = if ended { 0 } else { wire.read_limit(&quality) };
         let space = buffer.get_mut(..read_limit.min(READ_BYTES_MAX));
@@ -61,7 +70,7 @@ pub async fn pump(
                     wire.discard();
                 }
             },
-            () = wait(due), if !arriving => {}
+            () = &mut arrival, if !arriving => arrival.set(wait(due)),
             read = from.read(space.unwrap_or_default()), if read_limit > 0 => {
                 // Read the link state again, because it can have changed during the wait. Everything that is read after
                 // a partition began must be dropped.
@@ -100,9 +109,17 @@ fn hides(view: &View) -> Result<bool, Broken> {
     }
 }
 
+/// A thread sleeps for the last part. Rounding would add more to a round trip than a store does, and not the same for each.
 async fn wait(due: Option<Instant>) {
-    match due {
-        Some(due) => sleep_until(due).await,
-        None => pending().await,
+    let Some(due) = due else {
+        return pending().await;
+    };
+    let left = move || due.saturating_duration_since(Instant::now());
+    if left() > TIMER_LATENESS {
+        sleep_until(due - TIMER_LATENESS).await;
     }
+    // This fails only when the runtime shuts down.
+    spawn_blocking(move || std::thread::sleep(left()))
+        .await
+        .ok();
 }

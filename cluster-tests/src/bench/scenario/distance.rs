@@ -8,7 +8,10 @@ use crate::cluster::link_state::{LinkState, LinkStates};
 use crate::cluster::local::Spec;
 use crate::cluster::proxies::Wiring;
 use anyhow::Result;
+use std::time::Duration;
 
+/// The links are slowed only after the start, and a member takes 32 heartbeats to tell distance from a queue.
+const WARM_UP: Duration = Duration::from_secs(5);
 const SMALL: Keys = Keys::new(10_000);
 const LARGE: Keys = Keys {
     count: 100,
@@ -57,7 +60,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         anyhow::Ok(())
     };
     let duration = setup.duration;
-    closed_loop(callers(SMALL, 1), Setup::WARM_UP).await?;
+    closed_loop(callers(SMALL, 1), WARM_UP).await?;
     add("put c=1", closed_loop(callers(SMALL, 1), duration).await?.1)?;
     for per_second in [200.0, 1000.0] {
         let open = open_loop(
