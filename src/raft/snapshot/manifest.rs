@@ -7,12 +7,13 @@ use quorate_base::env::Disk;
 use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::types::Position;
 use quorate_store::mvcc::Membership;
+use quorate_store::storage::is_flipped_version;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Incremented when the meaning of a snapshot's files changes. Version 1 held a state in format 1
-/// (`storage::format`), which this build can still read.
+/// Raised when the meaning of a snapshot's files changes. Version 1 held a state in format 1
+/// (`storage::format`), which this build can still read. See [`is_flipped_version`] for the next number.
 pub(super) const SNAPSHOT_FORMAT_VERSION: u32 = 2;
 pub(super) const OLDEST_SNAPSHOT_FORMAT: u32 = 1;
 
@@ -133,6 +134,10 @@ fn refuse_newer(bytes: &[u8], path: &Path) -> io::Result<()> {
         format_version: u32,
     }
     match serde_json::from_slice::<VersionOnly>(bytes) {
+        // The rest of the manifest is compared with the snapshot's files at every start.
+        Ok(it) if is_flipped_version(it.format_version.into(), SNAPSHOT_FORMAT_VERSION.into()) => {
+            Ok(())
+        }
         Ok(version) if version.format_version > SNAPSHOT_FORMAT_VERSION => {
             Err(io::Error::other(format!(
                 "{} has format {}, newer than this version supports (up to {SNAPSHOT_FORMAT_VERSION})",
@@ -141,5 +146,22 @@ fn refuse_newer(bytes: &[u8], path: &Path) -> io::Result<()> {
             )))
         }
         Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flipped_bit_does_not_look_like_a_newer_version() {
+        let text = |version| format!("{{\"format_version\": {version},\n\"id\": 1}}").into_bytes();
+        assert!(refuse_newer(&text(4), Path::new(NAME)).is_err());
+        let intact = text(SNAPSHOT_FORMAT_VERSION);
+        for bit in 0..intact.len() * 8 {
+            let mut bytes = intact.clone();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            refuse_newer(&bytes, Path::new(NAME)).unwrap();
+        }
     }
 }

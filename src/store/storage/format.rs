@@ -7,10 +7,16 @@ use quorate_base::env::disk_real::RealDisk;
 use std::path::Path;
 
 /// The version of the state's row and key layout. Higher versions are rejected. Version 1 had a `history` row for every
-/// superseded version of a key, and this build can still read it.
+/// superseded version of a key, and this build can still read it. See [`is_flipped_version`] before raising it.
 pub const FORMAT_VERSION: u64 = 2;
 
 pub(super) const FILE: &str = "FORMAT";
+
+/// Whether one flipped bit turns the digit `current` into `found`. A version that is stored as text has no checksum, so no
+/// release may use such a number: 2 is followed by 4, and then by 7.
+pub fn is_flipped_version(found: u64, current: u64) -> bool {
+    found < 10 && (found ^ current).is_power_of_two()
+}
 
 /// Checks the directory's version. If it is missing or older, writes the current one, because new rows will use the
 /// current format. An error leaves the directory unchanged.
@@ -47,7 +53,8 @@ pub(super) fn check(dir: &Path) -> Result<Option<u64>, Error> {
     let Some(bytes) = bytes else { return Ok(None) };
     let found = std::str::from_utf8(&bytes)
         .ok()
-        .and_then(|text| text.trim().parse().ok());
+        .and_then(|text| text.trim().parse().ok())
+        .filter(|found| !is_flipped_version(*found, FORMAT_VERSION));
     match found {
         None => Err(Error::UnreadableFormat {
             path: dir.to_owned(),
@@ -73,6 +80,8 @@ pub(super) fn io(dir: &Path, action: &'static str) -> impl FnOnce(std::io::Error
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::storage::{Engine, EngineOptions, StateFile};
+    use std::io::ErrorKind::InvalidData;
 
     #[test]
     fn directory_in_a_newer_format_is_rejected_without_being_modified() {
@@ -99,6 +108,23 @@ mod tests {
         assert_eq!(check(dir.path()).unwrap(), Some(1));
         check_or_create(dir.path()).unwrap();
         assert_eq!(check(dir.path()).unwrap(), Some(FORMAT_VERSION));
+    }
+
+    #[test]
+    fn flipped_bit_is_harmless_or_found_as_damage_and_never_looks_like_another_version() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(Engine::open(dir.path(), &EngineOptions::default()).unwrap());
+        for bit in 0..16 {
+            let mut bytes = format!("{FORMAT_VERSION}\n").into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            write_file_durably(&RealDisk, &dir.path().join(FILE), &bytes).unwrap();
+            let listed = StateFile::list(dir.path()).err().map(|it| it.kind());
+            match (check(dir.path()), listed) {
+                (Ok(Some(FORMAT_VERSION)), None)
+                | (Err(Error::UnreadableFormat { .. }), Some(InvalidData)) => {}
+                other => panic!("bit {bit}: {other:?}"),
+            }
+        }
     }
 
     #[test]

@@ -53,6 +53,7 @@ pub use batch::Batch;
 pub use engine::Engine;
 pub use failure::Failure;
 pub use filters::Sieve;
+pub use format::is_flipped_version;
 pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
 pub use options::EngineOptions;
@@ -92,7 +93,7 @@ pub enum Error {
         found: u64,
         supported: u64,
     },
-    #[error("state directory {}: its FORMAT file does not contain a number", .path.display())]
+    #[error("state directory {}: its FORMAT file does not contain a valid version", .path.display())]
     UnreadableFormat { path: PathBuf },
 }
 

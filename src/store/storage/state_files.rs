@@ -53,6 +53,9 @@ impl StateFile {
         })?;
         let tables = tables(&bytes).map_err(|_| damaged(&manifest, "is damaged"))?;
         let format = dir.join(format::FILE);
+        if let Err(super::Error::UnreadableFormat { .. }) = format::check(dir) {
+            return Err(damaged(&format, "is damaged"));
+        }
         let format = RealDisk.exists(&format)?.then_some(format);
         let small = [manifest, dir.join(CURRENT)].into_iter().chain(format);
         let live = tables.live.keys().map(|name| Self {
