@@ -1,13 +1,15 @@
 //! Exemptions from the client availability check: periods in which client failures are allowed. Times are in
 //! microseconds.
 
-use super::links::BrokenLinks;
+use super::RECORDING_DELAY;
+use super::links::{BrokenLinks, lookup_ends};
 use super::repairs::Repairs;
 use crate::history::recording::Recording;
 use crate::history::request::{DEADLINE, Kind, Request};
 use crate::history::timeline::{Life, Sample, Window};
 use crate::judge::liveness;
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
+use crate::schedule::nemesis::AT_MARKS;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND: u64 = 1_000_000;
@@ -67,6 +69,10 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     for window in happened(recording) {
         excuses.extend(large_puts(recording, window));
         excuses.extend(slow_failover(recording, repairs, window));
+        if window.nemesis == AT_MARKS {
+            let struck = window.began.saturating_sub(RECORDING_DELAY);
+            excuses.push(Excuse::of_requests(struck, window.began));
+        }
         if window.fault == Fault::OverQuota {
             excuses.push(Excuse {
                 from: window.began,
@@ -102,7 +108,11 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
         }
         match majority_delay(recording, repairs, from, Space::Ignored) {
             None => {
-                let end = repair_deadline(recording, repairs, from).map_or(to, |it| it.min(to));
+                let reconnected = lookup_ends(recording, from).filter(|at| {
+                    majority_delay(recording, repairs, *at, Space::Ignored) == Some(0)
+                });
+                let repaired = repair_deadline(recording, repairs, from);
+                let end = reconnected.chain(repaired).fold(to, u64::min);
                 excuses.push(Excuse::total(from, end + recovery));
             }
             Some(delay) if delay > DELAY_MAX => excuses.push(Excuse::of_requests(from, to + delay)),

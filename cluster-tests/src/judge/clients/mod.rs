@@ -12,6 +12,7 @@
 //! | every such majority has a member with known damage: for 2 s if an intact state is in reach, and otherwise until its repair | everything |
 //! | every such majority has a member that is short of its disk's reserve | puts, with NOSPACE |
 //! | every such majority has a member that needs a snapshot, and whose disk is too slow to install one in time | everything |
+//! | every such majority needs a new connection that can't be opened yet: for a snapshot, or after a restart | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
 //! | it is settling after a link has lost its first large packet | requests |

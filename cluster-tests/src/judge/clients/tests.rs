@@ -417,6 +417,64 @@ fn link_that_refuses_new_connections_is_broken_only_just_after_a_cut() {
     }
 }
 
+/// n1 is down from 25 s on, and the other two have this fault on these ways between them.
+fn survivors_with(quality: &LinkState, ways: &[(usize, usize)]) -> Recording {
+    let mut recording = under("half-broken", Fault::Swizzle, &[]);
+    recording.links.push(LinkChange {
+        at: 10 * SECOND,
+        ways: Vec::from_iter(ways.iter().map(|it| (it.0, it.1, quality.clone()))),
+    });
+    set_life(&mut recording, 1, Life::Down, 25, 50);
+    recording
+}
+
+#[test]
+fn link_is_no_use_for_a_snapshot_if_neither_end_can_dial() {
+    let is_rejected = |ways, purged| {
+        let mut recording = survivors_with(&LinkState::cut(Cut::NewRefused), ways);
+        recording.samples.extend([2, 3].map(|node| Sample {
+            at: 25 * SECOND,
+            node,
+            last_log: 100 * node as u64,
+            purged: if node == 3 { purged } else { 0 },
+            ..Sample::default()
+        }));
+        rejects(&recording, Kind::Put, 3, 40)
+    };
+    assert!(!is_rejected(&[(2, 3), (3, 2)], 201));
+    assert!(is_rejected(&[(2, 3), (3, 2)], 200));
+    assert!(is_rejected(&[(3, 2)], 201));
+}
+
+#[test]
+fn slow_name_server_excuses_only_the_lookup_after_a_restart() {
+    let is_rejected = |ways, restart_s, at_s| {
+        let slow = LinkState {
+            lookup_ms: 5000,
+            ..LinkState::default()
+        };
+        let mut recording = survivors_with(&slow, ways);
+        set_life(&mut recording, 2, Life::Down, restart_s - 1, restart_s);
+        rejects(&recording, Kind::Watch, 3, at_s)
+    };
+    assert!(!is_rejected(&[(2, 3), (3, 2)], 24, 28));
+    assert!(is_rejected(&[(2, 3), (3, 2)], 24, 40));
+    assert!(is_rejected(&[(2, 3), (3, 2)], 19, 28));
+    assert!(is_rejected(&[(3, 2)], 24, 28));
+}
+
+#[test]
+fn kill_at_a_mark_counts_from_just_before_it_was_recorded() {
+    let is_rejected = |nemesis, began| {
+        let mut recording = under(nemesis, Fault::Kill { who: Who::Node(1) }, &[1]);
+        recording.windows[0].began = began;
+        rejects(&recording, Kind::Put, 2, 9)
+    };
+    assert!(!is_rejected(crate::schedule::nemesis::AT_MARKS, 9_520_000));
+    assert!(is_rejected(crate::schedule::nemesis::AT_MARKS, 9_540_000));
+    assert!(is_rejected("kill-leader", 9_520_000));
+}
+
 #[test]
 fn check_applies_to_every_fault_that_has_recorded_requests() {
     let recording = under(crate::schedule::nemesis::COMBINED, Fault::Swizzle, &[]);
