@@ -155,6 +155,7 @@ part_simulation() {
     "$OPTIMIZED/quorate-sim" fairness
     "$OPTIMIZED_LAB" sim --seeds 0..10 --time 15s --repeat 2
     "$OPTIMIZED_LAB" sim --seeds 0..4 --time 2s --nodes 3 --nemesis greedy-clients,over-quota --repeat 3
+    "$OPTIMIZED_LAB" sim --seeds 0..2 --time 2s --nodes 3 --nemesis damage-silently --repeat 2
     "$OPTIMIZED_LAB" sim --regressions
     "$OPTIMIZED_LAB" sim --seed 3 --time 20s --workload serializable,register --nemesis lost-packets-follower --rate 50
     "$OPTIMIZED_LAB" sim --seeds 0..6 --life-story --repeat 2

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 
 /// Tags that identify changes to in-memory files in the trace.
 const WRITE: u64 = 1 << 40;
@@ -23,11 +24,19 @@ pub(super) enum Side {
 pub(super) struct SimFile {
     disk: SimDisk,
     side: Side,
+    /// RocksDB's files contain IDs that no seed controls. A diverged state is kept in memory, but must stay out of the trace.
+    is_of_state: bool,
 }
 
 impl SimFile {
-    pub(super) fn new(disk: SimDisk, side: Side) -> Self {
-        Self { disk, side }
+    pub(super) fn new(disk: SimDisk, side: Side, path: &Path) -> Self {
+        let dir = path.parent().and_then(Path::file_name).unwrap_or_default();
+        let is_of_state = dir.to_string_lossy().starts_with("state-");
+        Self {
+            disk,
+            side,
+            is_of_state,
+        }
     }
 
     /// Records the effect of a successful or failed sync, as the kernel would apply it.
@@ -62,7 +71,8 @@ impl DiskFile for SimFile {
         match &self.side {
             Side::Memory(file) => {
                 file.write_all_at(bytes, offset)?;
-                self.disk.trace(WRITE ^ offset, bytes);
+                let traced = if self.is_of_state { &[] } else { bytes };
+                self.disk.trace(WRITE ^ offset, traced);
                 Ok(())
             }
             Side::Real(file) => {

@@ -283,8 +283,8 @@ impl SimDisk {
             .bytes(now, self.inner.number << 48 ^ what, bytes);
     }
 
-    fn file(&self, side: Side) -> Box<dyn DiskFile> {
-        Box::new(SimFile::new(self.clone(), side))
+    fn file(&self, side: Side, path: &Path) -> Box<dyn DiskFile> {
+        Box::new(SimFile::new(self.clone(), side, path))
     }
 }
 
@@ -304,7 +304,7 @@ impl Disk for SimDisk {
             }
             Place::Above => return Err(above()),
         };
-        Ok(self.file(side))
+        Ok(self.file(side, path))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
@@ -314,7 +314,7 @@ impl Disk for SimDisk {
             Place::Real(path) => Side::Real(OpenOptions::new().read(true).write(true).open(path)?),
             Place::Above => return Err(above()),
         };
-        Ok(self.file(side))
+        Ok(self.file(side, path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
