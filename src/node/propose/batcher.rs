@@ -98,7 +98,9 @@ impl Batcher {
     }
 
     fn observe(&mut self, now: Instant) {
-        self.in_flight.follow(self.leaders.hint());
+        let (leader, term) = self.leaders.hint_and_term();
+        self.in_flight.follow(leader);
+        self.path.sends_in_turn = self.router.sends_in_turn(term, now);
         if now - self.path_checked >= LEADER_CHECK {
             self.path_checked = now;
             self.path.distance = self.replica.consensus.write_distance();

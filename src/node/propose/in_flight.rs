@@ -5,6 +5,7 @@
 //! The spacing itself costs a millisecond or two, so the first light entries go without it.
 
 use super::batch::Batch;
+use super::lost_batch::TURN_WAIT;
 use super::scheduler::Opening;
 use quorate_raft::LeaderHint;
 use std::collections::BTreeMap;
@@ -45,6 +46,17 @@ pub(super) struct Path {
     pub(super) has_urgent_beside_flood: bool,
     /// The member is cut off, or has just been. It sends few batches, since queued commands can be rejected safely.
     pub(super) is_in_doubt: bool,
+    /// A batch was lost, so those in flight wait for each other.
+    pub(super) sends_in_turn: bool,
+}
+
+impl Path {
+    /// Whether a batch behind `count` others would wait too long for its turn. Its commands had better stay queued, and
+    /// share a later one.
+    fn has_long_line(&self, count: usize) -> bool {
+        let waiting = u32::try_from(count.saturating_sub(1)).unwrap_or(u32::MAX);
+        self.sends_in_turn && self.distance.saturating_mul(waiting) > TURN_WAIT
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -143,6 +155,7 @@ impl InFlight {
         let skips_internal = self.leads() && self.sum(|it| it.has_internal.into()) > 0;
         if self.batches.len() - count > FORMER_LEADER_BATCHES_MAX
             || (path.is_in_doubt && count >= regular)
+            || path.has_long_line(count)
         {
             return Slot::Taken;
         }
@@ -272,6 +285,7 @@ mod tests {
         busy_limit: None,
         has_urgent_beside_flood: false,
         is_in_doubt: false,
+        sends_in_turn: false,
     };
 
     fn light_flight(now: Instant) -> Flight {
@@ -337,6 +351,23 @@ mod tests {
             in_flight.has_free_slot(),
             "the lost entries must not block the next leader's"
         );
+    }
+
+    #[tokio::test]
+    async fn follower_that_sends_in_turn_lines_up_fewer_batches_the_farther_it_is() {
+        for (millis, expected) in [(1, FORWARDS_AT_ONCE), (60, 3), (600, 2)] {
+            let (mut in_flight, now) = (InFlight::default(), Instant::now());
+            in_flight.follow(other(2));
+            let path = Path {
+                distance: MILLISECOND * millis,
+                sends_in_turn: true,
+                ..FAR
+            };
+            while in_flight.slot(&path, now) != Slot::Taken {
+                in_flight.begin(flight(now), pending());
+            }
+            assert_eq!(in_flight.current.len(), expected);
+        }
     }
 
     #[tokio::test]

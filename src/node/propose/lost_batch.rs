@@ -10,6 +10,8 @@ use tokio::time::Instant;
 const PACKET_BYTES_MAX: usize = 9000;
 /// If no client repeats a large write, no proof will come.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
+/// How long a batch waits for its turn before it checks the leader and its callers again.
+pub(super) const TURN_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct LostBatch(Option<Loss>);

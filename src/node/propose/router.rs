@@ -1,7 +1,7 @@
 //! Delivers a batch to the leader, either locally or over the peer port, so that it takes effect at most once.
 
 use super::batch::{Batch, Unanswered};
-use super::lost_batch::LostBatch;
+use super::lost_batch::{LostBatch, TURN_WAIT};
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::pacing::Pacing;
@@ -28,8 +28,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
 /// A distant member learns of each leader late. While leadership keeps moving, its batches may never reach one in time.
 const MISSED_LEADERS_MAX: u32 = 3;
-/// How long a batch waits for its turn before it checks the leader and its callers again.
-const TURN_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -190,6 +188,11 @@ impl Router {
         self.availability.now() == Availability::CutOff
     }
 
+    /// Whether batches for the leader of `term` go one at a time.
+    pub(super) fn sends_in_turn(&self, term: u64, now: Instant) -> bool {
+        self.lost.lock().is_recent(term, now)
+    }
+
     fn pacing(&self) -> &Pacing {
         &self.availability.replica.pacing
     }
@@ -244,7 +247,7 @@ impl Router {
         let Ok(links) = self.links.to(leader, member) else {
             return Attempt::NotTaken;
         };
-        let goes_alone = self.lost.lock().is_recent(term, Instant::now());
+        let goes_alone = self.sends_in_turn(term, Instant::now());
         let turn = match goes_alone {
             true => timeout(TURN_WAIT, self.suspects.write()).await.ok(),
             false => None,
