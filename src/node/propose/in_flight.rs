@@ -30,6 +30,8 @@ const EXTRA_ENTRIES_MAX: u32 = 32;
 const EXTRA_FORWARDS_MAX: u32 = 16;
 /// For each of those entries, a leader can also have this many light ones in flight.
 const LIGHT_PER_EXTRA: usize = 2;
+/// That ends once an entry has taken this many round trips. The links may be broken, and only queued writes can be rejected safely.
+const OVERDUE_ROUND_TRIPS: u32 = 4;
 /// Maximum number of batches that can wait for former leaders before new batches are held back.
 const FORMER_LEADER_BATCHES_MAX: usize = 16 + (1 + LIGHT_PER_EXTRA) * EXTRA_ENTRIES_MAX as usize;
 
@@ -180,7 +182,7 @@ impl InFlight {
                 path.busy_limit.map(|it| if goes_apart { 0 } else { it }),
             );
         }
-        if let Some(due) = self.extra_slot(path.distance, regular, extra_max) {
+        if let Some(due) = self.extra_slot(path.distance, regular, extra_max, now) {
             // A paced flood gets no more in flight than it would have in the regular slots.
             let left = |limit: usize| {
                 limit.min(
@@ -204,13 +206,21 @@ impl InFlight {
     }
 
     /// When distance allows a batch beyond the `regular` ones, if it does.
-    fn extra_slot(&self, distance: Duration, regular: usize, extra_max: u32) -> Option<Instant> {
+    fn extra_slot(
+        &self,
+        distance: Duration,
+        regular: usize,
+        extra_max: u32,
+        now: Instant,
+    ) -> Option<Instant> {
         if distance < DISTANT {
             return None;
         }
         let (_, last) = self.current.last_key_value()?;
         let extra = u32::try_from(distance.as_millis()).map_or(extra_max, |it| it.min(extra_max));
-        let light_max = usize::from(self.leads()) * LIGHT_PER_EXTRA * extra as usize;
+        let (_, first) = self.current.first_key_value()?;
+        let is_overdue = now - first.begun > distance * OVERDUE_ROUND_TRIPS;
+        let light_max = usize::from(self.leads() && !is_overdue) * LIGHT_PER_EXTRA * extra as usize;
         let light = self.sum(|it| it.is_light.into()).min(light_max);
         let has_room = self.current.len() - light < regular + extra as usize;
         has_room.then(|| match last.is_light && light < light_max {
@@ -322,6 +332,15 @@ mod tests {
             in_flight.follow(other(3));
             assert!(in_flight.has_free_slot());
         }
+    }
+
+    #[tokio::test]
+    async fn light_entries_get_no_more_slots_than_others_while_commits_are_stuck() {
+        let (mut in_flight, now) = (InFlight::default(), Instant::now());
+        in_flight.follow(LeaderHint::Me);
+        (0..31).for_each(|_| in_flight.begin(light_flight(now), pending()));
+        assert_ne!(in_flight.slot(&FAR, now + FAR.distance * 2), Slot::Taken);
+        assert_eq!(in_flight.slot(&FAR, now + FAR.distance * 5), Slot::Taken);
     }
 
     #[tokio::test]
