@@ -24,6 +24,11 @@ const DISK_ADVANTAGE: u32 = 4;
 /// Members that run a released version send no health reports. They count as healthier than the leader once it has
 /// stalled for this long.
 const UNREPORTED_STALL: Duration = Duration::from_secs(2);
+/// After a reset, one connection is opened first and the others follow, each with TCP's and TLS's handshakes. Then the
+/// followers' reports must arrive.
+const RECONNECTION_ROUND_TRIPS: u32 = 12;
+/// If the links stay broken, a successor must still be in time for clients' leases.
+const RECONNECTION_MAX: Duration = Duration::from_secs(3);
 
 pub(super) struct StalledLeader {
     stopwatch: Stopwatch,
@@ -123,7 +128,14 @@ impl StalledLeader {
         let unaffected = self
             .lossy
             .update(&voters, me, |node| is_stuck && !has_more(node), passed);
-        if !unaffected.is_empty() && self.lossy.waited > consensus.election_duration() {
+        let distances = status
+            .voters
+            .iter()
+            .map(|it| consensus.peers().last_distance(*it));
+        let reconnection = reconnection_time(distances.collect());
+        if !unaffected.is_empty()
+            && self.lossy.waited > consensus.election_duration().max(reconnection)
+        {
             return Some(("connections", unaffected));
         }
         let pending = consensus.log().oldest_pending().unwrap_or_default();
@@ -174,7 +186,7 @@ impl StalledLeader {
             }
         }
         let reachable = || voters.others(me, |node| voters.has_majority(node));
-        (self.unreachable > limit).then(|| ("connections", reachable()))
+        (self.unreachable > limit.max(reconnection)).then(|| ("connections", reachable()))
     }
 }
 
@@ -255,6 +267,18 @@ impl LossyLinks {
     }
 }
 
+/// How long the nearest majority needs to reconnect after a reset. `distances` has each voter's round trip, and zero for the leader.
+fn reconnection_time(mut distances: Vec<Duration>) -> Duration {
+    distances.sort_unstable();
+    let distance = distances
+        .get(distances.len() / 2)
+        .copied()
+        .unwrap_or_default();
+    distance
+        .saturating_mul(RECONNECTION_ROUND_TRIPS)
+        .min(RECONNECTION_MAX)
+}
+
 /// A follower that waits for a snapshot writes nothing, so it would keep reporting a hang that has ended. A stalled leader
 /// would then see no healthy majority to hand over to.
 fn refresh_write_delay(consensus: &Consensus, status: &Status) {
@@ -301,6 +325,17 @@ mod tests {
         assert_eq!(age(8, 12, 1), 0, "an entry was applied");
         assert_eq!(age(8, 12, 2), 2);
         assert_eq!(age(12, 12, 1), 0);
+    }
+
+    #[test]
+    fn leader_waits_longer_for_connections_only_if_its_majority_is_distant() {
+        let wait = |millis: [u64; 3]| {
+            reconnection_time(millis.map(Duration::from_millis).to_vec()).as_millis()
+        };
+        assert_eq!(
+            [[0, 300, 1], [200, 0, 100], [0, 900, 900]].map(wait),
+            [12, 1200, 3000]
+        );
     }
 
     /// Each pair is a member that has reported, and those that it can't call.

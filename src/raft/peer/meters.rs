@@ -161,6 +161,11 @@ impl PeerTable {
         })
     }
 
+    /// The shortest recent round trip to a peer, even if it has stopped responding.
+    pub fn last_distance(&self, node: NodeId) -> Duration {
+        self.read(node, |it, _| it.round_trip.distance())
+    }
+
     /// How long a peer has been connected; `None` if it is not.
     pub fn connected_for(&self, node: NodeId) -> Option<Duration> {
         self.read(node, PeerState::connected_for)
