@@ -5,7 +5,7 @@
 //! the options that let RocksDB start work on its own are disabled.
 
 use super::keys::Family;
-use super::{Engine, Error};
+use super::{Engine, Error, Failure};
 use rocksdb::WaitForCompactOptions;
 
 /// How background work runs. This is the only difference between a simulated engine and a real one.
@@ -84,7 +84,11 @@ impl BackgroundWork {
                 .wait_for_compact(&WaitForCompactOptions::default());
             waited.map_err(Error::engine("wait for compactions"))
         });
-        if done.is_err() {
+        if let Err(error) = &done {
+            // From now on, a flush would report only the cancellation.
+            if let Error::Engine { source, .. } = error {
+                engine.record(Failure::of_engine(source), source);
+            }
             engine.db.cancel_all_background_work(true);
         }
         done
