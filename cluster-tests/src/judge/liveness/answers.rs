@@ -9,6 +9,7 @@ use crate::history::timeline::Life;
 use crate::judge::case::Case;
 use crate::judge::clients::{RETRANSMISSION_MAX, life_at};
 use crate::judge::finding::{Finding, Violation};
+use crate::schedule::fault::{DiskFault, Fault};
 use crate::workload::probe::PROBE;
 
 const JUDGE: &str = "liveness-answers";
@@ -73,7 +74,11 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
         // A timeout is the documented answer to a write that was lost on its way.
-        None if got_no_answer(put, node) && may_be_lost(recording, put) => None,
+        None if (got_no_answer(put, node) || was_ended_by_disk(recording, put, node))
+            && may_be_lost(recording, put) =>
+        {
+            None
+        }
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -98,6 +103,23 @@ fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
 /// A member that is replaced gets killed, which ends its calls before they time out.
 fn got_no_answer(put: &Request, node: usize) -> bool {
     put.is_timeout() || put.completed - put.invoked > HOLD_MAX || !put.members.contains(&node)
+}
+
+/// A member whose disk fails stops, which also ends its calls before they time out.
+fn was_ended_by_disk(recording: &Recording, put: &Request, node: usize) -> bool {
+    put.error
+        .as_ref()
+        .is_some_and(|it| it.ends_with("server stopped"))
+        && happened(recording).any(|it| {
+            matches!(
+                it.fault,
+                Fault::Disk {
+                    trouble: DiskFault::WriteError | DiskFault::SyncError | DiskFault::ReadError,
+                    ..
+                }
+            ) && it.struck.contains(&node)
+                && (it.began..=it.ended).contains(&put.completed)
+        })
 }
 
 /// Whether a fault lasted during the put, or had hit a link or a member so recently that TCP could still be backing off.
@@ -184,7 +206,8 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
 mod tests {
     use super::*;
     use crate::cluster::link_state::{Cut, LinkState};
-    use crate::history::timeline::{LifeChange, LinkChange, Sample};
+    use crate::history::timeline::{LifeChange, LinkChange, Sample, Window};
+    use crate::schedule::fault::Who;
 
     #[test]
     fn rejection_counts_as_a_timeout_only_after_any_hold_has_ended() {
@@ -247,6 +270,38 @@ mod tests {
             members: vec![1, 2, 3],
             error: None,
         }
+    }
+
+    #[test]
+    fn only_a_members_own_failing_disk_explains_that_it_has_stopped() {
+        let is_explained = |trouble, struck, completed, error: &str| {
+            let mut recording = Recording::default();
+            recording.windows.push(Window {
+                step: 0,
+                nemesis: String::new(),
+                fault: Fault::Disk {
+                    who: Who::Node(struck),
+                    trouble,
+                },
+                text: String::new(),
+                began: 10,
+                ended: 20,
+                leader: None,
+                struck: vec![struck],
+                skipped: None,
+            });
+            let put = Request {
+                error: Some(error.to_owned()),
+                ..put_at_n3(0, completed)
+            };
+            was_ended_by_disk(&recording, &put, 3)
+        };
+        let stopped = "Unavailable: etcdserver: server stopped";
+        assert!(is_explained(DiskFault::WriteError, 3, 15, stopped));
+        assert!(!is_explained(DiskFault::WriteError, 3, 15, "Unavailable"));
+        assert!(!is_explained(DiskFault::WriteError, 3, 9, stopped));
+        assert!(!is_explained(DiskFault::WriteError, 2, 15, stopped));
+        assert!(!is_explained(DiskFault::Hang, 3, 15, stopped));
     }
 
     #[test]
