@@ -31,8 +31,6 @@ pub(super) struct Batch {
     begun: Instant,
     /// The latest deadline of any waiter.
     pub(super) deadline: Instant,
-    /// Whether this member failed to replicate the batch while it led.
-    pub(super) was_stuck_here: bool,
     /// Whether the batch has commands that must stay in order with those of other batches.
     pub(super) has_internal: bool,
     /// What the commands of a flood cost, and may cost ([`crate::pacing`]).
@@ -108,7 +106,6 @@ impl Batch {
             forwarded_size: (0, 0),
             begun: now,
             deadline: now,
-            was_stuck_here: false,
             has_internal: false,
             busy_cost: 0,
             busy_limit: None,

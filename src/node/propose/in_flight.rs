@@ -107,9 +107,6 @@ pub(super) struct InFlight {
     /// The batches for the last known leader, by number.
     current: BTreeMap<u64, Flight>,
     last_number: u64,
-    /// Whether this member has just lost leadership, and none of its batches has completed since. Its link may be the
-    /// reason. Then every batch behind a lost one would be lost too, whereas queued commands can be rejected safely.
-    is_probing: bool,
     /// What a flood's writes have cost in the last batch.
     last_busy_cost: usize,
 }
@@ -121,7 +118,6 @@ impl Default for InFlight {
             batches: JoinSet::new(),
             current: BTreeMap::new(),
             last_number: 0,
-            is_probing: false,
             last_busy_cost: 0,
         }
     }
@@ -131,7 +127,6 @@ impl InFlight {
     /// Notices a change of leader. An unknown leader is not a change, because the same one may return.
     pub(super) fn follow(&mut self, leader: LeaderHint) {
         if leader != self.leader && leader != LeaderHint::Unknown {
-            self.is_probing = self.leader == LeaderHint::Me;
             self.leader = leader;
             self.current.clear();
         }
@@ -147,10 +142,8 @@ impl InFlight {
         }
         let (regular, overtakers, extra_max) = match self.leader {
             LeaderHint::Me => (1, 0, EXTRA_ENTRIES_MAX),
-            LeaderHint::Other(..) if !self.is_probing => {
-                (FORWARDS_AT_ONCE, OVERTAKERS_MAX, EXTRA_FORWARDS_MAX)
-            }
-            LeaderHint::Other(..) | LeaderHint::Unknown => (1, 0, 0),
+            LeaderHint::Other(..) => (FORWARDS_AT_ONCE, OVERTAKERS_MAX, EXTRA_FORWARDS_MAX),
+            LeaderHint::Unknown => (1, 0, 0),
         };
         let count = self.current.len();
         // A leader's batches can change places if one is tried again, so only one at a time has internal commands.
@@ -264,7 +257,7 @@ impl InFlight {
 
     fn complete(&mut self, done: Result<u64, JoinError>) {
         match done {
-            Ok(number) => self.is_probing &= self.current.remove(&number).is_none(),
+            Ok(number) => drop(self.current.remove(&number)),
             // Batch tasks are never aborted, so this one panicked.
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }
@@ -481,18 +474,6 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn former_leader_forwards_one_batch_before_it_pipelines() {
-        let mut in_flight = InFlight::default();
-        in_flight.follow(LeaderHint::Me);
-        in_flight.follow(other(2));
-        let first = begin(&mut in_flight);
-        assert!(!in_flight.has_free_slot());
-        drop(first);
-        in_flight.next_completion().await;
-        let _pipelined = [(); FORWARDS_AT_ONCE].map(|()| begin(&mut in_flight));
-    }
-
-    #[tokio::test]
     async fn leader_has_one_batch_in_flight_and_a_follower_has_several() {
         let mut in_flight = InFlight::default();
         assert_eq!(fill(&mut in_flight).len(), 1, "no leader yet");
@@ -504,7 +485,6 @@ mod tests {
             in_flight.next_completion().await;
         }
         in_flight.follow(other(2));
-        in_flight.follow(other(3));
         let mut forwarded = fill(&mut in_flight);
         assert_eq!(forwarded.len(), FORWARDS_AT_ONCE);
         drop(forwarded.pop());

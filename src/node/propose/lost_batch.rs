@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// A batch of this size fills a jumbo frame.
-const PACKET_BYTES_MAX: usize = 9000;
+pub(super) const PACKET_BYTES_MAX: usize = 9000;
 /// If no client repeats a large write, no proof will come.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// How long a batch waits for its turn before it checks the leader and its callers again.

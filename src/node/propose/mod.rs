@@ -27,7 +27,7 @@
 //! | [`scheduler`] | whose command goes next, and whose is rejected |
 //! | [`batcher`] [`batch`] | the task that forms batches; one batch and its callers |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
-//! | [`lost_batch`] | when a follower sends only one batch at a time |
+//! | [`link_check`] [`lost_batch`] | when a former leader sends no batch yet; when a follower sends only one at a time |
 
 mod alarms;
 mod api;
@@ -35,6 +35,7 @@ mod batch;
 mod batcher;
 mod command_size;
 mod in_flight;
+mod link_check;
 mod lost_batch;
 mod proposer;
 mod router;

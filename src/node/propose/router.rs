@@ -1,7 +1,8 @@
 //! Delivers a batch to the leader, either locally or over the peer port, so that it takes effect at most once.
 
 use super::batch::{Batch, Unanswered};
-use super::lost_batch::{LostBatch, TURN_WAIT};
+use super::link_check::{LinkCheck, Outcome, send_padded_call};
+use super::lost_batch::{LostBatch, PACKET_BYTES_MAX, TURN_WAIT};
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::pacing::Pacing;
@@ -21,7 +22,7 @@ use quorate_store::state_machine::codec::decode_replies;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{RwLock, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Clients usually give up after five seconds, and need time to try another member.
@@ -34,10 +35,9 @@ pub(super) struct Router {
     consensus: Consensus,
     availability: Arc<AvailabilityWatch>,
     links: Links,
-    /// Shared by the batches being forwarded that were stuck here. This member's link may be unable to carry them, and
-    /// every batch behind them would be lost too. So other batches wait, where they can still be rejected safely. After
-    /// a batch was lost, each one takes this lock for itself.
-    suspects: Arc<RwLock<()>>,
+    link_check: LinkCheck,
+    /// After a batch was lost, each one takes this lock. The others wait where they can still be rejected safely.
+    turn: Arc<tokio::sync::Mutex<()>>,
     lost: Arc<Mutex<LostBatch>>,
     /// The leader that batches can't be sent to, and when that first and last happened.
     blocked: Arc<Mutex<Option<(NodeId, Instant, Instant)>>>,
@@ -49,7 +49,8 @@ impl Router {
             consensus: availability.replica.consensus.clone(),
             availability,
             links,
-            suspects: Arc::default(),
+            link_check: LinkCheck::default(),
+            turn: Arc::default(),
             lost: Arc::default(),
             blocked: Arc::default(),
         }
@@ -167,7 +168,6 @@ impl Router {
                 },
                 Attempt::Failed(error) => break Err(error),
                 Attempt::Unknown if !planted(Canary::UnknownProposalRetried) => {
-                    batch.was_stuck_here = leads;
                     batch.fail_other_members(ProposeFailure::Unknown);
                     match receipt {
                         Some(receipt) => return Some((batch, receipt)),
@@ -198,6 +198,7 @@ impl Router {
     }
 
     async fn propose_here(&self, encoded: Bytes, batch: &mut Batch) -> Attempt {
+        self.link_check.require();
         let begun = Instant::now();
         let (done, outcome) = oneshot::channel();
         let audience = batch.audience(self.availability.replica.memory.budget());
@@ -236,6 +237,16 @@ impl Router {
         Attempt::NotTaken
     }
 
+    async fn check_link(self, term: u64, client: Client) -> Outcome {
+        let outcome = send_padded_call(client).await;
+        if outcome == Outcome::Lost {
+            self.lost
+                .lock()
+                .note_loss(term, PACKET_BYTES_MAX, Instant::now());
+        }
+        outcome
+    }
+
     async fn forward(
         &self,
         leader: NodeId,
@@ -247,20 +258,18 @@ impl Router {
         let Ok(links) = self.links.to(leader, member) else {
             return Attempt::NotTaken;
         };
+        let check = || self.clone().check_link(term, links.entries.clone());
+        if !self.link_check.is_done(term, check).await {
+            return self.held_back(leader, batch);
+        }
         let goes_alone = self.sends_in_turn(term, Instant::now());
         let turn = match goes_alone {
-            true => timeout(TURN_WAIT, self.suspects.write()).await.ok(),
+            true => timeout(TURN_WAIT, self.turn.lock()).await.ok(),
             false => None,
         };
         if links.is_silent(Lane::Entries) || (goes_alone && turn.is_none()) {
             return self.held_back(leader, batch);
         }
-        let suspect = match batch.was_stuck_here {
-            _ if goes_alone => None,
-            true => Some(self.suspects.read().await),
-            false if self.suspects.try_write().is_err() => return self.held_back(leader, batch),
-            false => None,
-        };
         *self.blocked.lock() = None;
         let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
         let outruns_leader = async {
@@ -286,7 +295,7 @@ impl Router {
                 Attempt::Unknown
             }
         };
-        drop((suspect, turn));
+        drop(turn);
         if let Attempt::Applied(done) = &attempt {
             self.lost.lock().note_delivery(bytes);
             if !done.replies.iter().any(Reply::is_omitted) {
