@@ -2,6 +2,7 @@
 //! microseconds.
 
 use super::RECORDING_DELAY;
+use super::first_commit;
 use super::links::{BrokenLinks, lookup_ends};
 use super::repairs::Repairs;
 use crate::history::recording::Recording;
@@ -68,6 +69,12 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     let mut excuses = Vec::new();
     for window in happened(recording) {
         excuses.extend(large_puts(recording, window));
+        let waits = first_commit::waits(recording, window).into_iter();
+        excuses.extend(waits.map(|it| Excuse {
+            from: it.start,
+            to: it.end,
+            allows: |it| it.kind == Kind::Lease,
+        }));
         excuses.extend(slow_failover(recording, repairs, window));
         if window.nemesis == AT_MARKS {
             let struck = window.began.saturating_sub(RECORDING_DELAY);

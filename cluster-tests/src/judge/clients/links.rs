@@ -35,6 +35,13 @@ pub(super) fn is_impaired(recording: &Recording, a: usize, b: usize, at: u64) ->
     ways.any(|it| [(a, b), (b, a)].contains(&(it.0, it.1)))
 }
 
+/// Whether the link from one member to another has a limited rate.
+pub(super) fn is_thin(recording: &Recording, from: usize, to: usize, at: u64) -> bool {
+    let change = recording.links.iter().rfind(|it| it.at <= at);
+    let mut ways = change.into_iter().flat_map(|it| &it.ways);
+    ways.any(|it| (it.0, it.1) == (from, to) && it.2.rate.is_some())
+}
+
 /// The microseconds that faults add to every round trip between two members.
 pub(super) fn round_trip(recording: &Recording, a: usize, b: usize, at: u64) -> u64 {
     let change = recording.links.iter().rfind(|it| it.at <= at);

@@ -17,12 +17,14 @@
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
 //! | it is settling after a link has lost its first large packet | requests |
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
+//! | a new leader's first commit waits for a large value, which needs over 3 s on a thin link that every majority has | leases |
 //! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |
 //! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
 //! | nobody leads, and the member is so far from a majority that a split vote takes over 3 s | watches that require a leader |
 //! | the client picked only such members, many times in a row | its lease |
 
 mod excuses;
+mod first_commit;
 mod links;
 mod repairs;
 

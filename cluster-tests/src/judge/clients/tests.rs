@@ -344,6 +344,44 @@ fn large_value_exempts_requests_only_while_it_blocks_a_needed_link() {
 }
 
 #[test]
+fn lease_may_be_lost_only_while_a_first_commit_waits_for_a_thin_link() {
+    let is_rejected = |kind, rate, is_needed, (elected, commits): (u64, u64)| {
+        let quality = LinkState {
+            rate: Some(rate),
+            ..LinkState::default()
+        };
+        let ways = vec![(2, 3, quality.clone()), (3, 2, quality.clone())];
+        let fault = Fault::LargeValues {
+            scope: Scope::Follower,
+            quality,
+            bytes: 1_000_000,
+        };
+        let mut recording = under("thin-link-follower", fault, &[3]);
+        let at = 10 * SECOND;
+        recording.links.push(LinkChange { at, ways });
+        if is_needed {
+            set_life(&mut recording, 1, Life::Down, 9, 50);
+        }
+        let sample = |second: u64| Sample {
+            at: second * SECOND,
+            node: 2,
+            role: "leader".to_owned(),
+            term: 2,
+            committed: second.max(commits),
+            ..Sample::default()
+        };
+        recording.samples.extend((elected..50).map(sample));
+        rejects(&recording, kind, 2, 18)
+    };
+    assert!(!is_rejected(Kind::Lease, 200_000, true, (14, 20)));
+    assert!(is_rejected(Kind::Watch, 200_000, true, (14, 20)));
+    assert!(is_rejected(Kind::Lease, 200_000, false, (14, 20)));
+    assert!(is_rejected(Kind::Lease, 2_000_000, true, (14, 20)));
+    assert!(is_rejected(Kind::Lease, 200_000, true, (17, 19)));
+    assert!(is_rejected(Kind::Lease, 200_000, true, (5, 20)));
+}
+
+#[test]
 fn watch_may_end_only_on_a_member_that_reaches_no_majority() {
     let cut = |others: &[usize]| {
         let mut recording = under("isolate-follower", Fault::Swizzle, &[2]);
