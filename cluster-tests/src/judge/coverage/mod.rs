@@ -105,7 +105,7 @@ pub fn faults(recording: &Recording) -> Finding {
     {
         violations.push(vacuous(
             format!("{name} never struck"),
-            "the run ended before",
+            "the run ended before its turn came",
         ));
     }
     if struck.is_empty() {

@@ -311,8 +311,8 @@ pub fn bound(window: &Window, timeout: u64) -> u64 {
 }
 
 /// The time from the end of a fault to the next acknowledged write, or `Some(None)` if there was none. Returns `None`
-/// if no recovery is required: another fault is active, the next fault starts within the bound, or the clients have
-/// stopped.
+/// if no recovery is required: another fault is active, the next fault or an interruption comes within the bound, or the
+/// clients have stopped.
 pub fn recovered(recording: &Recording, writes: &[Write], window: &Window) -> Option<Option<u64>> {
     let others = || happened(recording).filter(|other| other.step != window.step);
     let under_another = others().any(|it| it.began <= window.ended && window.ended < it.ended);
@@ -320,13 +320,16 @@ pub fn recovered(recording: &Recording, writes: &[Write], window: &Window) -> Op
         return None;
     }
     let took = first_acknowledged(writes, window.ended);
-    let next = others().map(|other| other.began);
+    // Interrupted clients send nothing more, although they still wait for their responses.
+    let calls = recording.operations.iter().map(|it| it.invoked);
+    let interruption = (recording.about.interrupted).then(|| calls.fold(window.ended, u64::max));
+    let next = others().map(|other| other.began).chain(interruption);
     let quiet = next
         .filter(|began| *began >= window.ended)
         .min()
         .map_or(u64::MAX, |began| began - window.ended);
-    let struck_again = quiet < bound(window, recording.election_timeout_us());
-    (!struck_again || took.is_some_and(|took| took <= quiet)).then_some(took)
+    let is_cut_short = quiet < bound(window, recording.election_timeout_us());
+    (!is_cut_short || took.is_some_and(|took| took <= quiet)).then_some(took)
 }
 
 pub fn recovery(recording: &Recording) -> Finding {

@@ -1,6 +1,6 @@
 use super::*;
 use crate::cluster::link_state::{Cut, LinkState};
-use crate::history::call::{Answer, Call, Txn};
+use crate::history::call::{Answer, Call, Range, Txn};
 use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recording::About;
 use crate::history::timeline::{LinkChange, Sample};
@@ -152,6 +152,21 @@ fn recovery_is_measured_from_the_end_of_the_fault() {
     let finding = recovery(&never);
     assert_eq!(finding.verdict, Verdict::Failed);
     assert!(finding.violations[0].title.contains("never recovered"));
+}
+
+#[test]
+fn interrupted_run_is_judged_only_if_the_recovery_had_its_time() {
+    let verdict = |interrupted, last_read_ms| {
+        let windows = vec![window("constrained", 2 * SECOND, 8 * SECOND)];
+        let mut recording = recording(windows, &[1000, last_read_ms]);
+        recording.operations[1].call = Call::Range(Range::one("a"));
+        recording.about.interrupted = interrupted;
+        recovery(&recording).verdict
+    };
+    assert_eq!(verdict(true, 7000), Verdict::NotApplicable);
+    assert_eq!(verdict(true, 9000), Verdict::NotApplicable);
+    assert_eq!(verdict(true, 11_000), Verdict::Failed);
+    assert_eq!(verdict(false, 9000), Verdict::Failed);
 }
 
 #[test]
