@@ -247,7 +247,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(24),
+    .first_seed(32),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
