@@ -364,6 +364,15 @@ impl Consensus {
 
     /// Asks a voter to take over as leader. [`Self::status`] shows whether it did.
     pub async fn transfer_leadership(&self, to: NodeId) -> io::Result<()> {
+        let leading = {
+            let metrics = self.inner.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.state == ServerState::Leader).then_some(metrics.vote)
+        };
+        // openraft can't take a transfer back, so this member must not stand in the way of an election if `to` fails.
+        if let Some(vote) = leading {
+            self.election().release(&vote, to);
+        }
         self.inner
             .raft
             .trigger()

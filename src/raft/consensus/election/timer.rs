@@ -54,6 +54,8 @@ pub(super) struct ElectionTimer {
     deferred: Option<Instant>,
     /// The member that this one last gave way to: by a vote, by a pre-vote, or as the successor in a handover.
     candidate: Option<NodeId>,
+    /// The term whose leader has begun a handover. It never sends another heartbeat, even if its successor fails.
+    released: Option<u64>,
     /// The number of terms that have begun since there was last a leader.
     elections: u32,
     is_saving_vote: bool,
@@ -70,6 +72,7 @@ impl ElectionTimer {
             voted: None,
             deferred: None,
             candidate: None,
+            released: None,
             elections: 0,
             is_saving_vote: false,
         }
@@ -98,9 +101,12 @@ impl ElectionTimer {
         self.is_saving_vote
     }
 
-    /// Restarts the timer, because a heartbeat or entries have arrived, or because this member is the leader.
+    /// Restarts the timer, because a heartbeat or entries have arrived, or because this member is the leader. Entries
+    /// can still arrive after a handover's notice, but don't take it back.
     pub(super) fn renew(&mut self, term: u64, leader: NodeId, now: Instant) {
-        if term >= self.term {
+        if self.released == Some(term) {
+            self.record_call(term, now);
+        } else if term >= self.term {
             *self = Self {
                 lease: Some((leader, now)),
                 campaigned: None,
@@ -126,7 +132,7 @@ impl ElectionTimer {
     pub(super) fn release(&mut self, term: u64, successor: NodeId, now: Instant) {
         if term == self.term {
             (self.lease, self.voted) = (None, Some(now));
-            self.candidate = Some(successor);
+            (self.candidate, self.released) = (Some(successor), Some(term));
         }
     }
 
@@ -297,6 +303,20 @@ mod tests {
             timer.deadline(timeouts, 500).unwrap() - now
         });
         assert_eq!(earliest_campaigns, [150, 150, 600, 1000].map(ms));
+    }
+
+    #[test]
+    fn late_entries_do_not_take_back_a_handover() {
+        let (mut timer, heard) = follower();
+        timer.release(5, 2, heard);
+        let (due, late) = (wait(&timer, heard), heard + ms(900));
+        timer.renew(5, 1, late);
+        assert_eq!(wait(&timer, heard), due);
+        assert!(!timer.follows(ms(300), late));
+        assert_eq!(timer.silence(5, late), Some(Duration::ZERO));
+
+        timer.renew(6, 2, late);
+        assert!(timer.follows(ms(300), late));
     }
 
     #[test]
