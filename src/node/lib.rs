@@ -14,7 +14,7 @@
 //! | [`coalesce`] | joins small messages on the client port and the peer port, so that they keep up beside a list |
 //! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
 //! | [`replica`] | what this member knows without asking another |
-//! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
+//! | [`rounds`] [`barrier`] [`missed_leaders`] | batched queries to the leader; the read barrier; when to stop chasing the leader |
 //! | [`availability`] | whether this member can serve its clients, and the refusal if not |
 //! | [`read`] | ranges, browsing, hashes and backups |
 //! | [`propose`] | commands into the log, in batches; alarms and the quota |
@@ -57,6 +57,7 @@ mod lifecycle;
 mod majority;
 mod membership;
 mod meters;
+mod missed_leaders;
 mod mtu_check;
 mod pacing;
 mod propose;

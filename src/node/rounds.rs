@@ -2,9 +2,10 @@
 //!
 //! Queries that arrive during a round wait for the next one, so every query is answered by a round that began after it
 //! arrived. Linearizable reads and lease renewals depend on that. All queries are safe to repeat, so a failed round is
-//! retried with the next leader for as long as a caller is waiting.
+//! retried with the next leader while a caller is waiting, unless this member keeps missing them ([`MissedLeaders`]).
 
 use super::NodeError;
+use super::missed_leaders::MissedLeaders;
 use quorate_raft::{Consensus, LeaderHint, LeaderWatch};
 use std::future::Future;
 use std::pin::pin;
@@ -33,7 +34,7 @@ pub(super) trait Round: Send + Sync {
 
 struct Waiting<Q, A> {
     question: Q,
-    answer: oneshot::Sender<A>,
+    answer: oneshot::Sender<Result<A, NodeError>>,
 }
 
 /// The callers' end of the queue.
@@ -63,7 +64,7 @@ impl<Q, A> Questions<Q, A> {
             mpsc::error::TrySendError::Closed(_) => NodeError::Stopped,
         })?;
         let answer = timeout_at(deadline, answered).await?;
-        answer.map_err(|_| NodeError::Stopped)
+        answer.map_err(|_| NodeError::Stopped)?
     }
 }
 
@@ -95,10 +96,13 @@ impl<R: Round> Rounds<R> {
     /// Runs until every [`Questions`] is dropped, or consensus stops.
     pub(super) async fn run(mut self) {
         let mut leaders = self.consensus.leader_watch();
+        let mut missed = MissedLeaders::default();
         while let Some(first) = self.waiting.recv().await {
             let mut group = vec![first];
             while self.gather(&mut group) {
-                if let Some(answers) = self.answers(&leaders.hint(), &group).await {
+                let (leader, term) = leaders.hint_and_term();
+                if let Some(answers) = self.answers(&leader, &group).await {
+                    missed = MissedLeaders::default();
                     debug_assert_eq!(
                         answers.len(),
                         group.len(),
@@ -106,7 +110,13 @@ impl<R: Round> Rounds<R> {
                     );
                     for (waiting, answer) in group.drain(..).zip(answers) {
                         // The caller may have left.
-                        waiting.answer.send(answer).ok();
+                        waiting.answer.send(Ok(answer)).ok();
+                    }
+                } else if missed.note(&leader, term) && missed.are_too_many() {
+                    // The count stays, so a client that picks this member again loses only one more round.
+                    self.gather(&mut group);
+                    for waiting in group.drain(..) {
+                        waiting.answer.send(Err(NodeError::NoQuorum)).ok();
                     }
                 } else if next_leader(&self.consensus, &mut leaders).await.is_err() {
                     return;

@@ -5,6 +5,7 @@ use super::link_check::{LinkCheck, Outcome, send_padded_call};
 use super::lost_batch::{LostBatch, PACKET_BYTES_MAX, TURN_WAIT};
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
+use crate::missed_leaders::MissedLeaders;
 use crate::pacing::Pacing;
 use crate::rounds::next_leader;
 use bytes::Bytes;
@@ -27,8 +28,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 /// Clients usually give up after five seconds, and need time to try another member.
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
-/// A distant member learns of each leader late. While leadership keeps moving, its batches may never reach one in time.
-const MISSED_LEADERS_MAX: u32 = 3;
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -117,7 +116,7 @@ impl Router {
     /// Tries until a leader may have taken the batch. Answers it, or returns it if only its receipt can tell the outcome.
     async fn deliver(&self, mut batch: Batch) -> Option<(Batch, Receipt)> {
         let mut leaders = self.consensus.leader_watch();
-        let (mut missed, mut missed_term) = (0, None);
+        let mut missed = MissedLeaders::default();
         let outcome = loop {
             // Check on every attempt, so that no command is sent after its deadline, however long an election takes.
             // The leader knows only the latest deadline of a forwarded batch.
@@ -138,9 +137,7 @@ impl Router {
                 .flatten();
             let stamp = receipt.as_ref().map(Receipt::stamp);
             let leads = hint == LeaderHint::Me;
-            if matches!(hint, LeaderHint::Other(..)) && missed_term.replace(term) != Some(term) {
-                missed += 1;
-            }
+            missed.note(&hint, term);
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
                 LeaderHint::Me => self.propose_here(batch.encode(stamp), &mut batch).await,
@@ -321,14 +318,14 @@ impl Router {
     }
 }
 
-/// Whether to reject a batch's clients after it has missed this many leaders. A member that has begun to relay passes their
+/// Whether to reject a batch's clients after it has missed these leaders. A member that has begun to relay passes their
 /// retry on, and a relayed call needn't reach the leader itself.
-fn should_reject_clients(state: Availability, missed: u32) -> bool {
+fn should_reject_clients(state: Availability, missed: MissedLeaders) -> bool {
     match state {
         Availability::CutOff => true,
-        Availability::Relaying => missed > 0,
+        Availability::Relaying => missed.is_any(),
         Availability::Starting | Availability::Stranded | Availability::Serving => {
-            missed >= MISSED_LEADERS_MAX
+            missed.are_too_many()
         }
     }
 }
