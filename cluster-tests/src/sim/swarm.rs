@@ -226,6 +226,11 @@ fn rarity(nemesis: &Nemesis) -> u32 {
         OVER_QUOTA => 40,
         // It has sixteen variants, and each reaches other code.
         "damage-running" => 8,
+        // Only a few of a snapshot's files are its own, and another snapshot may replace it before the damage is found.
+        RUNNING_SNAPSHOT => 7,
+        // They compete with the other kinds of damage, and nothing else reaches their repairs.
+        EVERY_STATE => 12,
+        DIVERGE => 24,
         // Nothing else makes members raise NOSPACE and clear it themselves.
         "low-space-all" => 60,
         _ if nemesis.is_half_broken() => 150,
