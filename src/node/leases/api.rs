@@ -13,10 +13,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::config::request_timeout;
 use quorate_base::types::{Lease, LeaseId, Position, Revision};
-use quorate_raft::{Links, PeerService};
+use quorate_raft::{LeaderHint, Links, PeerService};
 use quorate_store::lease::Left;
 use quorate_store::mvcc::{ReadView, RequestError};
 use quorate_store::state_machine::{Caller, Command, Outcome, Refusal, Reply, verdict};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -178,26 +179,33 @@ impl Leases {
         if self.replica.is_auth_enabled() {
             self.may_renew(caller, id, deadline).await?;
         }
-        let consensus = &self.replica.consensus;
-        let seen = Situation {
-            configured: consensus.timers().election,
-            election: consensus.election_duration(),
-            // Only the leader keeps leases, and this is much cheaper than Raft's status.
-            is_leader: self.keeper.kept() > 0,
-        };
-        let limit = self.renewal_wait.lock().limit(seen, Instant::now());
-        let (left, _) = match self
-            .ask_keeper(Question::Renew(id), deadline.min(limit.at))
-            .await
-        {
-            Err(_) if (limit.at..deadline).contains(&Instant::now()) => {
+        // Only the leader keeps leases, and this is much cheaper than Raft's status.
+        let seen = self.situation(self.keeper.kept() > 0);
+        let mut limit = self.renewal_wait.lock().limit(seen, Instant::now());
+        let mut answer = pin!(self.ask_keeper(Question::Renew(id), deadline));
+        let (left, _) = loop {
+            if let Ok(answer) = timeout_at(limit.at, &mut answer).await {
+                break answer?;
+            }
+            // A new leader keeps no leases before its first commit.
+            let seen = self.situation(self.replica.leader_watch().hint() == LeaderHint::Me);
+            let Some(extended) = limit.extended(seen) else {
                 self.renewal_wait.lock().ran_out(limit);
                 return Err(NodeError::NoQuorum);
-            }
-            answer => answer?,
+            };
+            limit = extended;
         };
         self.renewal_wait.lock().was_answered();
         Ok(left.map(|left| left.ttl))
+    }
+
+    fn situation(&self, is_leader: bool) -> Situation {
+        let consensus = &self.replica.consensus;
+        Situation {
+            configured: consensus.timers().election,
+            election: consensus.election_duration(),
+            is_leader,
+        }
     }
 
     async fn may_renew(

@@ -22,6 +22,17 @@ pub(super) struct Situation {
 pub(super) struct Limit {
     pub(super) at: Instant,
     is_brief: bool,
+    began: Instant,
+    is_for_leader: bool,
+}
+
+impl Limit {
+    /// The later limit that applies if this member has been elected meanwhile. No other member could answer sooner, so
+    /// the renewal waits as long as if it had been sent to the leader.
+    pub(super) fn extended(self, seen: Situation) -> Option<Self> {
+        let again = RenewalWait::default().limit(seen, self.began);
+        (seen.is_leader && !self.is_for_leader && again.at > self.at).then_some(again)
+    }
 }
 
 #[derive(Default)]
@@ -44,6 +55,8 @@ impl RenewalWait {
         Limit {
             at: now + wait,
             is_brief,
+            began: now,
+            is_for_leader: seen.is_leader,
         }
     }
 
@@ -91,6 +104,17 @@ mod tests {
                 now = limit.at + ms(500);
             }
         }
+    }
+
+    #[test]
+    fn wait_is_extended_once_and_only_on_a_member_that_was_elected_meanwhile() {
+        let (wait, now) = (RenewalWait::default(), Instant::now());
+        let limit = wait.limit(seen(1000, 1000, false), now);
+        assert!(limit.extended(seen(1000, 2000, false)).is_none());
+        assert!(limit.extended(seen(1000, 1000, true)).is_none());
+        let extended = limit.extended(seen(1000, 2000, true)).unwrap();
+        assert_eq!(extended.at, now + ms(6000));
+        assert!(extended.extended(seen(1000, 3000, true)).is_none());
     }
 
     #[test]
