@@ -84,7 +84,8 @@ impl Lease<'_> {
     /// Renews the lease until it is lost, and returns the reason.
     async fn keep_alive(&mut self) -> &'static str {
         const TOO_LATE: &str = "no renewal was answered within the TTL";
-        loop {
+        // A member that is picked after the TTL has no chance, so it must not be recorded as asked.
+        while self.renewed.elapsed() < TTL {
             let picking = tokio::time::timeout_at(self.renewed + TTL, self.client.balancer.pick());
             let Ok((node, channel)) = picking.await else {
                 return TOO_LATE;
@@ -97,6 +98,7 @@ impl Lease<'_> {
             }
             sleep(RESEND).await;
         }
+        TOO_LATE
     }
 
     /// Renews the lease over one stream. Returns the reason if the lease is lost, or an error if the stream fails.
