@@ -23,6 +23,9 @@ pub struct Request {
     pub attempts: usize,
     /// The cluster's members at the time.
     pub members: Vec<usize>,
+    /// The members to which the client had no connection when the request began, and when it had last dialed each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dialed: Vec<(usize, u64)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -71,6 +71,7 @@ async fn put(context: ClientContext, channel: Channel, node: usize, padding: u64
         completed: context.recorder.now(),
         asked: vec![node],
         attempts: 1,
+        dialed: Vec::new(),
         members: context.members.all().into_iter().map(|it| it.0).collect(),
         error: outcome
             .err()

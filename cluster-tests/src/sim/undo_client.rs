@@ -81,6 +81,7 @@ async fn play(context: &mut ClientContext, round: usize, random: &mut StdRng) ->
             completed: context.recorder.now(),
             asked: vec![member.node],
             attempts: 1,
+            dialed: Vec::new(),
             members: context.members.all().into_iter().map(|it| it.0).collect(),
             error: difference(&before, &after, plan.target),
         };

@@ -21,6 +21,7 @@
 //! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |
 //! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
 //! | nobody leads, and the member is so far from a majority that a split vote takes over 3 s | watches that require a leader |
+//! | every member either reaches no majority, or lost power after the client had last dialed it | everything |
 //! | the client picked only such members, many times in a row | its lease |
 
 mod excuses;
@@ -67,6 +68,7 @@ pub fn judge(recording: &Recording) -> Finding {
     for &request in &requests {
         if excuses.iter().any(|it| it.covers(request))
             || was_unreachable(recording, &repairs, request)
+            || had_only_dead_dials(recording, request)
         {
             excused_failures += u64::from(request.error.is_some());
             continue;
@@ -131,6 +133,22 @@ fn awaited_distant_election(recording: &Recording, request: &Request, node: usiz
 fn was_unlucky(recording: &Recording, request: &Request) -> bool {
     let is_isolated = |node: &usize| was_isolated(recording, request, *node);
     request.attempts >= UNLUCKY_ATTEMPTS && request.asked.iter().all(is_isolated)
+}
+
+/// Whether the client had no connection to a majority because of a power cut. If a machine loses power after it has accepted
+/// a connection but before it has responded, nothing tells the client, and gRPC waits 20 s before it dials again.
+fn had_only_dead_dials(recording: &Recording, request: &Request) -> bool {
+    let has_dead_dial = |node: usize| {
+        let dial = request.dialed.iter().find(|it| it.0 == node);
+        dial.is_some_and(|&(_, dialed)| {
+            let mut changes = recording.lives.iter().filter(|it| it.node == node);
+            changes
+                .any(|it| it.life == Life::PowerCut && (dialed..=request.invoked).contains(&it.at))
+        })
+    };
+    let mut members = request.members.iter().copied();
+    members.clone().any(has_dead_dial)
+        && members.all(|node| has_dead_dial(node) || was_isolated(recording, request, node))
 }
 
 /// Whether the request waited for a member that couldn't respond. A watch ends only when a member responds, which an

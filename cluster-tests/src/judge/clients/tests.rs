@@ -80,6 +80,7 @@ fn finding_with(recording: &Recording, kind: Kind, node: usize, at_s: u64, error
         completed: at_s * SECOND + SECOND / 2,
         asked: vec![node],
         attempts: 1,
+        dialed: Vec::new(),
         members: vec![1, 2, 3],
         error: Some(error.to_owned()),
     };
@@ -166,6 +167,30 @@ fn a_machine_that_lost_power_is_unreachable_until_the_next_retransmission() {
     set_life(&mut recording, 2, Life::PowerCut, 10, 50);
     let rejected = [58, 61].map(|at| rejects(&recording, Kind::Put, 2, at));
     assert_eq!(rejected, [false, true]);
+}
+
+#[test]
+fn client_may_lack_connections_only_if_a_power_cut_followed_its_dials() {
+    let is_rejected = |dialed_s: &[(usize, u64)]| {
+        let mut recording = under("power-cut", Fault::PowerCut { who: Who::All }, &[1, 2, 3]);
+        for node in 1..=3 {
+            set_life(&mut recording, node, Life::PowerCut, 49, 50);
+        }
+        recording.requests.push(Request {
+            kind: Kind::Get,
+            invoked: 63 * SECOND,
+            completed: 68 * SECOND,
+            asked: Vec::new(),
+            attempts: 0,
+            dialed: Vec::from_iter(dialed_s.iter().map(|(node, at)| (*node, at * SECOND))),
+            members: vec![1, 2, 3],
+            error: Some("no member is connected".to_owned()),
+        });
+        judge(&recording).verdict == Verdict::Failed
+    };
+    assert!(!is_rejected(&[(1, 48), (2, 48), (3, 48)]));
+    assert!(is_rejected(&[(1, 48), (2, 48), (3, 60)]));
+    assert!(is_rejected(&[(1, 48), (2, 48)]));
 }
 
 #[test]

@@ -218,6 +218,7 @@ mod tests {
                 completed,
                 asked: vec![3],
                 attempts: 1,
+                dialed: Vec::new(),
                 members: vec![1, 2, 3],
                 error: Some("Unavailable".to_owned()),
             };
@@ -267,6 +268,7 @@ mod tests {
             completed,
             asked: vec![3],
             attempts: 1,
+            dialed: Vec::new(),
             members: vec![1, 2, 3],
             error: None,
         }

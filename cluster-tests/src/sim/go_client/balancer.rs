@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
@@ -34,6 +34,8 @@ const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct Balancer {
     ready: watch::Sender<BTreeMap<usize, Channel>>,
     next: AtomicUsize,
+    /// When the last dial began, for each member that isn't connected.
+    dialed: Mutex<BTreeMap<usize, Instant>>,
 }
 
 impl Balancer {
@@ -53,6 +55,12 @@ impl Balancer {
                 None => changes.changed().await.unwrap_or_default(),
             }
         }
+    }
+
+    /// The members that aren't connected, and how long ago each was last dialed.
+    pub(super) fn unconnected(&self) -> Vec<(usize, Duration)> {
+        let dialed = self.dialed.lock();
+        Vec::from_iter(dialed.iter().map(|(node, at)| (*node, at.elapsed())))
     }
 
     /// Keeps a connection to each member until it is dropped.
@@ -75,6 +83,7 @@ impl Balancer {
     async fn keep(self: Arc<Self>, network: Arc<dyn Network>, node: usize, url: String) {
         let mut backoff = BACKOFF_MIN;
         loop {
+            self.dialed.lock().insert(node, Instant::now());
             let connecting = timeout(CONNECT_TIMEOUT, connect(network.as_ref(), &url));
             let Ok(Ok((channel, mut state))) = connecting.await else {
                 sleep(backoff).await;
@@ -82,6 +91,7 @@ impl Balancer {
                 continue;
             };
             backoff = BACKOFF_MIN;
+            self.dialed.lock().remove(&node);
             self.ready
                 .send_modify(|ready| drop(ready.insert(node, channel)));
             drop(state.wait_for(|state| *state == State::Closed).await);

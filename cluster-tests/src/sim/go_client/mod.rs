@@ -88,6 +88,7 @@ struct Client {
 struct Attempts {
     invoked: u64,
     asked: Vec<usize>,
+    dialed: Vec<(usize, u64)>,
     count: usize,
     last_error: Option<String>,
 }
@@ -118,9 +119,15 @@ fn in_words(status: &Status) -> String {
 
 impl Client {
     fn begin(&self) -> Attempts {
+        let invoked = self.context.recorder.now();
+        let dialed = self.balancer.unconnected().into_iter().map(|(node, ago)| {
+            let ago = u64::try_from(ago.as_micros()).unwrap_or(u64::MAX);
+            (node, invoked.saturating_sub(ago))
+        });
         Attempts {
-            invoked: self.context.recorder.now(),
+            invoked,
             asked: Vec::new(),
+            dialed: dialed.collect(),
             count: 0,
             last_error: None,
         }
@@ -133,6 +140,7 @@ impl Client {
             invoked: attempts.invoked,
             completed: self.context.recorder.now(),
             asked: attempts.asked.clone(),
+            dialed: attempts.dialed.clone(),
             attempts: attempts.count,
             members: members.map(|(node, _)| node).collect(),
             error: error.map(|error| attempts.explain(error)),
