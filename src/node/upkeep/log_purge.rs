@@ -81,6 +81,8 @@ pub(super) struct LogPurge {
     limits: LogLimits,
     /// The highest index that a purge was requested for.
     requested: u64,
+    /// Where the log ended at the first purge since this member started.
+    last_at_start: Option<u64>,
     last_kick: Option<Instant>,
     /// The smallest lag seen for each lagging follower, and when it was seen.
     lags: BTreeMap<NodeId, (u64, Instant)>,
@@ -93,6 +95,7 @@ impl LogPurge {
             snapshot_entries,
             limits,
             requested: 0,
+            last_at_start: None,
             last_kick: None,
             lags: BTreeMap::new(),
             newcomers: Newcomers::default(),
@@ -119,11 +122,8 @@ impl LogPurge {
     fn target(&mut self, consensus: &Consensus, sends: &SnapshotTransfers, status: &Status) -> u64 {
         let log = consensus.log();
         let entries_max = CATCH_UP_ENTRIES_MAX.min(self.snapshot_entries / 2);
-        // Keep the entries that aren't archived yet, because any member may become the leader and have to upload them.
-        // That is pointless if some of them are already purged.
-        let archived = consensus.store().load().archived().map(|it| it.sent);
         let kept_after = self.requested.max(status.purged.map_or(0, |at| at.index));
-        let archived = archived.filter(|sent| *sent >= kept_after);
+        let archived = self.needed_by_archive(consensus, kept_after);
         let limits = self.limits.within(consensus.usable_disk_bytes());
         let log_bytes = log.stats().bytes_kept;
         let last = status.last_log_index.unwrap_or(0);
@@ -160,6 +160,14 @@ impl LogPurge {
             true => usual.min(needed),
             false => usual,
         }
+    }
+
+    fn needed_by_archive(&mut self, consensus: &Consensus, kept_after: u64) -> Option<u64> {
+        let last = consensus.log().state().last.map_or(0, |at| at.index);
+        let replay_ends = last.min(*self.last_at_start.get_or_insert(last));
+        let store = consensus.store().load();
+        let is_replaying = store.applied().map_or(0, |at| at.index) < replay_ends;
+        unarchived_after(store.archived()?.sent, kept_after, is_replaying)
     }
 
     /// Resets the stream of a follower that cannot keep up, so that the entries in flight to it can be purged. It then
@@ -217,6 +225,13 @@ impl LogPurge {
         }
         stuck
     }
+}
+
+/// The index after which the log must be kept for the archive, because any member may become the leader and have to upload
+/// it. That is pointless if some entries after `sent` are already purged. But after a crash, the state has an old `sent`
+/// until the log has been replayed.
+fn unarchived_after(sent: u64, kept_after: u64, is_replaying: bool) -> Option<u64> {
+    (sent >= kept_after || is_replaying).then_some(sent.max(kept_after))
 }
 
 /// The followers that have received a snapshot, and are still applying the entries that were written during the copy.
@@ -338,6 +353,15 @@ mod tests {
             100,
             "the archive needs none of the purged entries"
         );
+    }
+
+    #[test]
+    fn archive_is_not_given_up_while_the_log_is_replayed() {
+        for is_replaying in [false, true] {
+            assert_eq!(unarchived_after(80, 60, is_replaying), Some(80));
+        }
+        assert_eq!(unarchived_after(40, 60, true), Some(60));
+        assert_eq!(unarchived_after(40, 60, false), None);
     }
 
     #[test]
