@@ -436,6 +436,7 @@ fn lease_may_be_lost_only_after_many_attempts_on_isolated_members() {
             completed: 30 * SECOND,
             asked: asked.to_vec(),
             attempts,
+            dialed: Vec::new(),
             members: vec![1, 2, 3],
             error: Some("too late".to_owned()),
         });
