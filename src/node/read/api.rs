@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Threads, Worker};
 use quorate_base::fair_queue::flow;
+use quorate_raft::Member;
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
@@ -52,6 +53,14 @@ impl Reads {
     pub async fn barrier(&self, deadline: Instant) -> Result<(), NodeError> {
         let wait = || self.availability.barrier.wait(deadline);
         self.availability.while_serving(wait).await.map(drop)
+    }
+
+    /// Lists the members linearizably. Raft already uses a change before it is committed, but clients must not see that.
+    pub async fn members(&self, deadline: Instant) -> Result<Vec<Member>, NodeError> {
+        self.barrier(deadline).await?;
+        let members = self.replica.consensus.committed_members();
+        let members = timeout_at(deadline, members).await?;
+        members.ok_or(NodeError::Stopped)
     }
 
     /// Waits until the state is fresh enough for a read. A linearizable read waits for a barrier. A serializable read

@@ -124,7 +124,30 @@ impl Consensus {
     /// All members, sorted by ID, as etcd lists them: the replicated membership, plus the name and client URLs that
     /// each member published at startup.
     pub fn members(&self) -> Vec<Member> {
-        let membership = self.effective_membership().membership;
+        self.members_in(&self.effective_membership().membership)
+    }
+
+    /// Like [`Self::members`], but with every change that this member has applied, and none that isn't committed. `None` if
+    /// consensus has stopped.
+    pub async fn committed_members(&self) -> Option<Vec<Member>> {
+        let applied = *self.applied().borrow();
+        let mut metrics = self.raft().metrics();
+        loop {
+            // openraft publishes its metrics later than the state machine.
+            let committed = {
+                let metrics = metrics.borrow_and_update();
+                let published = metrics.last_applied.as_ref().map(position_of);
+                (published.map_or(0, |at| at.index) >= applied)
+                    .then(|| metrics.committed_membership_config.clone())
+            };
+            if let Some(committed) = committed {
+                return Some(self.members_in(committed.membership()));
+            }
+            metrics.changed().await.ok()?;
+        }
+    }
+
+    fn members_in(&self, membership: &Membership) -> Vec<Member> {
         let roster = self.store().load().members();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let member = |(id, node): (&NodeId, &MemberNode)| {

@@ -19,16 +19,15 @@ pub(in crate::api) async fn member_list(
     call: Call,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Status> {
-    if request.linearizable {
-        call.node()
-            .reads
-            .barrier(call.deadline.at)
-            .await
-            .map_err(|error| status::failed(error, call.deadline))?;
-    }
+    let members = if request.linearizable {
+        let members = call.node().reads.members(call.deadline.at).await;
+        members.map_err(|error| status::failed(error, call.deadline))?
+    } else {
+        call.node().replica.members()
+    };
     Ok(MemberListResponse {
         header: Some(header::at(call.node(), 0)),
-        members: on_wire(call.node().replica.members()),
+        members: on_wire(members),
     })
 }
 
