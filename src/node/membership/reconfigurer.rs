@@ -67,6 +67,10 @@ impl Reconfigurer {
             return Attempt::NotTaken;
         }
         let seen = self.consensus.effective_membership();
+        // A change that isn't committed can still be lost, so no refusal may depend on it.
+        if seen.at.map_or(0, |at| at.index) > *self.consensus.applied().borrow() {
+            return Attempt::NotTaken;
+        }
         if let Err(refused) = self.check(&change, vetted) {
             return Attempt::Refused(refused);
         }
