@@ -12,6 +12,9 @@ use std::time::Duration;
 /// A member is cut off after this many election timeouts without a leader, in addition to the two that it takes to
 /// detect the loss. That is long enough for calls to wait out an ordinary election.
 const ELECTIONS_MAX: u32 = 2;
+/// A member that reaches no majority has no election to wait out. If its leader was cut off with it, heartbeats have also
+/// hidden the loss for one more timeout.
+const ELECTIONS_MAX_IN_MINORITY: u32 = 1;
 /// A member that lags by more than this relays its calls to the leader. With less lag, calls are merely slow, as on
 /// etcd. The limit is low enough that calls which are already waiting can still be relayed before they time out.
 const LAG_MAX: Duration = Duration::from_secs(2);
@@ -28,6 +31,8 @@ pub(super) struct Observation {
     pub(super) leader: Leader,
     /// Whether a peer has reported a leader within [`Health::report_age_max`].
     pub(super) others_have_leader: bool,
+    /// Whether too few voters respond to make a majority with this member.
+    pub(super) is_in_minority: bool,
     /// Such a peer that votes, and to which all connections work, also for large calls.
     pub(super) detour: Option<NodeId>,
     /// Whether the connection that relays calls to the leader works.
@@ -107,8 +112,13 @@ impl Health {
         if seen.disk.is_low || is_on_standby {
             self.symptoms.starved = Duration::ZERO;
         }
+        // A member that is starting may simply not have probed its peers yet.
+        let elections = match seen.is_in_minority && now.has_started() {
+            true => ELECTIONS_MAX_IN_MINORITY,
+            false => ELECTIONS_MAX,
+        };
         let is_lost = (self.is_lost && !leader.takes_calls())
-            || self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
+            || self.symptoms.leaderless >= seen.election.duration * elections;
         self.has_found_detour &= self.is_lost;
         self.is_lost = is_lost;
         if is_lost && leader == Leader::Unknown {
@@ -266,6 +276,7 @@ mod tests {
                 () => Leader::Connected,
             },
             others_have_leader: !has("alone"),
+            is_in_minority: has("minority"),
             detour: has("bridged").then_some(2),
             can_relay: !has("loses-calls"),
             is_in_membership: !has("new"),
@@ -318,6 +329,10 @@ mod tests {
             ("well*99", Starting),
             ("alone*5", Starting),
             ("alone*6", Stranded),
+            ("alone+minority*5", Starting),
+            ("probe minority*99", Serving),
+            ("probe alone+minority*2", Serving),
+            ("probe alone+minority*3", CutOff),
             ("alone+new*99", Starting),
             ("alone*6 well", Starting),
             ("alone*6 probe", Serving),

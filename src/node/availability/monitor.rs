@@ -8,7 +8,7 @@ use super::{AvailabilityWatch, Relayed};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
 use quorate_base::mark::reached;
-use quorate_base::types::Position;
+use quorate_base::types::{NodeId, Position};
 use quorate_raft::{DiskSpace, Lane, LeaderHint, Links, Stopwatch};
 use std::pin::pin;
 use std::sync::Arc;
@@ -67,6 +67,10 @@ impl AvailabilityWatch {
                     .leader
                     .is_none_or(|leader| !report.unreachable.contains(&leader))
         });
+        let peers = consensus.peers();
+        let responds = |node: &&NodeId| {
+            **node == me || peers.of(**node).is_active() || peers.is_responding(**node)
+        };
         Observation {
             leader: match status.leader {
                 // Treat a stuck or diverged member as leaderless, because it can't serve clients even with a leader.
@@ -77,6 +81,8 @@ impl AvailabilityWatch {
                 Some(_) => Leader::OnlyHeard,
             },
             others_have_leader: !led.is_empty(),
+            is_in_minority: status.voters.iter().filter(responds).count()
+                <= status.voters.len() / 2,
             // A peer that lags would reject the calls.
             detour: usable
                 .max_by_key(|(_, report)| report.applied)
