@@ -36,7 +36,13 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .map(|it| it.node)
         .max()
         .unwrap_or(0);
+    // The samples also have members that were removed, and whose machines are gone.
+    let has_left = |node: &usize| {
+        let members = recording.requests.last().map(|it| &it.members);
+        members.is_some_and(|it| !it.contains(node))
+    };
     let (damaged, intact): (Vec<&Sample>, Vec<&Sample>) = (1..=nodes)
+        .filter(|node| damage.struck.contains(node) || !has_left(node))
         .filter_map(last)
         .partition(|it| damage.struck.contains(&it.node) && !is_repaired(it));
     let newest_intact = intact.iter().map(|it| it.last_log.max(it.applied)).max();
@@ -91,6 +97,7 @@ fn is_repaired(sample: &Sample) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::request::{Kind, Request};
     use crate::history::timeline::Window;
     use crate::schedule::fault::Corruption;
 
@@ -163,6 +170,26 @@ mod tests {
         assert!(proves([50, 50, 50], 0));
         assert!(!proves([50, 50, 0], 0));
         assert!(!proves([50, 50, 50], 1));
+    }
+
+    #[test]
+    fn removed_member_is_no_copy() {
+        let proves = |members: &[usize]| {
+            let mut recording = damaged(Who::Majority, vec![1, 2], [50, 50, 0], 0);
+            recording.requests.push(Request {
+                kind: Kind::Get,
+                invoked: 3,
+                completed: 4,
+                asked: Vec::new(),
+                attempts: 0,
+                dialed: Vec::new(),
+                members: members.to_vec(),
+                error: None,
+            });
+            lost_copies(&recording).is_some()
+        };
+        assert!(!proves(&[1, 2, 3]));
+        assert!(proves(&[1, 2]));
     }
 
     #[test]
