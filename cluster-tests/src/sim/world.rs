@@ -591,7 +591,12 @@ impl World {
             Life::Up => member.set_share(None),
             Life::Slowed(percent) => member.set_share(Some(percent)),
             Life::Paused => member.set_share(Some(0)),
-            Life::Down | Life::Gone => self.kill(node, false)?,
+            // The judges expect such a machine to refuse connections, even if it had lost power before.
+            Life::Down => {
+                self.kill(node, false)?;
+                self.fabric.power_on(node);
+            }
+            Life::Gone => self.kill(node, false)?,
             Life::PowerCut => self.kill(node, true)?,
         }
         Ok(())
