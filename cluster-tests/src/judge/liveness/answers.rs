@@ -105,20 +105,22 @@ fn got_no_answer(put: &Request, node: usize) -> bool {
     put.is_timeout() || put.completed - put.invoked > HOLD_MAX || !put.members.contains(&node)
 }
 
-/// A member whose disk fails stops, which also ends its calls before they time out.
+/// A member stops when its disk fails, or to repair damage, which it can find at any later time. That also ends its calls
+/// before they time out.
 fn was_ended_by_disk(recording: &Recording, put: &Request, node: usize) -> bool {
     put.error
         .as_ref()
         .is_some_and(|it| it.ends_with("server stopped"))
         && happened(recording).any(|it| {
-            matches!(
-                it.fault,
+            let until = match it.fault {
                 Fault::Disk {
                     trouble: DiskFault::WriteError | DiskFault::SyncError | DiskFault::ReadError,
                     ..
-                }
-            ) && it.struck.contains(&node)
-                && (it.began..=it.ended).contains(&put.completed)
+                } => it.ended,
+                Fault::DamageRunning { .. } | Fault::BadSector | Fault::Diverge => u64::MAX,
+                _ => return false,
+            };
+            it.struck.contains(&node) && (it.began..=until).contains(&put.completed)
         })
 }
 
@@ -275,16 +277,13 @@ mod tests {
     }
 
     #[test]
-    fn only_a_members_own_failing_disk_explains_that_it_has_stopped() {
-        let is_explained = |trouble, struck, completed, error: &str| {
+    fn only_a_members_own_failing_disk_or_damage_explains_that_it_has_stopped() {
+        let is_explained = |fault, struck, completed, error: &str| {
             let mut recording = Recording::default();
             recording.windows.push(Window {
                 step: 0,
                 nemesis: String::new(),
-                fault: Fault::Disk {
-                    who: Who::Node(struck),
-                    trouble,
-                },
+                fault,
                 text: String::new(),
                 began: 10,
                 ended: 20,
@@ -299,11 +298,20 @@ mod tests {
             was_ended_by_disk(&recording, &put, 3)
         };
         let stopped = "Unavailable: etcdserver: server stopped";
-        assert!(is_explained(DiskFault::WriteError, 3, 15, stopped));
-        assert!(!is_explained(DiskFault::WriteError, 3, 15, "Unavailable"));
-        assert!(!is_explained(DiskFault::WriteError, 3, 9, stopped));
-        assert!(!is_explained(DiskFault::WriteError, 2, 15, stopped));
-        assert!(!is_explained(DiskFault::Hang, 3, 15, stopped));
+        let disk = |trouble| Fault::Disk {
+            who: Who::One,
+            trouble,
+        };
+        let failing = || disk(DiskFault::WriteError);
+        assert!(is_explained(failing(), 3, 15, stopped));
+        assert!(!is_explained(failing(), 3, 15, "Unavailable"));
+        assert!(!is_explained(failing(), 3, 9, stopped));
+        assert!(!is_explained(failing(), 3, 21, stopped));
+        assert!(!is_explained(failing(), 2, 15, stopped));
+        assert!(!is_explained(disk(DiskFault::Hang), 3, 15, stopped));
+        assert!(is_explained(Fault::BadSector, 3, 21, stopped));
+        assert!(!is_explained(Fault::BadSector, 3, 9, stopped));
+        assert!(!is_explained(Fault::BadSector, 2, 21, stopped));
     }
 
     #[test]
