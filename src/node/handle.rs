@@ -69,7 +69,8 @@ impl Node {
             rounds: round_links.clone(),
             relays: links.clone(),
         };
-        let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier, to_leader);
+        let (availability, recovery) =
+            AvailabilityWatch::new(replica.clone(), barrier, to_leader, running.relayed.clone());
         let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
         let space = running.compactor.disk_budget.clone();
         let reads = Arc::new(Reads::new(&availability, &*env.threads, space)?);

@@ -51,7 +51,7 @@ pub(super) struct LeaderLinks {
 
 /// Counts the responses that this member relayed from the leader. They can reflect a newer revision than its own state.
 #[derive(Clone, Copy, Default)]
-struct Relayed {
+pub(crate) struct Relayed {
     answers: u64,
     /// How many of those responses the local state has caught up with.
     covered: u64,
@@ -75,6 +75,7 @@ impl AvailabilityWatch {
         replica: Arc<Replica>,
         barrier: Barrier,
         to_leader: LeaderLinks,
+        relayed: watch::Sender<Relayed>,
     ) -> (Arc<Self>, impl Future<Output = ()>) {
         let (report, recovered) = watch::channel(false);
         let consensus = replica.consensus.clone();
@@ -86,7 +87,7 @@ impl AvailabilityWatch {
             replica,
             barrier,
             verdict: watch::Sender::default(),
-            relayed: watch::Sender::default(),
+            relayed,
             to_leader,
             detours,
             leader_sightings: AtomicU64::default(),

@@ -1,5 +1,6 @@
 //! The current stage of startup, or what it is waiting for. The log, `/readyz` and systemd report it.
 
+use crate::availability::Relayed;
 use parking_lot::Mutex;
 use quorate_base::types::NodeId;
 use quorate_store::archive::succession::Heir;
@@ -48,6 +49,8 @@ pub struct Progress {
     failed_download: Arc<Mutex<Option<Instant>>>,
     /// When the archive is worth another try, and how many have failed in a row.
     archive_retry: Arc<Mutex<Option<(Instant, u32)>>>,
+    /// A repair restarts the member within its process, and its clients must still read what it has acknowledged.
+    pub(super) relayed: watch::Sender<Relayed>,
 }
 
 impl Default for Progress {
@@ -61,6 +64,7 @@ impl Default for Progress {
             majority: Arc::default(),
             successor: Arc::default(),
             archive_retry: Arc::default(),
+            relayed: watch::Sender::default(),
         }
     }
 }

@@ -18,6 +18,7 @@ use super::{
     new_address, own_history, rescue,
 };
 use crate::Deployment;
+use crate::availability::Relayed;
 use crate::disk_budget::DiskBudget;
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
@@ -79,6 +80,7 @@ pub struct Running {
     /// open until all subscribers have dropped their receivers.
     pub(crate) last_call: watch::Sender<bool>,
     pub(crate) archive_check: ArchiveCheck,
+    pub(crate) relayed: watch::Sender<Relayed>,
 }
 
 /// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
@@ -336,6 +338,7 @@ impl OpenMember {
             over: over.subscribe(),
             last_call: self.last_call.clone(),
             archive_check: lookout.archive.clone(),
+            relayed: self.progress.relayed.clone(),
         };
         // Sending fails if the start was canceled meanwhile. That can be ignored, because `stop` reports it too.
         running.send(member).ok();
