@@ -2,8 +2,10 @@
 
 use super::happened;
 use crate::history::recording::Recording;
-use crate::history::timeline::Sample;
+use crate::history::timeline::{Sample, Window};
+use crate::judge::clients::needs_snapshot;
 use crate::schedule::fault::{Fault, Store, Who};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 pub const NO_COPY: &str =
@@ -89,6 +91,28 @@ pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
     Some(damage.began..*repaired.get(repaired.len() / 2)?).filter(|it| !it.is_empty())
 }
 
+/// Whether the majority that `window` spares includes a member that needs a snapshot, and nobody who can send one. Each member
+/// that is up to date has a state that an earlier fault damaged, and doesn't get it repaired while the window lasts.
+pub(super) fn spares_no_copy(recording: &Recording, window: &Window) -> bool {
+    let samples = recording.samples.iter().filter(|it| {
+        (window.began..window.ended).contains(&it.at) && !window.struck.contains(&it.node)
+    });
+    let spared = BTreeSet::from_iter(samples.clone().map(|it| it.node));
+    let (behind, current): (Vec<usize>, Vec<usize>) = spared
+        .into_iter()
+        .partition(|node| needs_snapshot(recording, *node, window.began));
+    let stays_damaged = |node: &usize| {
+        let last = samples.clone().rfind(|it| it.node == *node);
+        last.is_some_and(|it| it.knows_damage)
+            && happened(recording).any(|it| {
+                it.fault.damages().is_some() && it.began < window.began && it.struck.contains(node)
+            })
+    };
+    !behind.is_empty()
+        && (1..=recording.about.nodes / 2).contains(&current.len())
+        && current.iter().all(stays_damaged)
+}
+
 /// A member that has only rebuilt its snapshot counts that as a repair too.
 fn is_repaired(sample: &Sample) -> bool {
     sample.repairs > 0 && !sample.knows_damage
@@ -98,7 +122,6 @@ fn is_repaired(sample: &Sample) -> bool {
 mod tests {
     use super::*;
     use crate::history::request::{Kind, Request};
-    use crate::history::timeline::Window;
     use crate::schedule::fault::Corruption;
 
     fn proves(purged: [u64; 2], repairs: u64) -> bool {
@@ -170,6 +193,35 @@ mod tests {
         assert!(proves([50, 50, 50], 0));
         assert!(!proves([50, 50, 0], 0));
         assert!(!proves([50, 50, 50], 1));
+    }
+
+    #[test]
+    fn fault_spares_no_copy_only_if_one_member_is_behind_and_the_other_stays_damaged() {
+        let spares_none = |last_log, knows_damage, damaged_node| {
+            let mut recording = damaged(Who::One, vec![damaged_node], [150, 150, 0], 0);
+            recording.about.nodes = 3;
+            recording.samples[0].last_log = 200;
+            recording.samples[2].last_log = last_log;
+            for node in [1, 3] {
+                recording.samples.push(Sample {
+                    node,
+                    at: 15,
+                    knows_damage: knows_damage && node == 1,
+                    ..Sample::default()
+                });
+            }
+            let window = Window {
+                began: 10,
+                ended: 20,
+                struck: vec![2],
+                ..recording.windows[0].clone()
+            };
+            spares_no_copy(&recording, &window)
+        };
+        assert!(spares_none(100, true, 1));
+        assert!(!spares_none(150, true, 1), "the log is enough");
+        assert!(!spares_none(100, false, 1), "the state can be sent");
+        assert!(!spares_none(100, true, 2), "no fault explains the damage");
     }
 
     #[test]

@@ -247,7 +247,9 @@ pub fn during(recording: &Recording) -> Finding {
             continue;
         };
         let until = alone_until(recording, window);
-        let Some(until) = until.filter(|_| !old_disk::needs_lost_log(recording, window)) else {
+        let lacks_data = old_disk::needs_lost_log(recording, window)
+            || copies::spares_no_copy(recording, window);
+        let Some(until) = until.filter(|_| !lacks_data) else {
             overlapping += 1;
             continue;
         };
