@@ -184,11 +184,16 @@ impl Leases {
         let mut limit = self.renewal_wait.lock().limit(seen, Instant::now());
         let mut answer = pin!(self.ask_keeper(Question::Renew(id), deadline));
         let (left, _) = loop {
-            if let Ok(answer) = timeout_at(limit.at, &mut answer).await {
+            if let Ok(answer) = timeout_at(limit.next_review(Instant::now()), &mut answer).await {
                 break answer?;
             }
             // A new leader keeps no leases before its first commit.
             let seen = self.situation(self.replica.leader_watch().hint() == LeaderHint::Me);
+            let now = Instant::now();
+            limit = limit.shortened(seen, now);
+            if now < limit.at {
+                continue;
+            }
             let Some(extended) = limit.extended(seen) else {
                 self.renewal_wait.lock().ran_out(limit);
                 return Err(NodeError::NoQuorum);

@@ -8,6 +8,8 @@ use tokio::time::Instant;
 const FULL: Duration = Duration::from_secs(3);
 /// A rejected client can pick this member again, and a lease of 10 s doesn't last for two full waits.
 const BRIEF: Duration = Duration::from_millis(500);
+/// How often a waiting renewal checks whether its limit still fits.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy)]
 pub(super) struct Situation {
@@ -16,6 +18,22 @@ pub(super) struct Situation {
     /// How long an election can take with the current links and disks.
     pub(super) election: Duration,
     pub(super) is_leader: bool,
+}
+
+impl Situation {
+    /// A long election timeout makes a follower slow to notice a broken link, but it makes no lease longer.
+    fn notices_late(self) -> bool {
+        self.configured * 3 > FULL && !self.is_leader
+    }
+
+    fn wait(self, is_brief: bool) -> Duration {
+        let stretch = self.election.saturating_sub(self.configured) * 3;
+        match (self.notices_late(), is_brief) {
+            (false, _) => FULL.max(self.election * 3),
+            (true, false) => FULL + stretch,
+            (true, true) => BRIEF + stretch,
+        }
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -27,6 +45,19 @@ pub(super) struct Limit {
 }
 
 impl Limit {
+    pub(super) fn next_review(self, now: Instant) -> Instant {
+        self.at.min(now + REVIEW_INTERVAL)
+    }
+
+    /// The earlier limit that applies if the links have proved quicker than they seemed. One late response after a cut
+    /// stretches the election timeout only for a moment, and must not keep a renewal here for the rest of its lease.
+    pub(super) fn shortened(self, seen: Situation, now: Instant) -> Self {
+        let is_leader = self.is_for_leader;
+        let wait = Situation { is_leader, ..seen }.wait(self.is_brief);
+        let at = self.at.min(now.max(self.began + wait));
+        Self { at, ..self }
+    }
+
     /// The later limit that applies if this member has been elected meanwhile. No other member could answer sooner, so
     /// the renewal waits as long as if it had been sent to the leader.
     pub(super) fn extended(self, seen: Situation) -> Option<Self> {
@@ -43,17 +74,9 @@ pub(super) struct RenewalWait {
 
 impl RenewalWait {
     pub(super) fn limit(&self, seen: Situation, now: Instant) -> Limit {
-        // A long election timeout makes a follower slow to notice a broken link, but it makes no lease longer.
-        let notices_late = seen.configured * 3 > FULL && !seen.is_leader;
-        let is_brief = notices_late && self.brief_until.is_some_and(|until| now < until);
-        let stretch = seen.election.saturating_sub(seen.configured) * 3;
-        let wait = match (notices_late, is_brief) {
-            (false, _) => FULL.max(seen.election * 3),
-            (true, false) => FULL + stretch,
-            (true, true) => BRIEF + stretch,
-        };
+        let is_brief = seen.notices_late() && self.brief_until.is_some_and(|until| now < until);
         Limit {
-            at: now + wait,
+            at: now + seen.wait(is_brief),
             is_brief,
             began: now,
             is_for_leader: seen.is_leader,
@@ -103,6 +126,21 @@ mod tests {
                 wait.ran_out(limit);
                 now = limit.at + ms(500);
             }
+        }
+    }
+
+    #[test]
+    fn stretched_wait_lasts_only_while_the_links_stay_slow() {
+        let now = Instant::now();
+        let limit = RenewalWait::default().limit(seen(1000, 3000, false), now);
+        for (election, waited, expected) in [
+            (3000, 500, 9000),
+            (4000, 500, 9000),
+            (1000, 500, 3000),
+            (1000, 4000, 4000),
+        ] {
+            let limit = limit.shortened(seen(1000, election, false), now + ms(waited));
+            assert_eq!(limit.at - now, ms(expected), "{election} {waited}");
         }
     }
 
