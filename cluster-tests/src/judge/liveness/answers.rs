@@ -3,6 +3,7 @@
 //! The client has one endpoint and no retries, so members hold its calls instead of rejecting them. Only simulations record it.
 
 use super::{happened, seconds};
+use crate::cluster::link_state::Cut;
 use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
 use crate::history::timeline::Life;
@@ -79,6 +80,7 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         {
             None
         }
+        None if was_stuck_on_detour(recording, node, put.invoked, due) => None,
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -121,6 +123,24 @@ fn was_ended_by_disk(recording: &Recording, put: &Request, node: usize) -> bool 
                 _ => return false,
             };
             it.struck.contains(&node) && (it.began..=until).contains(&put.completed)
+        })
+}
+
+/// A member that is cut off relays a put through a peer. If the link to a peer drops everything, the put can arrive only after
+/// healing, and the peer's rejection then leaves no time for another attempt.
+fn was_stuck_on_detour(recording: &Recording, node: usize, invoked: u64, due: u64) -> bool {
+    let mut own = recording.samples.iter().filter(|it| it.node == node);
+    let first = recording.links.partition_point(|it| it.at <= invoked);
+    let changes = recording.links.iter().skip(first.saturating_sub(1));
+    let mut changes = changes.take_while(|it| it.at < due);
+    let was_cut_off = own
+        .rfind(|it| it.at <= invoked)
+        .is_some_and(|it| it.is_cut_off);
+    was_cut_off
+        && first > 0
+        && changes.all(|change| {
+            let mut ways = change.ways.iter();
+            ways.any(|(from, _, way)| *from == node && way.cut == Some(Cut::Drop))
         })
 }
 
@@ -207,7 +227,7 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::link_state::{Cut, LinkState};
+    use crate::cluster::link_state::LinkState;
     use crate::history::timeline::{LifeChange, LinkChange, Sample, Window};
     use crate::schedule::fault::Who;
 
@@ -312,6 +332,25 @@ mod tests {
         assert!(is_explained(Fault::BadSector, 3, 21, stopped));
         assert!(!is_explained(Fault::BadSector, 3, 9, stopped));
         assert!(!is_explained(Fault::BadSector, 2, 21, stopped));
+    }
+
+    #[test]
+    fn put_is_stuck_on_a_detour_only_while_a_link_from_its_member_drops_everything() {
+        let is_stuck = |is_cut_off, from, healed| {
+            let mut recording = Recording::default();
+            recording.samples.push(Sample {
+                node: 3,
+                is_cut_off,
+                ..Sample::default()
+            });
+            let cut = vec![(from, 2, LinkState::cut(Cut::Drop))];
+            for (at, ways) in [(5, cut), (healed, Vec::new())] {
+                recording.links.push(LinkChange { at, ways });
+            }
+            was_stuck_on_detour(&recording, 3, 10, 20)
+        };
+        assert!(is_stuck(true, 3, 25));
+        assert!(!is_stuck(false, 3, 25) && !is_stuck(true, 1, 25) && !is_stuck(true, 3, 15));
     }
 
     #[test]
