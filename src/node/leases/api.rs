@@ -181,7 +181,8 @@ impl Leases {
         }
         // Only the leader keeps leases, and this is much cheaper than Raft's status.
         let seen = self.situation(self.keeper.kept() > 0);
-        let mut limit = self.renewal_wait.lock().limit(seen, Instant::now());
+        let mut longest = self.renewal_wait.lock().limit(seen, Instant::now());
+        let mut limit = longest;
         let mut answer = pin!(self.ask_keeper(Question::Renew(id), deadline));
         let (left, _) = loop {
             if let Ok(answer) = timeout_at(limit.next_review(Instant::now()), &mut answer).await {
@@ -190,7 +191,7 @@ impl Leases {
             // A new leader keeps no leases before its first commit.
             let seen = self.situation(self.replica.leader_watch().hint() == LeaderHint::Me);
             let now = Instant::now();
-            limit = limit.shortened(seen, now);
+            limit = longest.shortened(seen, now);
             if now < limit.at {
                 continue;
             }
@@ -198,7 +199,7 @@ impl Leases {
                 self.renewal_wait.lock().ran_out(limit);
                 return Err(NodeError::NoQuorum);
             };
-            limit = extended;
+            (longest, limit) = (extended, extended);
         };
         self.renewal_wait.lock().was_answered();
         Ok(left.map(|left| left.ttl))
