@@ -25,6 +25,7 @@ pub const MARKS: &[&str] = &[
     "disk-low-but-needed",
     "disk-low-standby",
     "disk-space-recovered",
+    "failed-handover-ends-term",
     "large-reply-built-by-follower",
     "leader-commits-stalled",
     "leader-hands-over",

@@ -25,21 +25,22 @@ use super::facade::{Consensus, WeakConsensus};
 use super::quorum_round::is_quorum;
 use crate::peer::link_times::STRETCH_MAX;
 use crate::stopwatch::LATENESS_MAX;
-use crate::type_config::{TypeConfig, Vote};
+use crate::type_config::{TypeConfig, Vote, log_id_of, vote_of};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::Fatal;
+use openraft::errors::{Fatal, RaftError};
 use openraft::metrics::SerdeInstant;
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use quorate_base::env::Randomness;
+use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use state::{ElectionState, Stretched};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use timer::Timeouts;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How many times the election timer is checked per election timeout.
 const CHECKS: u32 = 6;
@@ -164,6 +165,22 @@ impl Consensus {
         }
         self.raft().trigger().elect(ballot == Ballot::PreVote).await
     }
+
+    /// Makes this leader a follower, so that it can campaign. Its log may be the only one that can win, but after a handover
+    /// openraft keeps it in its role for ten seconds or more, unless it votes for another member.
+    ///
+    /// The vote is sent to nobody. It disturbs no leader either, because the next one needs at least this term.
+    async fn step_down(&self, vote: Vote, successor: NodeId) -> Result<(), RaftError<TypeConfig>> {
+        let log = self.log().state();
+        let next = vote_of(vote.leader_id.term.saturating_add(1), successor, false);
+        let mut request = VoteRequest::new(next, log.last.or(log.purged).map(log_id_of));
+        request.leadership_transfer_from = Some(vote);
+        if self.raft().vote(request).await?.vote_granted {
+            reached("failed-handover-ends-term");
+            tracing::info!("no member has taken over leadership; stepping down");
+        }
+        Ok(())
+    }
 }
 
 type Acked = InstantOf<TypeConfig>;
@@ -224,6 +241,17 @@ impl ElectionTask {
         self.note_answers(state, acked, interval, timeouts.network);
         if acked.is_some() {
             state.renew(&vote);
+            let me = vote.leader_id.voted_for;
+            let failed = state.timer.lock().failed_successor(timeouts, now);
+            // A member that can't campaign is more useful as a leader, which still sends its entries.
+            if let Some(successor) = failed.filter(|it| *it != me)
+                && voters.contains(&me)
+                && consensus.disk_space() != DiskSpace::Standby
+            {
+                // The vote waits for the disk, and the checks must go on meanwhile.
+                let stepped_down = timeout_at(next, consensus.step_down(vote, successor)).await;
+                stepped_down.unwrap_or(Ok(())).ok()?;
+            }
             return Some(next);
         }
         state.renew_while_receiving();

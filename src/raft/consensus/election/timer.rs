@@ -136,6 +136,13 @@ impl ElectionTimer {
         }
     }
 
+    /// The successor in this leader's handover, if it has failed and the other members have had their turn too.
+    pub(super) fn failed_successor(&self, timeouts: Timeouts, now: Instant) -> Option<NodeId> {
+        let is_overdue = self.released == Some(self.term)
+            && self.deadline(timeouts, 2000).is_some_and(|at| at <= now);
+        self.candidate.filter(|_| is_overdue)
+    }
+
     pub(super) fn begin_vote(&mut self, term: u64, candidate: NodeId) {
         (self.is_saving_vote, self.candidate) = (true, Some(candidate));
         if term > self.term {
@@ -317,6 +324,28 @@ mod tests {
 
         timer.renew(6, 2, late);
         assert!(timer.follows(ms(300), late));
+    }
+
+    #[test]
+    fn leader_gives_up_on_a_handover_only_after_every_follower_could_have_campaigned() {
+        let (mut timer, began) = follower();
+        let failed =
+            |timer: &ElectionTimer, after| timer.failed_successor(SLOW_DISKS, began + after);
+        timer.defer(3, began);
+        assert_eq!(failed(&timer, ms(60_000)), None, "there is no handover");
+
+        timer.renew(5, 1, began);
+        timer.release(5, 2, began);
+        assert_eq!(failed(&timer, ms(1999)), None);
+        assert_eq!(failed(&timer, ms(2000)), Some(2));
+
+        timer.defer(3, began + ms(900));
+        assert_eq!(failed(&timer, ms(2000)), None, "a follower is campaigning");
+        assert_eq!(failed(&timer, ms(2900)), Some(3));
+
+        timer.begin_vote(6, 3);
+        timer.end_vote(began + ms(1000));
+        assert_eq!(failed(&timer, ms(60_000)), None, "its term has ended");
     }
 
     #[test]
