@@ -16,6 +16,7 @@ use super::NodeError;
 use super::barrier::Barrier;
 use super::replica::Replica;
 use detours::Detours;
+use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use verdict::Availability::{CutOff, Relaying, Serving, Starting, Stranded};
 use verdict::{Verdict, WriteFault};
 
@@ -66,6 +67,7 @@ pub struct AvailabilityWatch {
     detours: Detours,
     /// How many checks have found a leader. A stream checks less often, and would miss leaders that come and go.
     leader_sightings: AtomicU64,
+    reconnected: Mutex<Option<Instant>>,
     recovered: watch::Receiver<bool>,
 }
 
@@ -91,6 +93,7 @@ impl AvailabilityWatch {
             to_leader,
             detours,
             leader_sightings: AtomicU64::default(),
+            reconnected: Mutex::default(),
             recovered,
         };
         (Arc::new(availability), recovery)
@@ -136,6 +139,11 @@ impl AvailabilityWatch {
 
     pub fn now(&self) -> Availability {
         self.verdict().state
+    }
+
+    /// When this member last stopped being cut off.
+    pub(crate) fn reconnected(&self) -> Option<Instant> {
+        *self.reconnected.lock()
     }
 
     /// The peer that takes this member's calls while the leader is out of reach.

@@ -132,6 +132,9 @@ impl AvailabilityWatch {
                 CutOff => reached("member-cut-off"),
                 Starting | Stranded | Serving => {}
             }
+            if from == CutOff {
+                *self.reconnected.lock() = Some(Instant::now());
+            }
             tracing::info!(?from, ?to, reason, "availability changed");
         }
         self.verdict

@@ -3,7 +3,7 @@
 use super::expiry::Expiry;
 use super::keeper::{Keeper, Question};
 use super::questions::{LeaseQuestions, PeerQuestions, ask_leader};
-use super::renewal_wait::{RenewalWait, Situation};
+use super::renewal_wait::{Reconnection, RenewalWait, Situation};
 use super::shared::Shared;
 use crate::NodeError;
 use crate::propose::Writes;
@@ -192,6 +192,9 @@ impl Leases {
             let seen = self.situation(self.replica.leader_watch().hint() == LeaderHint::Me);
             let now = Instant::now();
             limit = longest.shortened(seen, now);
+            if let Some(reconnection) = self.reconnection().filter(|_| !seen.is_leader) {
+                limit = limit.after(reconnection);
+            }
             if now < limit.at {
                 continue;
             }
@@ -212,6 +215,18 @@ impl Leases {
             election: consensus.election_duration(),
             is_leader,
         }
+    }
+
+    fn reconnection(&self) -> Option<Reconnection> {
+        let (at, consensus) = (
+            self.reads.availability.reconnected()?,
+            &self.replica.consensus,
+        );
+        let disks = consensus
+            .election_duration()
+            .saturating_sub(consensus.election_timeout());
+        let write_time = consensus.write_distance() + disks;
+        Some(Reconnection { at, write_time })
     }
 
     async fn may_renew(

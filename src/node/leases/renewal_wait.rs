@@ -36,6 +36,14 @@ impl Situation {
     }
 }
 
+/// A follower's return from being cut off.
+#[derive(Clone, Copy)]
+pub(super) struct Reconnection {
+    pub(super) at: Instant,
+    /// What a write needs for the distances and the disks. Unlike a round trip, a late response doesn't stretch this.
+    pub(super) write_time: Duration,
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Limit {
     pub(super) at: Instant,
@@ -56,6 +64,20 @@ impl Limit {
         let wait = Situation { is_leader, ..seen }.wait(self.is_brief);
         let at = self.at.min(now.max(self.began + wait));
         Self { at, ..self }
+    }
+
+    /// The earlier limit that applies on a follower that has only just reconnected. Its links may well fail again, and the
+    /// outage has already used up part of the lease.
+    pub(super) fn after(self, reconnection: Reconnection) -> Self {
+        if self.began >= reconnection.at + FULL {
+            return self;
+        }
+        let at = self.began.max(reconnection.at) + BRIEF + reconnection.write_time * 3;
+        Self {
+            at: self.at.min(at),
+            is_brief: self.is_brief || at < self.at,
+            ..self
+        }
     }
 
     /// The later limit that applies if this member has been elected meanwhile. No other member could answer sooner, so
@@ -141,6 +163,23 @@ mod tests {
         ] {
             let limit = limit.shortened(seen(1000, election, false), now + ms(waited));
             assert_eq!(limit.at - now, ms(expected), "{election} {waited}");
+        }
+    }
+
+    #[test]
+    fn wait_is_brief_for_three_seconds_after_a_reconnection() {
+        let at = Instant::now() + ms(1000);
+        for (began, write_time, expected) in [
+            (at - ms(700), 0, 1200),
+            (at + ms(2999), 0, 500),
+            (at + ms(100), 400, 1700),
+            (at + ms(100), 9000, 15_000),
+            (at + ms(3000), 0, 15_000),
+        ] {
+            let write_time = ms(write_time);
+            let limit = RenewalWait::default().limit(seen(1000, 5000, false), began);
+            let limit = limit.after(Reconnection { at, write_time });
+            assert_eq!(limit.at - began, ms(expected));
         }
     }
 
