@@ -167,19 +167,16 @@ impl Consensus {
     }
 
     /// Makes this leader a follower, so that it can campaign. Its log may be the only one that can win, but after a handover
-    /// openraft keeps it in its role for ten seconds or more, unless it votes for another member.
+    /// openraft keeps it in its role for ten seconds or more, unless it casts a vote in a later term.
     ///
-    /// The vote is sent to nobody. It disturbs no leader either, because the next one needs at least this term.
-    async fn step_down(&self, vote: Vote, successor: NodeId) -> Result<(), RaftError<TypeConfig>> {
+    /// It votes for nobody, because openraft expects a member to know of every vote that names it. That disturbs no
+    /// leader, because the next one needs at least this term.
+    async fn step_down(&self, vote: Vote) -> Result<(), RaftError<TypeConfig>> {
         let log = self.log().state();
-        let next = vote_of(vote.leader_id.term.saturating_add(1), successor, false);
+        let next = vote_of(vote.leader_id.term.saturating_add(1), 0, false);
         let mut request = VoteRequest::new(next, log.last.or(log.purged).map(log_id_of));
         request.leadership_transfer_from = Some(vote);
-        if self.raft().vote(request).await?.vote_granted {
-            reached("failed-handover-ends-term");
-            tracing::info!("no member has taken over leadership; stepping down");
-        }
-        Ok(())
+        self.raft().vote(request).await.map(drop)
     }
 }
 
@@ -193,6 +190,8 @@ pub(super) struct ElectionTask {
     drawn_for: Option<u64>,
     /// While this member leads: the time of a majority's last response, and how long the process has run since then.
     answered: Option<(Option<Acked>, Duration)>,
+    /// The last leadership that this member has tried to end after a failed handover.
+    given_up: Option<Vote>,
 }
 
 impl ElectionTask {
@@ -203,6 +202,7 @@ impl ElectionTask {
             per_mille: 1000,
             drawn_for: None,
             answered: None,
+            given_up: None,
         };
         let mut due = Instant::now();
         while let Some(running) = consensus.upgrade() {
@@ -241,15 +241,18 @@ impl ElectionTask {
         self.note_answers(state, acked, interval, timeouts.network);
         if acked.is_some() {
             state.renew(&vote);
-            let me = vote.leader_id.voted_for;
-            let failed = state.timer.lock().failed_successor(timeouts, now);
+            let has_failed = state.timer.lock().has_handover_failed(timeouts, now);
             // A member that can't campaign is more useful as a leader, which still sends its entries.
-            if let Some(successor) = failed.filter(|it| *it != me)
-                && voters.contains(&me)
+            if has_failed
+                && voters.contains(&vote.leader_id.voted_for)
                 && consensus.disk_space() != DiskSpace::Standby
             {
+                if self.given_up.replace(vote) != Some(vote) {
+                    reached("failed-handover-ends-term");
+                    tracing::info!("no member has taken over leadership; stepping down");
+                }
                 // The vote waits for the disk, and the checks must go on meanwhile.
-                let stepped_down = timeout_at(next, consensus.step_down(vote, successor)).await;
+                let stepped_down = timeout_at(next, consensus.step_down(vote)).await;
                 stepped_down.unwrap_or(Ok(())).ok()?;
             }
             return Some(next);

@@ -136,11 +136,10 @@ impl ElectionTimer {
         }
     }
 
-    /// The successor in this leader's handover, if it has failed and the other members have had their turn too.
-    pub(super) fn failed_successor(&self, timeouts: Timeouts, now: Instant) -> Option<NodeId> {
-        let is_overdue = self.released == Some(self.term)
-            && self.deadline(timeouts, 2000).is_some_and(|at| at <= now);
-        self.candidate.filter(|_| is_overdue)
+    /// Whether the successor in this leader's handover has failed, and the other members have had their turn too.
+    pub(super) fn has_handover_failed(&self, timeouts: Timeouts, now: Instant) -> bool {
+        self.released == Some(self.term)
+            && self.deadline(timeouts, 2000).is_some_and(|at| at <= now)
     }
 
     pub(super) fn begin_vote(&mut self, term: u64, candidate: NodeId) {
@@ -330,22 +329,22 @@ mod tests {
     fn leader_gives_up_on_a_handover_only_after_every_follower_could_have_campaigned() {
         let (mut timer, began) = follower();
         let failed =
-            |timer: &ElectionTimer, after| timer.failed_successor(SLOW_DISKS, began + after);
+            |timer: &ElectionTimer, after| timer.has_handover_failed(SLOW_DISKS, began + after);
         timer.defer(3, began);
-        assert_eq!(failed(&timer, ms(60_000)), None, "there is no handover");
+        assert!(!failed(&timer, ms(60_000)), "there is no handover");
 
         timer.renew(5, 1, began);
         timer.release(5, 2, began);
-        assert_eq!(failed(&timer, ms(1999)), None);
-        assert_eq!(failed(&timer, ms(2000)), Some(2));
+        assert!(!failed(&timer, ms(1999)));
+        assert!(failed(&timer, ms(2000)));
 
         timer.defer(3, began + ms(900));
-        assert_eq!(failed(&timer, ms(2000)), None, "a follower is campaigning");
-        assert_eq!(failed(&timer, ms(2900)), Some(3));
+        assert!(!failed(&timer, ms(2000)), "a follower is campaigning");
+        assert!(failed(&timer, ms(2900)));
 
         timer.begin_vote(6, 3);
         timer.end_vote(began + ms(1000));
-        assert_eq!(failed(&timer, ms(60_000)), None, "its term has ended");
+        assert!(!failed(&timer, ms(60_000)), "its term has ended");
     }
 
     #[test]
