@@ -3,7 +3,7 @@
 use super::expiry::Expiry;
 use super::keeper::{Keeper, Question};
 use super::questions::{LeaseQuestions, PeerQuestions, ask_leader};
-use super::renewal_wait::{Reconnection, RenewalWait, Situation};
+use super::renewal_wait::{RenewalWait, RestoredLink, Situation};
 use super::shared::Shared;
 use crate::NodeError;
 use crate::propose::Writes;
@@ -191,14 +191,17 @@ impl Leases {
             // A new leader keeps no leases before its first commit.
             let seen = self.situation(self.replica.leader_watch().hint() == LeaderHint::Me);
             let now = Instant::now();
-            limit = longest.shortened(seen, now);
-            if let Some(reconnection) = self.reconnection().filter(|_| !seen.is_leader) {
-                limit = limit.after(reconnection);
+            if self
+                .restored_link()
+                .is_some_and(|it| limit.meets_relapse(it))
+            {
+                return Err(NodeError::NoQuorum);
             }
+            limit = longest.shortened(seen, now);
             if now < limit.at {
                 continue;
             }
-            let Some(extended) = limit.extended(seen) else {
+            let Some(extended) = limit.extended(seen, now) else {
                 self.renewal_wait.lock().ran_out(limit);
                 return Err(NodeError::NoQuorum);
             };
@@ -217,16 +220,17 @@ impl Leases {
         }
     }
 
-    fn reconnection(&self) -> Option<Reconnection> {
-        let (at, consensus) = (
-            self.reads.availability.reconnected()?,
-            &self.replica.consensus,
-        );
-        let disks = consensus
-            .election_duration()
-            .saturating_sub(consensus.election_timeout());
-        let write_time = consensus.write_distance() + disks;
-        Some(Reconnection { at, write_time })
+    fn restored_link(&self) -> Option<RestoredLink> {
+        let since = self.reads.availability.reconnected()?;
+        let consensus = &self.replica.consensus;
+        let (leader, silence) = consensus.leader_silence()?;
+        let distance = consensus.peers().last_distance(leader);
+        let pace = consensus.timers().heartbeat.max(distance);
+        Some(RestoredLink {
+            since,
+            silence,
+            pace,
+        })
     }
 
     async fn may_renew(

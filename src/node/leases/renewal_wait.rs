@@ -8,6 +8,8 @@ use tokio::time::Instant;
 const FULL: Duration = Duration::from_secs(3);
 /// A rejected client can pick this member again, and a lease of 10 s doesn't last for two full waits.
 const BRIEF: Duration = Duration::from_millis(500);
+/// A new leader answers only after its first commit, which may have to wait for a follower to catch up.
+const AFTER_ELECTION: Duration = Duration::from_secs(1);
 /// How often a waiting renewal checks whether its limit still fits.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -36,12 +38,14 @@ impl Situation {
     }
 }
 
-/// A follower's return from being cut off.
+/// The link to the leader, on a follower that has been cut off before.
 #[derive(Clone, Copy)]
-pub(super) struct Reconnection {
-    pub(super) at: Instant,
-    /// What a write needs for the distances and the disks. Unlike a round trip, a late response doesn't stretch this.
-    pub(super) write_time: Duration,
+pub(super) struct RestoredLink {
+    pub(super) since: Instant,
+    /// How long nothing has arrived from the leader. A link that is only busy still delivers something.
+    pub(super) silence: Duration,
+    /// The usual time between two heartbeats. Unlike a timeout, a late response doesn't stretch it.
+    pub(super) pace: Duration,
 }
 
 #[derive(Clone, Copy)]
@@ -66,24 +70,17 @@ impl Limit {
         Self { at, ..self }
     }
 
-    /// The earlier limit that applies on a follower that has only just reconnected. Its links may well fail again, and the
-    /// outage has already used up part of the lease.
-    pub(super) fn after(self, reconnection: Reconnection) -> Self {
-        if self.began >= reconnection.at + FULL {
-            return self;
-        }
-        let at = self.began.max(reconnection.at) + BRIEF + reconnection.write_time * 3;
-        Self {
-            at: self.at.min(at),
-            is_brief: self.is_brief || at < self.at,
-            ..self
-        }
+    /// Whether the link has failed again soon after an outage. That outage has already used up part of the lease, so the
+    /// renewal can't wait for this one to be noticed.
+    pub(super) fn meets_relapse(self, link: RestoredLink) -> bool {
+        self.began < link.since + FULL && link.silence > BRIEF + link.pace
     }
 
     /// The later limit that applies if this member has been elected meanwhile. No other member could answer sooner, so
-    /// the renewal waits as long as if it had been sent to the leader.
-    pub(super) fn extended(self, seen: Situation) -> Option<Self> {
-        let again = RenewalWait::default().limit(seen, self.began);
+    /// the renewal waits as long as if it had been sent to the leader, and at least until that leader has had a chance.
+    pub(super) fn extended(self, seen: Situation, now: Instant) -> Option<Self> {
+        let missing = (now + AFTER_ELECTION).saturating_duration_since(self.began + FULL);
+        let again = RenewalWait::default().limit(seen, self.began + missing);
         (seen.is_leader && !self.is_for_leader && again.at > self.at).then_some(again)
     }
 }
@@ -167,19 +164,23 @@ mod tests {
     }
 
     #[test]
-    fn wait_is_brief_for_three_seconds_after_a_reconnection() {
-        let at = Instant::now() + ms(1000);
-        for (began, write_time, expected) in [
-            (at - ms(700), 0, 1200),
-            (at + ms(2999), 0, 500),
-            (at + ms(100), 400, 1700),
-            (at + ms(100), 9000, 15_000),
-            (at + ms(3000), 0, 15_000),
+    fn renewal_ends_early_only_if_a_link_that_has_just_returned_falls_silent() {
+        let start = Instant::now();
+        for (began, silence, pace, expected) in [
+            (300, 601, 100, true),
+            (3999, 601, 100, true),
+            (300, 600, 100, false),
+            (300, 900, 700, false),
+            (4000, 2000, 100, false),
         ] {
-            let write_time = ms(write_time);
-            let limit = RenewalWait::default().limit(seen(1000, 5000, false), began);
-            let limit = limit.after(Reconnection { at, write_time });
-            assert_eq!(limit.at - began, ms(expected));
+            let (since, silence, pace) = (start + ms(1000), ms(silence), ms(pace));
+            let limit = RenewalWait::default().limit(seen(1000, 5000, false), start + ms(began));
+            let link = RestoredLink {
+                since,
+                silence,
+                pace,
+            };
+            assert_eq!(limit.meets_relapse(link), expected, "{began} {silence:?}");
         }
     }
 
@@ -187,11 +188,13 @@ mod tests {
     fn wait_is_extended_once_and_only_on_a_member_that_was_elected_meanwhile() {
         let (wait, now) = (RenewalWait::default(), Instant::now());
         let limit = wait.limit(seen(1000, 1000, false), now);
-        assert!(limit.extended(seen(1000, 2000, false)).is_none());
-        assert!(limit.extended(seen(1000, 1000, true)).is_none());
-        let extended = limit.extended(seen(1000, 2000, true)).unwrap();
-        assert_eq!(extended.at, now + ms(6000));
-        assert!(extended.extended(seen(1000, 3000, true)).is_none());
+        assert!(limit.extended(seen(1000, 2000, false), limit.at).is_none());
+        for (election, expected) in [(1000, 4000), (2000, 7000)] {
+            let seen = seen(1000, election, true);
+            let extended = limit.extended(seen, limit.at).unwrap();
+            assert_eq!(extended.shortened(seen, limit.at).at, now + ms(expected));
+            assert!(extended.extended(seen, extended.at).is_none());
+        }
     }
 
     #[test]

@@ -78,6 +78,13 @@ impl Consensus {
         self.election().arrivals.load(Relaxed)
     }
 
+    /// The leader that this member follows, and how long nothing has arrived from it.
+    pub fn leader_silence(&self) -> Option<(NodeId, Duration)> {
+        let timer = self.election().timer.lock();
+        let leader = timer.leader().filter(|it| *it != self.links().me().node)?;
+        Some((leader, timer.silence(timer.term(), Instant::now())?))
+    }
+
     /// Whether a majority has responded to this leader recently. Each voter is judged by its own election timeout.
     pub(super) fn has_quorum(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let acked = metrics.last_quorum_acked;
