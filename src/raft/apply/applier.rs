@@ -343,6 +343,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         Builder {
             store: self.store.clone(),
             snapshots: self.snapshots.clone(),
+            failure: self.failure.clone(),
         }
     }
 
@@ -396,7 +397,8 @@ impl RaftStateMachine<TypeConfig> for Applier {
             snapshot.retire();
             Ok(())
         };
-        self.workers.apply.run(install).await??;
+        let installed = self.workers.apply.run(install).await?;
+        installed.inspect_err(|it| self.failure.note(it))?;
         let (store, snapshots) = (self.store.clone(), self.snapshots.clone());
         let state_dir = self.state_dir.clone();
         self.snapshots.worker().post(move || {
@@ -420,7 +422,8 @@ impl RaftStateMachine<TypeConfig> for Applier {
         if self.snapshots.is_due() {
             // openraft knows that a snapshot was installed, and would treat a missing one as a
             // storage error.
-            return Ok(Some(self.snapshots.build(self.store.clone()).await?));
+            let built = self.snapshots.build(self.store.clone()).await;
+            return built.inspect_err(|it| self.failure.note(it)).map(Some);
         }
         Ok(self.snapshots.current())
     }
@@ -431,13 +434,23 @@ impl RaftStateMachine<TypeConfig> for Applier {
 pub struct Builder {
     store: SharedStore,
     snapshots: Snapshots,
+    failure: FirstFailure,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotDir;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        let snapshot = self.snapshots.build(self.store.clone()).await?;
+        let built = self.snapshots.build(self.store.clone()).await;
+        // Any error stops openraft, but a member must keep voting until its state is repaired.
+        if let Err(error) = &built
+            && failure_behind(error) == Some(Failure::Unreadable)
+            && let Some(current) = self.snapshots.current()
+        {
+            tracing::warn!(%error, "cannot snapshot a damaged state");
+            return Ok(current);
+        }
+        let snapshot = built.inspect_err(|it| self.failure.note(it))?;
         reached("snapshot-built");
         tracing::info!(id = snapshot.snapshot.id(), "saved snapshot");
         Ok(snapshot)

@@ -350,8 +350,11 @@ impl Snapshots {
         let disk = self.disk().as_ref();
         disk.create_dir_all(tmp)?;
         let data = tmp.join(DATA);
-        store.checkpoint(&data).map_err(io::Error::other)?;
-        let label = Store::read_checkpoint(&data).map_err(io::Error::other)?;
+        // The checkpoint opens the state's tables anew, so it can meet damage that the state's caches still hide.
+        let label = (store.checkpoint(&data))
+            .and_then(|()| Store::read_checkpoint(&data))
+            .inspect_err(|error| store.record_damage(error))
+            .map_err(io::Error::other)?;
         let label = Label {
             last: label.applied,
             membership: label.membership,

@@ -21,6 +21,7 @@ use quorate_base::env::{Disk, Env, Stream, Worker};
 use quorate_base::types::Position;
 use quorate_proto::peer;
 use quorate_store::state_machine::{Entry, EntryBody, StateMachine, StateOptions};
+use quorate_store::storage::Failure;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -209,6 +210,26 @@ async fn snapshot_that_pins_dropped_tables_is_replaced_without_new_entries() {
         "the new snapshot must be the current one"
     );
     assert_eq!(leader.disk.list(leader.snapshots.dir()).unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn build_that_meets_damage_reports_it_and_does_not_stop_consensus() {
+    let member = Fixture::new();
+    let mut applier = member.applier(3);
+    let mut builder = applier.get_snapshot_builder().await;
+    let before = builder.build_snapshot().await.unwrap();
+    let store = applier.store().load_full();
+    let names = member.disk.list(store.dir()).unwrap();
+    for table in names.iter().filter(|it| it.ends_with(".sst")) {
+        std::fs::write(store.dir().join(table), "cut short").unwrap();
+    }
+    let kept = builder.build_snapshot().await.unwrap();
+    assert_eq!(kept.snapshot.id(), before.snapshot.id());
+    assert!(store.damage().is_some());
+
+    member.snapshots.discard().unwrap();
+    assert!(builder.build_snapshot().await.is_err());
+    assert!(applier.failure().get().is_some_and(Failure::is_damage));
 }
 
 #[tokio::test]
