@@ -413,7 +413,9 @@ pub fn deposed(recording: &Recording) -> Finding {
         else {
             continue;
         };
-        let bound = bound + torn_write_wait(recording, window);
+        // The leader waits one stretched timeout for its disk, and the last act leaves slow links in place.
+        let bound =
+            bound + torn_write_wait(recording, window) + stretch_left(recording, window) / 2;
         if !hangs || window.ended - window.began < bound {
             continue;
         }

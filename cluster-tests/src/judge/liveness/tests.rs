@@ -257,7 +257,26 @@ fn a_leader_whose_disk_hangs_must_hand_over() {
         told(vec![before.clone(), leads(1, 11 * SECOND)]),
         Verdict::Failed
     );
-    assert_eq!(told(vec![before, leads(2, 21 * SECOND)]), Verdict::Failed);
+    assert_eq!(
+        told(vec![before.clone(), leads(2, 21 * SECOND)]),
+        Verdict::Failed
+    );
+
+    let after_slow_link = |healed: u64, replaced: u64| {
+        let mut recording = recording(vec![hung.clone()], &[]);
+        recording.samples = vec![before.clone(), leads(2, replaced * SECOND)];
+        let slow = LinkState {
+            delay_ms: 300,
+            ..LinkState::default()
+        };
+        for (at, ways) in [(0, vec![(1, 2, slow)]), (healed * SECOND, Vec::new())] {
+            recording.links.push(LinkChange { at, ways });
+        }
+        deposed(&recording).verdict
+    };
+    assert_eq!(after_slow_link(10, 14), Verdict::Passed);
+    assert_eq!(after_slow_link(10, 15), Verdict::Failed);
+    assert_eq!(after_slow_link(8, 14), Verdict::Failed);
 }
 
 #[test]
