@@ -12,6 +12,7 @@ use crate::judge::clients::{RETRANSMISSION_MAX, life_at};
 use crate::judge::finding::{Finding, Violation};
 use crate::schedule::fault::{DiskFault, Fault};
 use crate::workload::probe::PROBE;
+use std::ops::Range;
 
 const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
@@ -183,7 +184,30 @@ fn has_lost_relayed_response(
     });
     let peer_fell_silent = (recording.lives.iter())
         .any(|it| matches!(it.life, Life::PowerCut | Life::Paused) && during.contains(&it.at));
-    (is_detour || around.into_iter().flatten().any(|it| it.relays)) && (is_cut || peer_fell_silent)
+    (is_detour || around.into_iter().flatten().any(|it| it.relays))
+        && (is_cut || peer_fell_silent || has_leader_hung(recording, &during))
+}
+
+/// Whether a member led with a hung disk during this time, and the disk still hung at its end. Its last entries can be committed
+/// by its successor, but it can't learn that, and so can't respond.
+fn has_leader_hung(recording: &Recording, during: &Range<u64>) -> bool {
+    let hangs = |fault: &Fault| {
+        matches!(
+            fault,
+            Fault::Disk {
+                trouble: DiskFault::Hang,
+                ..
+            }
+        )
+    };
+    happened(recording)
+        .filter(|it| hangs(&it.fault) && it.ended >= during.end)
+        .any(|hang| {
+            let hung = hang.began.max(during.start)..during.end;
+            (recording.samples.iter()).any(|it| {
+                it.role == "leader" && hang.struck.contains(&it.node) && hung.contains(&it.at)
+            })
+        })
 }
 
 /// A member that is cut off proposes nothing, so a put that was applied meanwhile went through a peer. That includes a put
@@ -366,6 +390,32 @@ mod tests {
         };
         assert!(is_lost(0, 1, 2));
         assert!(!is_lost(0, 2, 1) && !is_lost(u64::MAX, 1, 2));
+    }
+
+    #[test]
+    fn relayed_put_loses_its_response_only_to_a_lasting_hang_of_the_leaders_disk() {
+        let is_lost = |struck, began, ended| {
+            is_lost_on_detour(0, |it| {
+                it.windows.push(Window {
+                    step: 0,
+                    nemesis: String::new(),
+                    fault: Fault::Disk {
+                        who: Who::One,
+                        trouble: DiskFault::Hang,
+                    },
+                    text: String::new(),
+                    began,
+                    ended,
+                    leader: None,
+                    struck: vec![struck],
+                    skipped: None,
+                });
+            })
+        };
+        assert!(is_lost(1, 1_000_000, 6_000_000));
+        assert!(!is_lost(2, 1_000_000, 6_000_000), "a follower's disk hung");
+        assert!(!is_lost(1, 1_000_000, 2_500_000), "it could still respond");
+        assert!(!is_lost(1, 3_100_000, 6_000_000), "it was overdue");
     }
 
     #[test]
