@@ -21,7 +21,8 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tonic::Status;
 use tonic::transport::Endpoint;
 
 const KEYS: usize = 12;
@@ -55,15 +56,15 @@ async fn play(context: &mut ClientContext, round: usize, random: &mut StdRng) ->
         |number: usize| format!("{round}.{number} ").repeat(1 + 1200 * usize::from(number == 3));
     let before = Pairs::from_iter((0..KEYS).map(|number| (key(number), value(number).into())));
     let mut client = Member::any(context, random)?.client;
-    plan.target = client.put_all(before.clone()).await?;
+    plan.target = whole(client.put_all(before.clone())).await?;
     let delete = DeleteRangeRequest {
         key: key(random.random_range(0..KEYS)),
         range_end: plan.range_end.clone(),
         prev_kv: false,
     };
-    client.kv.delete_range(delete).await?;
+    whole(client.kv.delete_range(delete)).await?;
     let wrong = [random.random_range(0..KEYS), KEYS].map(|number| (key(number), "wrong".into()));
-    plan.seen = client.put_all(wrong.into()).await?;
+    plan.seen = whole(client.put_all(wrong.into())).await?;
     let noticed = Instant::now() + Duration::from_millis(random.random_range(0..4000));
     let invoked = context.recorder.now();
     for attempt in 0..ATTEMPTS {
@@ -89,6 +90,12 @@ async fn play(context: &mut ClientContext, round: usize, random: &mut StdRng) ->
         break;
     }
     Ok(())
+}
+
+/// A channel's timeout ends with the response's headers. If the member then loses power, the rest never arrives.
+async fn whole<T, E: From<Status>>(call: impl Future<Output = Result<T, E>>) -> Result<T, E> {
+    let late = |_| Status::deadline_exceeded("the response broke off");
+    timeout(2 * DEADLINE, call).await.map_err(late)?
 }
 
 fn difference(before: &Pairs, after: &Pairs, target: i64) -> Option<String> {
@@ -123,7 +130,10 @@ impl Member {
             range_end: plan.range_end.clone(),
             ..RangeRequest::default()
         };
-        let pairs = self.client.clone().kv.range(list).await?.into_inner().kvs;
+        let pairs = whole(self.client.clone().kv.range(list))
+            .await?
+            .into_inner()
+            .kvs;
         Ok(pairs.into_iter().map(|it| (it.key, it.value)).collect())
     }
 }
@@ -132,20 +142,30 @@ impl Cluster for Member {
     fn differences(&self, request: DiffRequest) -> BoxStream<'_, Result<Difference, ClientError>> {
         // A round's keys fit one page.
         let page = async move {
-            let page = self.insight.clone().diff(request).await?.into_inner();
+            let page = whole(self.insight.clone().diff(request))
+                .await?
+                .into_inner();
             Ok::<_, ClientError>(stream::iter(page.differences.into_iter().map(Ok)))
         };
         Box::pin(stream::once(page).try_flatten())
     }
 
     fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, ClientError>> {
-        Box::pin(async move { Ok(self.client.clone().kv.txn(request).await?.into_inner()) })
+        Box::pin(async move {
+            Ok(whole(self.client.clone().kv.txn(request))
+                .await?
+                .into_inner())
+        })
     }
 
     fn deletions(
         &self,
         request: DeletionsRequest,
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
-        Box::pin(async move { Ok(self.insight.clone().deletions(request).await?.into_inner()) })
+        Box::pin(async move {
+            Ok(whole(self.insight.clone().deletions(request))
+                .await?
+                .into_inner())
+        })
     }
 }
