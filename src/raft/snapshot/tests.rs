@@ -221,7 +221,8 @@ async fn build_that_meets_damage_reports_it_and_does_not_stop_consensus() {
     let store = applier.store().load_full();
     let names = member.disk.list(store.dir()).unwrap();
     for table in names.iter().filter(|it| it.ends_with(".sst")) {
-        std::fs::write(store.dir().join(table), "cut short").unwrap();
+        let table = member.disk.open(&store.dir().join(table)).unwrap();
+        table.set_len(9).unwrap();
     }
     let kept = builder.build_snapshot().await.unwrap();
     assert_eq!(kept.snapshot.id(), before.snapshot.id());
