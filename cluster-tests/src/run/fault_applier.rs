@@ -88,6 +88,8 @@ impl FaultApplier {
             self.note_links();
         }
         if world.disks != self.disks {
+            // A fault that ends here has lasted until now, however long ago the last call was.
+            self.track_disk_faults();
             cluster.set_disks(&world.disks)?;
             self.disks = world.disks.clone();
         }
