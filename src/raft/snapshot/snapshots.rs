@@ -350,7 +350,7 @@ impl Snapshots {
         let disk = self.disk().as_ref();
         disk.create_dir_all(tmp)?;
         let data = tmp.join(DATA);
-        // The checkpoint opens the state's tables anew, so it can meet damage that the state's caches still hide.
+        // Reading the checkpoint reopens the table files, so it can find damage that the state's caches hide.
         let label = (store.checkpoint(&data))
             .and_then(|()| Store::read_checkpoint(&data))
             .inspect_err(|error| store.record_damage(error))
