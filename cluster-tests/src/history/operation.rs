@@ -1,6 +1,6 @@
 //! A call by a client, with its outcome and its time.
 
-use super::call::{Answer, Call};
+use super::call::{Answer, Call, Done};
 use serde::{Deserialize, Serialize};
 
 /// One call, as its client saw it.
@@ -57,8 +57,16 @@ impl Operation {
         self.answer().is_some()
     }
 
+    /// Whether the response proves that the cluster committed something. A leader that can't commit still renews leases, and
+    /// a transaction whose branch only reads needs no commit either.
     pub fn is_acknowledged_write(&self) -> bool {
-        self.is_ok() && self.call.writes()
+        match (&self.call, self.answer()) {
+            (Call::KeepAlive { .. }, _) | (_, None) => false,
+            (_, Some((_, Answer::Txn { done, .. }))) => {
+                done.iter().any(|it| !matches!(it, Done::Get(_)))
+            }
+            (call, Some(_)) => call.writes(),
+        }
     }
 
     /// The latest time at which the operation can take effect. For a write with an unknown outcome, this is `u64::MAX`.

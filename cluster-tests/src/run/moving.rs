@@ -16,7 +16,7 @@ use crate::cluster::program::{self, Program};
 use crate::history::call::{Act, Call, Range, Txn};
 use crate::history::recording::{About, Recording};
 use crate::history::timeline::{Life, Window};
-use crate::judge::liveness::longest_silence;
+use crate::judge::liveness::{acknowledged, longest_silence};
 use crate::schedule::Schedule;
 use crate::schedule::fault::{Change, Fault};
 use crate::wait::{Attempt, until, until_ok};
@@ -167,12 +167,7 @@ async fn moved(plan: &Plan) -> Result<Recording> {
 
 /// The longest time in the window without an acknowledged write.
 fn pause(recording: &Recording, window: &Window) -> u64 {
-    let changes = recording.operations.iter();
-    let changes =
-        changes.filter(|it| matches!(it.call, Call::Txn(_)) && it.is_acknowledged_write());
-    let mut changes: Vec<_> = changes.map(|it| (it.invoked, it.completed)).collect();
-    changes.sort_unstable();
-    longest_silence(&changes, window.began, window.ended)
+    longest_silence(&acknowledged(recording), window.began, window.ended)
 }
 
 /// How many times the permanently held lock had to be acquired again.

@@ -208,10 +208,7 @@ struct Extensions {
 
 fn stalls(case: &Case<'_>) -> Vec<(u64, u64)> {
     let operations = case.recording.operations.iter();
-    // etcd keeps acknowledging lease renewals for a while after it loses its quorum, so only transactions prove that it
-    // had one.
-    let writes =
-        operations.filter(|it| matches!(it.call, Call::Txn(_)) && it.is_acknowledged_write());
+    let writes = operations.filter(|it| it.is_acknowledged_write());
     let mut times: Vec<u64> = writes.map(|it| it.completed).chain([0, u64::MAX]).collect();
     times.sort_unstable();
     let gaps = times.iter().copied().zip(times.iter().copied().skip(1));

@@ -90,6 +90,32 @@ fn flags_a_long_stall_but_accepts_a_pause_for_an_election() {
 }
 
 #[test]
+fn responses_that_need_no_commit_do_not_hide_a_stall() {
+    let renewal = (Call::KeepAlive { id: 1 }, Answer::Lease { id: 1, ttl: 10 });
+    let failed_comparison = (
+        Call::Txn(Txn::put("a", "b")),
+        Answer::Txn {
+            succeeded: false,
+            done: Vec::new(),
+        },
+    );
+    for (call, answer) in [renewal, failed_comparison] {
+        let windows = vec![window("isolate-leader", 2 * SECOND, 8 * SECOND)];
+        let mut run = recording(windows, &every(40, &[(1000, 30_000)]));
+        let stalled = run.operations.iter_mut();
+        for operation in stalled.filter(|it| (2 * SECOND..20 * SECOND).contains(&it.invoked)) {
+            operation.call = call.clone();
+            operation.outcome = Outcome::Ok {
+                header: Header::default(),
+                answer: answer.clone(),
+            };
+        }
+        assert_eq!(during(&run).verdict, Verdict::Failed, "{call:?}");
+        assert_eq!(recovery(&run).verdict, Verdict::Failed, "{call:?}");
+    }
+}
+
+#[test]
 fn fault_that_is_shorter_than_the_allowed_stall_is_not_judged() {
     let windows = vec![window("isolate-leader", 2 * SECOND, 4 * SECOND)];
     let finding = during(&recording(windows, &every(40, &[(1000, 12_000)])));
