@@ -23,8 +23,8 @@ const APPLY_LAG_MAX: u64 = 2048;
 /// A leader sends this header if it accepts a single response to several requests. Leaders running an older release
 /// expect one response per request.
 pub(in crate::peer) const MERGE_ANSWERS: &str = "quorate-merge-answers";
-/// Requests are merged while a log write has been waiting for this long. openraft takes only 64 requests per write, so a
-/// slow disk would otherwise fall further and further behind.
+/// Requests are merged while log writes take this long. openraft takes only 64 requests per write, so a slow disk would
+/// otherwise fall further and further behind. Finished writes count too, because all 64 can end with the same sync.
 const MERGE_AFTER: Duration = Duration::from_millis(10);
 /// A merged request grows no further once it has this many entries, or [`READ_BYTES_MAX`].
 const MERGED_ENTRIES_MAX: usize = 1024;
@@ -123,7 +123,7 @@ where
         let Some(mut request) = received? else {
             return Ok(None);
         };
-        if self.may_merge && self.consensus.log().oldest_pending() > Some(MERGE_AFTER) {
+        if self.may_merge && self.consensus.log().write_delay() > MERGE_AFTER {
             self.merge_into(&mut request);
         }
         let last = request.entries.last().map(|entry| entry.log_id.index);
