@@ -278,9 +278,7 @@ impl ScheduleRunner {
     }
 
     async fn update_cluster(&mut self) {
-        if let Err(error) = self.apply_faults().await {
-            self.record_error(format!("{error:#}"));
-        }
+        self.enforce().await;
         if let Err(error) = self.operator.outcome().await {
             self.record_error(format!("{error:#}"));
         }
@@ -389,6 +387,8 @@ impl ScheduleRunner {
             let mut window = self.window(number, &step, self.leader.borrow().leader);
             (window.text, window.struck) = (format!("n{node}: {trap}"), vec![node]);
             self.strike(number, &step, Roles::in_order(vec![node]), window);
+            // The last act can end this fault at once, and only a member that is known to be down gets restarted.
+            self.enforce().await;
         }
     }
 
@@ -499,6 +499,8 @@ impl ScheduleRunner {
         let Some((window, world, roles)) = own else {
             return;
         };
+        // If no other fault had to end, this one isn't in force yet, and the roll call could overtake it.
+        self.enforce().await;
         let began = self.context.recorder.now();
         if let Some(window) = self.context.recorder.notes().windows.get_mut(window) {
             window.began = began;
@@ -517,9 +519,7 @@ impl ScheduleRunner {
         if over.is_empty() {
             return;
         }
-        if let Err(error) = self.apply_faults().await {
-            self.record_error(format!("{error:#}"));
-        }
+        self.enforce().await;
         for mut active in over {
             if let Some(api_fault) = active.api_fault.take()
                 && let Err(error) = api_fault.end().await
@@ -539,6 +539,13 @@ impl ScheduleRunner {
     fn world(&self) -> Result<World> {
         let mut active = self.active.iter();
         active.try_fold(World::default(), |world, it| Ok(world.and(it.world()?)))
+    }
+
+    /// Applies the active faults, and records a failure as the run's trouble.
+    async fn enforce(&mut self) {
+        if let Err(error) = self.apply_faults().await {
+            self.record_error(format!("{error:#}"));
+        }
     }
 
     async fn apply_faults(&mut self) -> Result<()> {
