@@ -1,8 +1,8 @@
 //! Checks that a leased key lives for its full TTL, and not much longer.
 //!
-//! - *Not early*: the key exists for the TTL after an acknowledged grant or renewal was sent. Server and client each
-//!   measure a duration, so their clocks are never compared. A server whose clock runs fast can expire the lease
-//!   proportionally earlier.
+//! - *Not early*: the key exists, and no renewal is denied, for the TTL after an acknowledged grant or renewal was sent.
+//!   Server and client each measure a duration, so their clocks are never compared. A server whose clock runs fast can
+//!   expire the lease proportionally earlier.
 //! - *Not late*: without a renewal, the key is deleted within the TTL plus [`GRACE`]. As in etcd, a new leader resets
 //!   every lease to its full TTL. So time also counts from the last leader change, and from the end of any fault that
 //!   can block commits. A leader with a slow disk gets five of its syncs more.
@@ -50,6 +50,8 @@ struct Lease<'a> {
     ttl: u64,
     /// Acknowledged grants and renewals: (time sent, time completed, operation number).
     renewed: Vec<(u64, u64, usize)>,
+    /// Renewals that were told that the lease had ended: (time sent, time completed, operation number).
+    denied: Vec<(u64, u64, usize)>,
     /// The latest time at which a grant or renewal with an unknown outcome can take effect.
     maybe_renewed_until: u64,
     /// The revoke: (time sent, time acknowledged, operation number).
@@ -97,6 +99,7 @@ fn lifetimes(
         let Some((put_at, _)) = lease.put else {
             continue;
         };
+        early.extend(early_denial(case, lease));
         let mut gone: Option<(u64, usize)> = None;
         for (asked, answered, there, number) in &lease.reads {
             if *asked <= put_at {
@@ -160,6 +163,24 @@ fn lifetimes(
     let late = late.with_margin(format!("at most {slowest} of {grace} ms of grace used"));
     let again = Finding::of(AGAIN, AGAIN_PROMISE, reads - absent, &summary, again);
     vec![early, late, again]
+}
+
+/// The first renewal that was told that the lease had ended while it still had time left. A client gives up its lock then.
+fn early_denial(case: &Case<'_>, lease: &Lease<'_>) -> Option<Violation> {
+    lease.denied.iter().find_map(|&(asked, answered, number)| {
+        let earlier = lease.renewed.iter().filter(|it| it.1 <= asked);
+        let &(renewed, _, by) = earlier.max_by_key(|it| it.0)?;
+        let until = renewed + by_clock(case, lease.ttl, renewed, answered);
+        let was_revoked = lease.revoked.is_some_and(|(sent, ..)| sent <= answered);
+        (answered < until && !was_revoked).then(|| {
+            let title = "A renewal was denied before its lease expired";
+            let ms = (until - answered) / 1000;
+            Violation {
+                explanation: format!("it got a TTL of 0 with {ms} ms left on the lease"),
+                ..violation(case, lease, title, "", Some(by), number)
+            }
+        })
+    })
 }
 
 /// The real time in which `length` elapses on the fastest clock that any member had between `from` and `to`.
@@ -280,6 +301,8 @@ fn leases<'a>(case: &Case<'a>) -> BTreeMap<i64, Lease<'a>> {
                 if *ttl > 0 {
                     lease.ttl = lease.ttl.max(u64::try_from(*ttl).unwrap_or(0) * SECOND);
                     lease.renewed.push((asked, answered, number));
+                } else {
+                    lease.denied.push((asked, answered, number));
                 }
             }
             (Call::Grant { id, .. } | Call::KeepAlive { id }, _) => {
@@ -352,7 +375,7 @@ mod tests {
     use crate::history::timeline::{Sample, Window};
     use crate::judge::cause::Cause;
     use crate::judge::finding::Verdict;
-    use crate::judge::model_store::{ModelStore, finding, header_of};
+    use crate::judge::model_store::{ModelStore, answer_of, finding, header_of};
     use crate::schedule::fault::{DiskFault, Who};
 
     /// The judges that fail for a 10 s lease that is renewed at 3 s, expires at `ends` and is read at `read`, in
@@ -463,6 +486,30 @@ mod tests {
     #[test]
     fn flags_a_lease_that_expires_early() {
         assert_eq!(judged(Some(12), 20, false, false), [EARLY]);
+    }
+
+    #[test]
+    fn flags_a_renewal_that_is_denied_while_the_lease_lasts() {
+        for (at_ms, revokes, is_early) in [
+            (9000, false, true),
+            (9000, true, false),
+            (10_100, false, false),
+        ] {
+            let mut store = ModelStore::new();
+            grant(&mut store, 10);
+            store.get("lease.0", "lease/10");
+            serve_until(&mut store, at_ms);
+            if revokes {
+                store.call("lease.0", Call::Revoke { id: 10 });
+            }
+            store.expire(10);
+            let renewal = store.recording.operations.len();
+            store.call("lease.0", Call::KeepAlive { id: 10 });
+            let mut recording = store.end();
+            *answer_of(&mut recording, renewal) = Answer::Lease { id: 10, ttl: 0 };
+            let failed = failed_in(&recording);
+            assert_eq!(failed == [EARLY], is_early, "{at_ms} {failed:?}");
+        }
     }
 
     /// A leader whose clock runs fast measures the TTL in less real time, so the judge must allow for that.
