@@ -279,13 +279,14 @@ fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Op
     matches!(life(recording, node, at), Life::Up | Life::Slowed(_)).then_some(slowest)
 }
 
-/// Whether every other member had purged the entries that this one lacked.
+/// Whether every other running member had purged the entries that this one lacked.
 pub(in crate::judge) fn needs_snapshot(recording: &Recording, node: usize, at: u64) -> bool {
     let samples = recording.samples.iter().filter(|it| it.at <= at);
     let latest: BTreeMap<usize, &Sample> = samples.map(|it| (it.node, it)).collect();
     let others = latest
         .values()
-        .filter(|it| it.node != node && it.at + SECOND > at);
+        .filter(|it| it.node != node && it.at + SECOND > at)
+        .filter(|it| life(recording, it.node, at) <= Life::Slowed(100));
     (latest.get(&node).zip(others.map(|it| it.purged).min()))
         .is_some_and(|(own, purged)| own.last_log < purged)
 }

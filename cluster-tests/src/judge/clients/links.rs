@@ -6,6 +6,9 @@ use crate::history::recording::Recording;
 use crate::history::timeline::{Life, LinkChange};
 use std::ops::Range;
 
+/// A member closes a connection after no fewer election timeouts without a response.
+const SILENT_TIMEOUTS_MIN: u64 = 3;
+
 /// The pairs of members that lack a working connection in at least one direction.
 pub(super) struct BrokenLinks(Vec<(usize, usize)>);
 
@@ -69,7 +72,27 @@ fn blocks_snapshot(
             .any(|it| super::excuses::needs_snapshot(recording, *it, at))
 }
 
-/// The periods after a restart of either end, in which both still wait for a slow name server.
+/// When cuts ended that had closed the connections between two members, with a reset or by lasting too long.
+fn reconnections(recording: &Recording, (a, b): (usize, usize)) -> impl Iterator<Item = u64> {
+    let patience = SILENT_TIMEOUTS_MIN * recording.election_timeout_us();
+    let mut closed_at: Option<u64> = None;
+    recording.links.iter().filter_map(move |change| {
+        let ways = change.ways.iter();
+        let between = ways.filter(|it| [(a, b), (b, a)].contains(&(it.0, it.1)));
+        let closings = between.filter_map(|it| match it.2.cut? {
+            Cut::Reset | Cut::Closed => Some(change.at),
+            Cut::Drop => Some(change.at + patience),
+            _ => None,
+        });
+        let Some(closing) = closings.min() else {
+            return (closed_at.take()? <= change.at).then_some(change.at);
+        };
+        closed_at = Some(closed_at.map_or(closing, |at| at.min(closing)));
+        None
+    })
+}
+
+/// The periods after a restart of either end or a cut, in which both still wait for a slow name server.
 fn lookups(recording: &Recording, (a, b): (usize, usize)) -> impl Iterator<Item = Range<u64>> {
     let restarts = recording.lives.iter().filter(move |it| {
         [a, b].contains(&it.node)
@@ -79,10 +102,13 @@ fn lookups(recording: &Recording, (a, b): (usize, usize)) -> impl Iterator<Item 
                 Life::Down | Life::PowerCut
             )
     });
-    restarts.filter_map(move |restart| {
-        let ways = &recording.links.iter().rfind(|it| it.at <= restart.at)?.ways;
+    let dials = restarts
+        .map(|it| it.at)
+        .chain(reconnections(recording, (a, b)));
+    dials.filter_map(move |at| {
+        let ways = &recording.links.iter().rfind(|it| it.at <= at)?.ways;
         let lookup_ms = |way| Some(ways.iter().find(|it| (it.0, it.1) == way)?.2.lookup_ms);
-        Some(restart.at..restart.at + lookup_ms((a, b))?.min(lookup_ms((b, a))?) * 1000)
+        Some(at..at + lookup_ms((a, b))?.min(lookup_ms((b, a))?) * 1000)
     })
 }
 

@@ -212,7 +212,8 @@ fn slow_disks_exempt_requests_only_if_every_majority_is_too_slow() {
 fn slow_disk_is_no_use_to_a_majority_while_its_member_needs_a_snapshot() {
     let is_rejected = |ms, purged| {
         let mut recording = with_kill(disk(Who::Leader, DiskFault::Slow { ms }), 3);
-        recording.samples.extend([1, 2].map(|node| Sample {
+        // n3 still has the entries, but is killed.
+        recording.samples.extend([1, 2, 3].map(|node| Sample {
             at: 25 * SECOND,
             node,
             last_log: 100 * node as u64,
@@ -525,6 +526,28 @@ fn slow_name_server_excuses_only_the_lookup_after_a_restart() {
     assert!(is_rejected(&[(2, 3), (3, 2)], 24, 40));
     assert!(is_rejected(&[(2, 3), (3, 2)], 19, 28));
     assert!(is_rejected(&[(3, 2)], 24, 28));
+}
+
+#[test]
+fn slow_name_server_excuses_a_lookup_after_a_cut_only_if_that_closed_the_connections() {
+    let is_rejected = |how, began_ms: u64, at_s| {
+        let slow = LinkState {
+            lookup_ms: 5000,
+            ..LinkState::default()
+        };
+        let mut recording = survivors_with(&slow, &[(2, 3), (3, 2)]);
+        let healed = recording.links[0].ways.clone();
+        let mut cut = healed.clone();
+        cut[0].2.cut = Some(how);
+        for (at, ways) in [(began_ms * 1000, cut), (24 * SECOND, healed)] {
+            recording.links.push(LinkChange { at, ways });
+        }
+        rejects(&recording, Kind::Watch, 3, at_s)
+    };
+    assert!(!is_rejected(Cut::Drop, 20_000, 28));
+    assert!(!is_rejected(Cut::Reset, 23_900, 28));
+    assert!(is_rejected(Cut::Drop, 23_900, 28));
+    assert!(is_rejected(Cut::Drop, 20_000, 40));
 }
 
 #[test]
