@@ -29,10 +29,8 @@ impl Consensus {
             is_current_leader: false,
         };
         let end = own.ends().max().or(self.log().state().purged);
-        let answers = fetch::holdings(links, 0).await.into_iter();
-        let offers =
-            answers.filter_map(|(node, it)| Some((node, Holdings::from_proto(&it.answer()?))));
-        let copies = Copies::from_iter(offers.chain([(me, own)]));
+        let mut copies = fetch::offers(links, self.log().state().purged).await;
+        copies.insert(me, own);
         let decide = |copies: &Copies| plan::decide(me, end, copies, links.member_ids().len());
         let step = match decide(&plan::without(&copies, |it| {
             it != me && self.has_hung_disk(it)

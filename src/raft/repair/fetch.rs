@@ -2,6 +2,7 @@
 
 use super::files::StateWriter;
 use super::holdings::{Holdings, span_to_proto};
+use super::plan::Copies;
 use super::survey::IntactState;
 use crate::consensus::reports::HUNG_AFTER;
 use crate::log::{LogEntry, Span};
@@ -37,9 +38,18 @@ pub(super) async fn holdings(
     links: &Links,
     term: u64,
 ) -> Vec<(NodeId, Seen<peer::HoldingsResponse>)> {
+    holdings_of(links, term, |_| true).await
+}
+
+async fn holdings_of(
+    links: &Links,
+    term: u64,
+    is_asked: impl Fn(NodeId) -> bool,
+) -> Vec<(NodeId, Seen<peer::HoldingsResponse>)> {
     let calls = links
         .to_all()
         .into_iter()
+        .filter(|(node, _)| is_asked(*node))
         .map(|(node, mut peer)| async move {
             let limit = ASK_TIMEOUT.max(links.election_timeout(node));
             let call = ask(limit, peer.control.holdings(peer::HoldingsRequest { term }));
@@ -54,16 +64,38 @@ pub(super) async fn holdings(
     join_all(calls).await
 }
 
+/// What the other members hold. A member that missed its last probe takes seconds to time out, while the damage makes calls
+/// fail here. So it is asked only if nobody else offers a state which has applied `position`.
+pub(super) async fn offers(links: &Links, position: Option<Position>) -> Copies {
+    let mut silent = BTreeSet::from_iter(links.to_all().into_keys());
+    silent.retain(|node| {
+        let probe = links.peers().of(*node).last_probe();
+        probe.is_some_and(|it| it.round_trip.is_none())
+    });
+    let mut offers = Copies::new();
+    for asks_silent in [false, true] {
+        let answers = holdings_of(links, 0, |it| silent.contains(&it) == asks_silent).await;
+        offers.extend(
+            answers
+                .into_iter()
+                .filter_map(|(node, it)| Some((node, Holdings::from_proto(&it.answer()?)))),
+        );
+        if offers.values().any(|it| has_state(it, position)) {
+            break;
+        }
+    }
+    offers
+}
+
+fn has_state(holdings: &Holdings, position: Option<Position>) -> bool {
+    holdings.state.is_some() && holdings.state >= position
+}
+
 /// The other members that offer a state which has applied `position`.
 pub async fn state_donors(links: &Links, position: Option<Position>) -> BTreeSet<NodeId> {
-    let offers = holdings(links, 0)
-        .await
-        .into_iter()
-        .filter_map(|(node, answer)| {
-            let state = Holdings::from_proto(&answer.answer()?).state?;
-            (Some(state) >= position).then_some(node)
-        });
-    offers.collect()
+    let mut offers = offers(links, position).await;
+    offers.retain(|_, it| has_state(it, position));
+    offers.into_keys().collect()
 }
 
 /// Calls the other members, and returns the ones that answer, have disk space for new entries, and whose log reaches
