@@ -4,7 +4,7 @@ use super::excuses::{happened, lasting, life};
 use super::links::is_impaired;
 use crate::history::recording::Recording;
 use crate::history::timeline::{Life, Sample, Window};
-use crate::schedule::fault::{Fault, Store};
+use crate::schedule::fault::{DiskFault, Fault, Store};
 use std::ops::{Range, RangeInclusive};
 
 /// The periods, each with its node.
@@ -13,8 +13,9 @@ pub(super) struct Repairs(Vec<(usize, Range<u64>)>);
 impl Repairs {
     pub(super) fn of(recording: &Recording) -> Self {
         let mut all = Vec::new();
-        for window in happened(recording).filter(|it| it.fault.damages().is_some()) {
-            for &node in &window.struck {
+        for window in happened(recording) {
+            let struck = window.struck.iter();
+            for &node in struck.filter(|it| leaves_damage(recording, window, **it)) {
                 let own = periods(recording, window, node);
                 all.extend(own.into_iter().map(|it| (node, it)));
             }
@@ -39,6 +40,20 @@ impl Repairs {
             all.filter(|(node, _)| !has_donor(recording, *node, at)),
         ))
     }
+}
+
+/// A member can't tell a failed read from a bad sector. So once it has met one, it needs a repair even if the disk recovers.
+fn leaves_damage(recording: &Recording, window: &Window, node: usize) -> bool {
+    let Fault::Disk {
+        trouble: DiskFault::ReadError,
+        ..
+    } = window.fault
+    else {
+        return window.fault.damages().is_some();
+    };
+    let mut own = recording.samples.iter().filter(|it| it.node == node);
+    own.find(|it| it.at >= window.ended)
+        .is_some_and(|it| it.knows_damage)
 }
 
 /// Whether the member lacks only a state, and a healthy link leads to an intact one that its log can bring up to date. A damaged

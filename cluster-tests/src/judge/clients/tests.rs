@@ -281,6 +281,26 @@ fn damage_excuses_a_member_only_from_finding_it_until_its_repair() {
 }
 
 #[test]
+fn read_errors_excuse_a_member_afterward_only_if_it_took_them_for_damage() {
+    let is_rejected = |trouble, found_at| {
+        let recording = damaged(
+            Fault::Disk {
+                who: Who::One,
+                trouble,
+            },
+            |second, sample| {
+                sample.knows_damage = (found_at..30).contains(&second);
+                sample.repairs = u64::from(second >= 30);
+            },
+        );
+        rejects(&recording, Kind::Get, 1, 25)
+    };
+    assert!(!is_rejected(DiskFault::ReadError, 11));
+    assert!(is_rejected(DiskFault::ReadError, 20));
+    assert!(is_rejected(DiskFault::Full, 11));
+}
+
+#[test]
 fn member_counts_toward_a_majority_until_it_finds_its_damage() {
     let killed = |found_at| {
         let found = |second, sample: &mut Sample| sample.knows_damage = second >= found_at;
