@@ -69,6 +69,8 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     let mut excuses = Vec::new();
     for window in happened(recording) {
         excuses.extend(large_puts(recording, window));
+        let stall = first_lost_entry(recording, window);
+        excuses.extend(stall.map(|at| Excuse::of_requests(at, at + settling(recording, at))));
         let waits = first_commit::waits(recording, window).into_iter();
         excuses.extend(waits.map(|it| Excuse {
             from: it.start,
@@ -127,6 +129,23 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
         }
     }
     excuses
+}
+
+/// When a leader whose links drop large packets first stopped committing. Its links may have lost a poll long before that,
+/// while the entries were still small enough to pass.
+fn first_lost_entry(recording: &Recording, window: &Window) -> Option<u64> {
+    let Fault::Degrade { scope, quality } = &window.fault else {
+        return None;
+    };
+    quality.largest.filter(|_| *scope == Scope::Leader)?;
+    let writes = liveness::acknowledged(recording).into_iter();
+    let mut times = Vec::from_iter(writes.map(|(_, answered)| answered));
+    times.retain(|at| (window.began..window.ended).contains(at));
+    times.extend([window.began, window.ended]);
+    times.sort_unstable();
+    let mut gaps = times.iter().zip(times.iter().skip(1));
+    let stall = gaps.find(|(last, next)| *next - *last > recording.election_timeout_us());
+    stall.map(|(last, _)| *last)
 }
 
 /// When repairs must have restored a majority, if nothing else is missing for one at time `at`.

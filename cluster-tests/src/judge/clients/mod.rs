@@ -15,7 +15,7 @@
 //! | every such majority needs a new connection that can't be opened yet: for a snapshot, or after a restart | everything |
 //! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
 //! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
-//! | it is settling after a link has lost its first large packet | requests |
+//! | it is settling after a link has lost its first large packet, or the leader its first large entry | requests |
 //! | the disks or links that a majority needs are too slow for the deadline | requests |
 //! | a new leader's first commit waits for a large value, which needs over 3 s on a thin link that every majority has | leases |
 //! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |

@@ -3,6 +3,7 @@ use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::recording::About;
 use crate::history::timeline::{LifeChange, LinkChange, Sample};
 use crate::judge::finding::Verdict;
+use crate::judge::model_store::ModelStore;
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Scope, Shape, Store, Who};
 
 const SECOND: u64 = 1_000_000;
@@ -568,6 +569,27 @@ fn slow_name_server_excuses_a_lookup_after_a_cut_only_if_that_closed_the_connect
     assert!(!is_rejected(Cut::Reset, 23_900, 28));
     assert!(is_rejected(Cut::Drop, 23_900, 28));
     assert!(is_rejected(Cut::Drop, 20_000, 40));
+}
+
+#[test]
+fn settling_starts_again_only_at_the_first_stall_of_a_leader_that_loses_large_packets() {
+    let is_rejected = |scope, at_s| {
+        let quality = LinkState {
+            largest: Some(500),
+            ..LinkState::default()
+        };
+        let mut recording = under("mtu", Fault::Degrade { scope, quality }, &[]);
+        let mut store = ModelStore::new();
+        for tenth in (100..200).chain(230..300).chain(330..500) {
+            store.now = tenth * SECOND / 10;
+            store.put("probe", "probe/0", "a");
+        }
+        recording.operations = store.recording.operations;
+        rejects(&recording, Kind::Put, 2, at_s)
+    };
+    let rejected = [15, 21, 22, 31].map(|at_s| is_rejected(Scope::Leader, at_s));
+    assert_eq!(rejected, [true, false, true, true]);
+    assert!(is_rejected(Scope::Follower, 21));
 }
 
 #[test]
