@@ -4,6 +4,7 @@ use super::{RECOVERS_WITHIN, START, TORN_WRITE_WAIT, follows_power_cut, happened
 use crate::cluster::link_state::Cut;
 use crate::history::recording::Recording;
 use crate::history::roll_call::{Duty, RollCallAnswer};
+use crate::history::timeline::LinkChange;
 use crate::judge::clients::RETRANSMISSION_MAX;
 use crate::judge::finding::{Finding, Violation};
 use crate::schedule::nemesis::TRUST_DOCTOR;
@@ -78,12 +79,15 @@ fn waited_for_snapshot(recording: &Recording, answer: &RollCallAnswer) -> bool {
     };
     let was_lossy = recording.links.windows(2).any(|pair| {
         (answer.asked.saturating_sub(RETRANSMISSION_MAX)..answer.ended).contains(&pair[1].at)
-            && pair[0].ways.iter().any(|(from, to, way)| {
-                [*from, *to].contains(&answer.node)
-                    && (way.largest.is_some() || way.cut == Some(Cut::Drop))
-            })
+            && loses_packets(&pair[0], answer.node)
     });
     answer.duty == Duty::Converge && was_lossy && installed(answer.ended) > installed(answer.asked)
+}
+
+pub(super) fn loses_packets(links: &LinkChange, node: usize) -> bool {
+    links.ways.iter().any(|(from, to, way)| {
+        [*from, *to].contains(&node) && (way.largest.is_some() || way.cut == Some(Cut::Drop))
+    })
 }
 
 /// Raft sends entries only from the leader. So a member can't catch up while a leader outside the core keeps its quorum, but

@@ -29,8 +29,8 @@ pub use old_disk::{FORGOTTEN, had_to_fork};
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
-use crate::history::timeline::Window;
-use crate::judge::clients::needs_snapshot;
+use crate::history::timeline::{LinkChange, Window};
+use crate::judge::clients::{RETRANSMISSION_MAX, needs_snapshot};
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
 use crate::schedule::nemesis;
 use crate::workload::client::DEADLINE;
@@ -207,6 +207,24 @@ fn hides_lossy_link(recording: &Recording, window: &Window) -> bool {
         && (1..=recording.about.nodes).any(|node| needs_snapshot(recording, node, window.began))
 }
 
+/// How long a spared member's snapshot can still wait for TCP's next retransmission. TCP doubles its pause with each loss, so
+/// that is at most as long as the member's link had been losing packets.
+fn retransmission_left(recording: &Recording, window: &Window) -> u64 {
+    let links = &recording.links[..recording.links.partition_point(|it| it.at < window.began)];
+    let waits = (1..=recording.about.nodes)
+        .filter(|node| !window.struck.contains(node))
+        .filter(|node| needs_snapshot(recording, *node, window.began))
+        .filter_map(|node| {
+            let is_lossy = |it: &&LinkChange| members::loses_packets(it, node);
+            let earlier = links.iter().rev();
+            let healed = earlier.clone().take_while(|it| !is_lossy(it)).last()?.at;
+            let lossy = earlier.skip_while(|it| !is_lossy(it)).take_while(is_lossy);
+            let pause = (healed - lossy.last()?.at).min(RETRANSMISSION_MAX);
+            (healed + pause).checked_sub(window.began)
+        });
+    waits.max().unwrap_or(0)
+}
+
 /// Slow links stretch the election timeout to four round trips, and only new responses from the leader shrink it again. So
 /// if they healed just before the fault, a follower's timeout and the next campaign can each take that long.
 fn stretch_left(recording: &Recording, window: &Window) -> u64 {
@@ -257,6 +275,7 @@ pub fn during(recording: &Recording) -> Finding {
         let bound = bound * (1 + u64::from(hides_lossy_link(recording, window)))
             + START * u64::from(is_still_starting(recording, window))
             + stretch_left(recording, window)
+            + retransmission_left(recording, window)
             + torn_write_wait(recording, window);
         if until - window.began <= bound {
             too_short += 1;

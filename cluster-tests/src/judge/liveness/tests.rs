@@ -116,6 +116,30 @@ fn responses_that_need_no_commit_do_not_hide_a_stall() {
 }
 
 #[test]
+fn snapshot_that_has_just_lost_packets_may_wait_as_long_again() {
+    let verdict = |lossy_from_ms: u64, purged| {
+        let windows = vec![window("isolate-leader", 10 * SECOND, 30 * SECOND)];
+        let mut run = recording(windows, &every(40, &[(1000, 10_000), (14_000, 40_000)]));
+        run.about.nodes = 3;
+        run.samples.extend([2, 3].map(|node| Sample {
+            at: 10 * SECOND,
+            node,
+            last_log: 100 * node as u64,
+            purged: if node == 3 { purged } else { 0 },
+            ..Sample::default()
+        }));
+        let cut = vec![(3, 2, LinkState::cut(Cut::Drop))];
+        for (at, ways) in [(lossy_from_ms * 1000, cut), (9 * SECOND, Vec::new())] {
+            run.links.push(LinkChange { at, ways });
+        }
+        during(&run).verdict
+    };
+    assert_eq!(verdict(6000, 201), Verdict::Passed);
+    assert_eq!(verdict(7000, 201), Verdict::Failed);
+    assert_eq!(verdict(6000, 200), Verdict::Failed);
+}
+
+#[test]
 fn fault_that_is_shorter_than_the_allowed_stall_is_not_judged() {
     let windows = vec![window("isolate-leader", 2 * SECOND, 4 * SECOND)];
     let finding = during(&recording(windows, &every(40, &[(1000, 12_000)])));
