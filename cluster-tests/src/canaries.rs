@@ -197,7 +197,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     Hunt {
-        quick: (34, 5),
+        quick: (41, 5),
         ..hunt(
             "proposed-again-early",
             &[Workload::Register, Workload::Set],
@@ -247,7 +247,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["closed-port-leader"],
     )
-    .first_seed(32),
+    .first_seed(49),
     light_hunt(
         "stale-after-relay",
         &[Workload::Serializable, Workload::Register],
@@ -263,7 +263,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Register],
         &["isolate-follower"],
     ),
-    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(25),
+    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(55),
     // Only some seeds ask `doctor`.
     simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
     Hunt {
