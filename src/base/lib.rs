@@ -12,6 +12,7 @@
 //! | [`telemetry`] | logs and metrics |
 //! | [`tls`] | certificates and TLS sessions |
 //! | [`sha256`] | the checksum of backups |
+//! | [`shell`] | the commands that we print, quoted and with their endpoints |
 //! | [`json_error`] | JSON errors without Rust type names |
 //! | [`commit`] | the commit that the program was built from |
 //! | [`canary`] | planted bugs |
@@ -30,6 +31,7 @@ pub mod knob;
 pub mod mark;
 pub mod memory;
 pub mod sha256;
+pub mod shell;
 pub mod telemetry;
 pub mod tls;
 pub mod types;
