@@ -123,6 +123,12 @@ pub enum Canary {
     ReplyWaitsForLeader,
     /// `doctor` counts every voter as one that can be lost. Seen when a member is killed on its advice while another is down.
     DoctorCountsEveryone,
+    /// A Lock or Campaign that gives up deletes its key, even if a retry has adopted it, as in etcd. Seen when the first
+    /// attempt ends after the retry has begun.
+    CleanupHitsRetry,
+    /// A candidate wins when no key is ahead of it, even if its own is gone, as in etcd. Seen when its lease ends while it
+    /// waits.
+    WinsWithoutKey,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -211,6 +217,8 @@ mod choice {
         ("stays-cut-off", Canary::StaysCutOff),
         ("reply-waits-for-leader", Canary::ReplyWaitsForLeader),
         ("doctor-counts-everyone", Canary::DoctorCountsEveryone),
+        ("cleanup-hits-retry", Canary::CleanupHitsRetry),
+        ("wins-without-key", Canary::WinsWithoutKey),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

@@ -9,6 +9,7 @@
 //! | [`disk_space`] | how much free space each kind of work needs |
 //! | [`fair_queue`] | a queue that gives equal shares by user, address and connection |
 //! | [`connections`] | the limit on client connections, and who holds them |
+//! | [`lock_claim`] | the rules for a place in the queue of a lock or an election |
 //! | [`telemetry`] | logs and metrics |
 //! | [`tls`] | certificates and TLS sessions |
 //! | [`sha256`] | the checksum of backups |
@@ -28,6 +29,7 @@ pub mod env;
 pub mod fair_queue;
 pub mod json_error;
 pub mod knob;
+pub mod lock_claim;
 pub mod mark;
 pub mod memory;
 pub mod sha256;

@@ -15,18 +15,18 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
-async fn grant(cluster: &Cluster, id: i64, ttl: i64) {
+pub async fn grant(cluster: &Cluster, id: i64, ttl: i64) {
     let request = LeaseGrantRequest { ttl, id };
     cluster.lease(0).lease_grant(request).await.unwrap();
 }
 
-async fn revoke(cluster: &Cluster, id: i64) {
+pub async fn revoke(cluster: &Cluster, id: i64) {
     let request = LeaseRevokeRequest { id };
     cluster.lease(1).lease_revoke(request).await.unwrap();
 }
 
 /// The keys with the prefix `from`, sorted by create revision.
-async fn queue(cluster: &Cluster, from: &str) -> Vec<KeyValue> {
+pub async fn queue(cluster: &Cluster, from: &str) -> Vec<KeyValue> {
     let request = RangeRequest {
         key: from.to_owned().into(),
         range_end: format!("{from}\u{7f}").into(),
@@ -39,14 +39,14 @@ async fn queue(cluster: &Cluster, from: &str) -> Vec<KeyValue> {
 }
 
 /// Waits until the queue has `count` keys, including the holder's.
-async fn wait_for_queue(cluster: &Cluster, from: &str, count: usize) {
+pub async fn wait_for_queue(cluster: &Cluster, from: &str, count: usize) {
     eventually("the queue to reach its length", async || {
         (queue(cluster, from).await.len() == count).then_some(())
     })
     .await;
 }
 
-type Waiting<T> = JoinHandle<Result<T, Status>>;
+pub type Waiting<T> = JoinHandle<Result<T, Status>>;
 
 fn lock(cluster: &Cluster, member: usize, name: &str, lease: i64) -> Waiting<LockResponse> {
     let mut client = cluster.lock(member);
@@ -57,7 +57,7 @@ fn lock(cluster: &Cluster, member: usize, name: &str, lease: i64) -> Waiting<Loc
     })
 }
 
-async fn unlock(cluster: &Cluster, member: usize, key: &str) -> Result<(), Status> {
+pub async fn unlock(cluster: &Cluster, member: usize, key: &str) -> Result<(), Status> {
     let key = key.to_owned().into();
     cluster.lock(member).unlock(UnlockRequest { key }).await?;
     Ok(())
@@ -80,7 +80,7 @@ fn campaign(
     })
 }
 
-async fn started() -> Cluster {
+pub async fn started() -> Cluster {
     let cluster = Cluster::started(3);
     for member in 0..3 {
         cluster.put(member, "before", "1").await;
@@ -141,7 +141,7 @@ async fn lock_passes_on_when_the_holders_lease_is_revoked_but_not_a_waiters() {
     wait_for_queue(&cluster, "l/", 2).await;
     let third = lock(&cluster, 2, "l", 3);
     wait_for_queue(&cluster, "l/", 3).await;
-    // The second client loses its lease but keeps waiting. The third client now waits for the holder.
+    // The second client loses its lease. The third client now waits for the holder.
     revoke(&cluster, 2).await;
     wait_for_queue(&cluster, "l/", 2).await;
     revoke(&cluster, 1).await;

@@ -216,7 +216,28 @@ impl Call {
         first.set_sort_target(SortTarget::Create);
         let answer = client.kv.range(first).await.context("who holds the lock")?;
         let holder = answer.into_inner().kvs.into_iter().next();
+        // A repeated Lock is compared by itself, because it takes a revision only in Quorate.
+        if let Self::ContendedLock { .. } = self {
+            return Ok(holder.is_some());
+        }
         Ok(holder.is_some_and(|holder| holder.key != lock_key(name, lease)))
+    }
+
+    /// The put with which Quorate adopts the call's existing key, unless etcd writes the key too.
+    pub async fn adopted_key(&self, client: &mut MemberClient) -> Result<Option<PutRequest>> {
+        let (name, lease, value) = match self {
+            Self::Lock(call) => (&call.name, call.lease, None),
+            Self::Campaign(call) => (&call.name, call.lease, Some(&call.value)),
+            _ => return Ok(None),
+        };
+        let (_, found) = client.get(lock_key(name, lease)).await?;
+        let unchanged = found.filter(|it| value.is_none_or(|value| *value == it.value));
+        Ok(unchanged.map(|it| PutRequest {
+            key: it.key,
+            value: it.value,
+            lease,
+            ..PutRequest::default()
+        }))
     }
 
     /// Whether the call belongs to the lock or election service.

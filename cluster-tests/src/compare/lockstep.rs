@@ -11,6 +11,7 @@ use crate::cluster::program::Program;
 use crate::wait::{Attempt, until};
 use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::{AlarmRequest, HashKvRequest};
+use quorate_proto::v3lockpb::LockResponse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -153,8 +154,23 @@ impl Lockstep {
             }
         }
         let mut ours = self.subject.target(member)?;
+        let adopted = match self.subject.program() {
+            Program::Quorate => call.adopted_key(&mut theirs.client).await?,
+            _ => None,
+        };
         let (our_answer, answer) = both(call, &mut ours, &mut theirs).await;
-        let (our_answer, answer) = (our_answer?, answer?);
+        let (our_answer, mut answer) = (our_answer?, answer?);
+        if let Some(rewrite) = adopted.filter(|_| !answer.is_error()) {
+            // Quorate rewrites the key for a repeated call. The same put keeps etcd's revisions in step.
+            let put = theirs.client.kv.put(rewrite).await.context("the rewrite")?;
+            if let Answer::Lock(LockResponse {
+                header: Some(header),
+                ..
+            }) = &mut answer
+            {
+                header.revision = put.into_inner().header.map_or(0, |it| it.revision);
+            }
+        }
         let mut excuse = None;
         if our_answer != answer {
             excuse = exceptions::excuse(self.subject.program(), call, &our_answer, &answer);

@@ -112,6 +112,12 @@ impl Leases {
         ))
     }
 
+    /// A new lease's ID, and the command that grants it with the minimum TTL.
+    pub fn shortest_grant(&self) -> (LeaseId, Command) {
+        let (id, ttl) = (self.random_lease(), self.ttl_min());
+        (id, Command::LeaseGrant { id, ttl })
+    }
+
     fn random_lease(&self) -> LeaseId {
         loop {
             let drawn = self.replica.randomness.next_u64() & i64::MAX.cast_unsigned();

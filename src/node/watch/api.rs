@@ -1,10 +1,9 @@
-//! [`Watches`]: streams of watchers, and waiting for a deletion.
+//! [`Watches`]: streams of watchers, and waiting for a change.
 
 use super::WatchStream;
 use crate::NodeError;
 use crate::read::Reads;
-use bytes::Bytes;
-use quorate_base::types::{KeyRange, Revision};
+use quorate_base::types::Revision;
 use quorate_store::watch::{Ask, Counts, Hub, Interest, Notice};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,30 +25,26 @@ impl Watches {
         WatchStream::new(&self.hub, self.reads.clone())
     }
 
-    /// Waits for the first deletion of `key` at or after revision `from`, and returns its revision. Returns `None`
-    /// immediately if that history is compacted.
-    pub async fn deleted(&self, key: Bytes, from: Revision) -> Result<Option<Revision>, NodeError> {
+    /// Waits for the first event of any of `interests` at or after revision `from`. Returns immediately if that history
+    /// is compacted.
+    pub async fn changed(
+        &self,
+        interests: impl IntoIterator<Item = Interest>,
+        from: Revision,
+    ) -> Result<(), NodeError> {
         let mut stream = self.open();
-        let ask = Ask {
-            id: 0,
-            interest: Interest {
-                range: KeyRange::single(key),
-                puts: false,
-                deletes: true,
-            },
-            start: from,
-            with_previous: false,
-        };
-        // This cannot fail: a single key is not an empty range, and a new stream has no ids in use.
-        stream.create(&ask).map_err(|_| NodeError::Stopped)?;
-        loop {
-            match stream.next().await? {
-                Notice::Events { events, .. } => return Ok(Some(events.first_revision())),
-                Notice::Long { events, .. } => return Ok(Some(events.first_revision())),
-                Notice::Compacted { .. } => return Ok(None),
-                Notice::Progress { .. } => {}
-            }
+        for interest in interests {
+            let ask = Ask {
+                id: 0,
+                interest,
+                start: from,
+                with_previous: false,
+            };
+            // This fails only for an empty range, because the stream chooses the IDs.
+            stream.create(&ask).map_err(|_| NodeError::Stopped)?;
         }
+        while let Notice::Progress { .. } = stream.next().await? {}
+        Ok(())
     }
 
     /// Numbers of watchers and events, for metrics.

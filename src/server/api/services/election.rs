@@ -5,7 +5,8 @@ use crate::api::calls::Call;
 use crate::api::grpc::stream::Replies;
 use crate::api::messages::convert::{key_value, queue_range};
 use crate::api::messages::{header, status};
-use crate::api::services::lock_queue::{self, QueuedKey};
+use crate::api::services::lock_queue;
+use crate::api::services::queued_key::{Winner, acquire};
 use quorate_base::types::{KeyRange, KeyValue, Revision};
 use quorate_node::WatchStream;
 use quorate_proto::v3electionpb::{
@@ -31,34 +32,17 @@ pub(in crate::api) async fn campaign(
     request: CampaignRequest,
     replies: Replies,
 ) -> Result<(), Status> {
-    let lease = lock_queue::session(&call, request.lease).await?;
-    let (name, value) = (request.name, request.value);
-    let mut queued = QueuedKey::put(&call, name.clone(), lease, value.clone()).await?;
-    call.audit_allowed();
-    // If the candidate is already queued with a different value, proclaim the new value right away.
-    if queued
-        .found
-        .as_ref()
-        .is_some_and(|found| found.value != value)
-    {
-        let proclaimed =
-            lock_queue::proclaim(&call, &queued.key, queued.create_revision, value, lease);
-        proclaimed.await?.ok_or_else(not_leader)?;
-    }
-    queued.wait(&call).await?;
-    let answer = CampaignResponse {
-        header: Some(header::at(call.node(), queued.queued_at)),
+    let CampaignRequest { name, lease, value } = request;
+    let respond = |winner: Winner| CampaignResponse {
+        header: Some(header::at(call.node(), winner.queued_at)),
         leader: Some(LeaderKey {
-            name,
-            key: queued.key.clone(),
-            rev: queued.create_revision,
-            lease,
+            name: name.clone(),
+            key: winner.key,
+            rev: winner.create_revision,
+            lease: winner.lease,
         }),
     };
-    if replies.send(&answer).await.is_ok() {
-        queued.keep();
-    }
-    Ok(())
+    acquire(&call, name.clone(), lease, Some(value), &replies, respond).await
 }
 
 pub(in crate::api) async fn proclaim(
@@ -81,7 +65,7 @@ pub(in crate::api) async fn resign(
     request: ResignRequest,
 ) -> Result<ResignResponse, Status> {
     let leader = request.leader.ok_or_else(missing_leader)?;
-    let revision = lock_queue::resign(&call, &leader.key, leader.rev).await?;
+    let revision = lock_queue::release(&call, &leader.key, Some(leader.rev)).await?;
     Ok(ResignResponse {
         header: Some(header::at(call.node(), revision)),
     })

@@ -6,14 +6,13 @@
 use crate::api::calls::Call;
 use crate::api::grpc::stream::Replies;
 use crate::api::messages::{header, status, validate};
-use crate::api::services::kv;
-use crate::api::services::lock_queue::{self, QueuedKey};
-use bytes::Bytes;
+use crate::api::services::lock_queue;
+use crate::api::services::queued_key::{Winner, acquire};
 use quorate_base::types::KeyRange;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use quorate_store::state_machine::command::DeleteRange;
-use quorate_store::state_machine::{Command, Outcome};
+use quorate_store::state_machine::{Command, verdict};
 use tonic::Status;
 
 /// Waits until the lock is acquired or the client gives up. The call is unary, but runs in its own task, which ends
@@ -23,25 +22,11 @@ pub(in crate::api) async fn lock(
     request: LockRequest,
     replies: Replies,
 ) -> Result<(), Status> {
-    let lease = lock_queue::session(&call, request.lease).await?;
-    let mut queued = QueuedKey::put(&call, request.name, lease, Bytes::new()).await?;
-    call.audit_allowed();
-    let mut revision = queued.queued_at;
-    if queued.wait(&call).await? {
-        let (seen_at, is_there) = queued.is_there(&call).await?;
-        if !is_there {
-            return Err(Status::unknown("mutex: session is expired"));
-        }
-        revision = seen_at;
-    }
-    let answer = LockResponse {
-        header: Some(header::at(call.node(), revision)),
-        key: queued.key.clone(),
+    let respond = |winner: Winner| LockResponse {
+        header: Some(header::at(call.node(), winner.won_at)),
+        key: winner.key,
     };
-    if replies.send(&answer).await.is_ok() {
-        queued.keep();
-    }
-    Ok(())
+    acquire(&call, request.name, request.lease, None, &replies, respond).await
 }
 
 /// Deletes the key, regardless of which client created it. A missing key is not an error.
@@ -55,14 +40,19 @@ pub(in crate::api) async fn unlock(
     };
     validate::delete_range(&delete)
         .map_err(|invalid| lock_queue::passed_on(&status::invalid(invalid)))?;
-    let command = Command::DeleteRange(DeleteRange {
-        range: KeyRange::single(request.key),
-        prev_kv: false,
-    });
-    match lock_queue::execute(&call, command).await? {
-        (revision, Outcome::DeleteRange { .. }) => Ok(UnlockResponse {
-            header: Some(header::at(call.node(), revision)),
-        }),
-        (_, other) => Err(kv::wrong_outcome(&other)),
-    }
+    let range = KeyRange::single(request.key.clone());
+    let replica = &call.node().replica;
+    let may_read = !replica.is_auth_enabled()
+        || verdict::may_read(&replica.auth(), &call.caller, &range).is_ok();
+    let revision = if may_read {
+        lock_queue::release(&call, &request.key, None).await?
+    } else {
+        // As in etcd, the permission to write is enough. Such a caller can't take the lock, so it has no retry to protect.
+        let prev_kv = false;
+        let command = Command::DeleteRange(DeleteRange { range, prev_kv });
+        lock_queue::execute(&call, command).await?.0
+    };
+    Ok(UnlockResponse {
+        header: Some(header::at(call.node(), revision)),
+    })
 }

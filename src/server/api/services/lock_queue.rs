@@ -4,7 +4,8 @@
 //! To wait for a lock or for leadership, a client puts the key `NAME/LEASE` (the lease ID in hexadecimal), attached to
 //! its lease. Keys are ordered by create revision, and the first one holds the lock. Every other client waits for the
 //! key before its own to be deleted, so each event wakes only one waiter. A holder's create revision is greater than
-//! that of every earlier holder, which makes it a fencing token (`docs/guarantees.md`).
+//! that of every earlier holder, which makes it a fencing token (`docs/guarantees.md`). [`super::queued_key`] does the
+//! waiting, and this module has the queue's reads and writes.
 //!
 //! Errors have the code `Unknown` and keep their text. In etcd, these services are clients of the other services, and
 //! pass on only the text of their errors.
@@ -19,22 +20,16 @@ use bytes::Bytes;
 use quorate_base::types::{
     KeyRange, KeyValue, LeaseId, RangeQuery, Revision, SortOrder, SortTarget,
 };
-use quorate_node::ReadLimits;
-use quorate_node::{Node, NodeError};
+use quorate_node::{Node, ReadLimits};
 use quorate_store::state_machine::command::{
     Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn,
 };
 use quorate_store::state_machine::outcome::{OperationResult, TxnOutcome};
-use quorate_store::state_machine::{Caller, Command, Outcome};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::Instant;
+use quorate_store::state_machine::{Caller, Command, Outcome, Reply};
 use tonic::Status;
 
 /// The TTL in seconds of the lease granted to a client that doesn't supply one. That lease is not renewed.
 const SESSION_TTL: i64 = 60;
-/// How long to keep trying to delete a disconnected client's key. After that, the key expires with its lease.
-const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Converts an error to the form that the lock and election services return.
 pub(in crate::api) fn passed_on(status: &Status) -> Status {
@@ -74,7 +69,7 @@ async fn renew_or_grant(call: &Call, lease: LeaseId) -> Result<LeaseId, Status> 
 }
 
 /// A lease's key in the queue `name`. The ID is formatted like Go's `%x`.
-fn key(name: &Bytes, lease: LeaseId) -> Bytes {
+pub(in crate::api) fn key(name: &Bytes, lease: LeaseId) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     let lease = format!("/{sign}{:x}", lease.unsigned_abs());
     [name, lease.as_bytes()].concat().into()
@@ -90,11 +85,11 @@ pub(in crate::api) fn first(name: &Bytes) -> RangeQuery {
     }
 }
 
-/// A query for the last key created before `create_revision`.
-fn before(name: &Bytes, create_revision: Revision) -> RangeQuery {
+/// A query for the last key created before `create_revision`, or for the last of all.
+pub(in crate::api) fn before(name: &Bytes, create_revision: Option<Revision>) -> RangeQuery {
     RangeQuery {
         sort_order: SortOrder::Descend,
-        max_create_revision: create_revision - 1,
+        max_create_revision: create_revision.map_or(0, |it| it - 1),
         keys_only: true,
         ..first(name)
     }
@@ -119,6 +114,26 @@ async fn read_once(call: &Call, query: RangeQuery) -> Result<(Revision, Option<K
     Ok((revision, found.kvs.into_iter().next()))
 }
 
+/// Runs several reads at one revision.
+pub(in crate::api) async fn read_together(
+    call: &Call,
+    reads: Vec<Operation>,
+) -> Result<(Revision, TxnOutcome), Status> {
+    call.holding(|| async {
+        let txn = Txn {
+            compare: Vec::new(),
+            success: reads.clone(),
+            failure: Vec::new(),
+        };
+        let deadline = call.next_deadline();
+        let (reads, limits) = (&call.node().reads, ReadLimits::until(deadline.at));
+        let read = reads.read_only_txn(&call.caller, txn, false, limits).await;
+        let (reply, _) = read.map_err(|error| passed_on(&status::failed(error, deadline)))?;
+        of_txn(of_reply(reply)?)
+    })
+    .await
+}
+
 pub(in crate::api) async fn execute(
     call: &Call,
     command: Command,
@@ -135,7 +150,7 @@ pub(in crate::api) async fn execute(
     .await
 }
 
-async fn propose(
+pub(in crate::api) async fn propose(
     node: &Node,
     remote: &str,
     caller: &Caller,
@@ -146,7 +161,10 @@ async fn propose(
         .writes
         .propose_from(remote, caller, command, deadline.at)
         .await;
-    let reply = proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?;
+    of_reply(proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?)
+}
+
+fn of_reply(reply: Reply) -> Result<(Revision, Outcome), Status> {
     match reply.result {
         Ok(outcome) => Ok((reply.revision, outcome)),
         Err(refusal) => Err(passed_on(&status::refused(refusal))),
@@ -157,38 +175,50 @@ async fn transact(call: &Call, txn: Txn) -> Result<(Revision, TxnOutcome), Statu
     of_txn(execute(call, Command::Txn(txn)).await?)
 }
 
-fn of_txn(done: (Revision, Outcome)) -> Result<(Revision, TxnOutcome), Status> {
+pub(in crate::api) fn of_txn(done: (Revision, Outcome)) -> Result<(Revision, TxnOutcome), Status> {
     match done {
         (revision, Outcome::Txn(outcome)) => Ok((revision, outcome)),
         (_, other) => Err(kv::wrong_outcome(&other)),
     }
 }
 
-/// A transaction that runs `then` if the key was created at `create_revision`. 0 means that the key must not exist.
-fn if_created_at(key: &Bytes, create_revision: Revision, then: Vec<Operation>) -> Txn {
+/// The first pair that each read of a transaction found.
+pub(in crate::api) fn pairs(outcome: TxnOutcome) -> impl Iterator<Item = Option<KeyValue>> {
+    let responses = outcome.responses.into_iter();
+    responses.filter_map(|response| match response.result {
+        OperationResult::Range(found) => Some(found.kvs.into_iter().next()),
+        OperationResult::Put { .. }
+        | OperationResult::DeleteRange { .. }
+        | OperationResult::Txn(_) => None,
+    })
+}
+
+/// A transaction that runs `then` if the key has the revision in `target`. 0 means that the key must not exist.
+pub(in crate::api) fn if_equal(key: &Bytes, target: CompareTarget, then: Vec<Operation>) -> Txn {
     Txn {
         compare: vec![Compare {
             range: KeyRange::single(key.clone()),
             relation: Relation::Equal,
-            target: CompareTarget::Create(create_revision),
+            target,
         }],
         success: then,
         failure: Vec::new(),
     }
 }
 
-fn put(key: &Bytes, value: Bytes, lease: LeaseId) -> Operation {
+/// Without a `value`, the key must exist, and keeps its own.
+pub(in crate::api) fn put(key: &Bytes, value: Option<Bytes>, lease: LeaseId) -> Operation {
     Operation::Put(Put {
         key: key.clone(),
-        value,
+        ignore_value: value.is_none(),
+        value: value.unwrap_or_default(),
         lease,
         prev_kv: false,
-        ignore_value: false,
         ignore_lease: false,
     })
 }
 
-fn delete(key: &Bytes) -> Operation {
+pub(in crate::api) fn delete(key: &Bytes) -> Operation {
     Operation::DeleteRange(DeleteRange {
         range: KeyRange::single(key.clone()),
         prev_kv: false,
@@ -204,159 +234,37 @@ pub(in crate::api) async fn proclaim(
     value: Bytes,
     lease: LeaseId,
 ) -> Result<Option<Revision>, Status> {
-    let then = vec![put(key, value, lease)];
-    let (revision, outcome) = transact(call, if_created_at(key, create_revision, then)).await?;
+    let then = vec![put(key, Some(value), lease)];
+    let txn = if_equal(key, CompareTarget::Create(create_revision), then);
+    let (revision, outcome) = transact(call, txn).await?;
     Ok(outcome.succeeded.then_some(revision))
 }
 
-/// Deletes a key if its create revision is still `create_revision`.
-pub(in crate::api) async fn resign(
+/// Deletes a key, if it has this create revision or none is given.
+///
+/// The delete applies only to the key as it was read during the call. So if the client gives up and acquires the lock
+/// again, a delete that arrives late leaves the key alone.
+pub(in crate::api) async fn release(
     call: &Call,
     key: &Bytes,
-    create_revision: Revision,
+    create_revision: Option<Revision>,
 ) -> Result<Revision, Status> {
-    let txn = if_created_at(key, create_revision, vec![delete(key)]);
-    Ok(transact(call, txn).await?.0)
-}
-
-/// A key in the queue. Dropping it without calling [`Self::keep`] deletes the key, because its client has disconnected
-/// or got an error.
-pub(in crate::api) struct QueuedKey {
-    node: Arc<Node>,
-    caller: Caller,
-    name: Bytes,
-    pub(in crate::api) key: Bytes,
-    pub(in crate::api) create_revision: Revision,
-    /// The store's revision when the key was put or found.
-    pub(in crate::api) queued_at: Revision,
-    /// The lease's existing key, if there was one. A client that asks twice keeps its place in the queue.
-    pub(in crate::api) found: Option<KeyValue>,
-    first: bool,
-    kept: bool,
-}
-
-impl QueuedKey {
-    pub(in crate::api) async fn put(
-        call: &Call,
-        name: Bytes,
-        lease: LeaseId,
-        value: Bytes,
-    ) -> Result<Self, Status> {
-        call.holding(|| Self::put_once(call, name.clone(), lease, value.clone()))
-            .await
-    }
-
-    async fn put_once(
-        call: &Call,
-        name: Bytes,
-        lease: LeaseId,
-        value: Bytes,
-    ) -> Result<Self, Status> {
-        let (node, caller) = (call.node().clone(), call.caller.clone());
-        let remote = call.remote().unwrap_or("").to_owned();
-        // Run in a separate task, so that the key is still deleted if the client disconnects during the put.
-        let put = Self::put_for(
-            node,
-            remote,
-            caller,
-            call.next_deadline(),
-            name,
-            lease,
-            value,
-        );
-        let stopped = |_| passed_on(&status::failed(NodeError::Stopped, call.deadline));
-        tokio::spawn(put).await.map_err(stopped)?
-    }
-
-    async fn put_for(
-        node: Arc<Node>,
-        remote: String,
-        caller: Caller,
-        deadline: Deadline,
-        name: Bytes,
-        lease: LeaseId,
-        value: Bytes,
-    ) -> Result<Self, Status> {
-        let key = key(&name, lease);
-        let mine = Operation::Range(RangeQuery::latest(KeyRange::single(key.clone())));
-        let owner = Operation::Range(first(&name));
-        let mut txn = if_created_at(&key, 0, vec![put(&key, value, lease), owner.clone()]);
-        txn.failure = vec![mine, owner];
-        let (queued_at, outcome) =
-            of_txn(propose(&node, &remote, &caller, Command::Txn(txn), deadline).await?)?;
-        let mut pairs = outcome
-            .responses
-            .into_iter()
-            .map(|response| match response.result {
-                OperationResult::Range(found) => found.kvs.into_iter().next(),
-                OperationResult::Put { .. }
-                | OperationResult::DeleteRange { .. }
-                | OperationResult::Txn(_) => None,
-            });
-        let found = pairs.next().flatten();
-        let owner = pairs.next().flatten();
-        let create_revision = found
-            .as_ref()
-            .map_or(queued_at, |found| found.create_revision);
-        Ok(Self {
-            node,
-            caller,
-            name,
-            key,
-            create_revision,
-            queued_at,
-            found,
-            first: owner.is_some_and(|owner| owner.create_revision == create_revision),
-            kept: false,
-        })
-    }
-
-    /// Waits until this key is first in the queue. Returns whether it had to wait.
-    pub(in crate::api) async fn wait(&self, call: &Call) -> Result<bool, Status> {
-        if self.first {
-            return Ok(false);
-        }
-        loop {
-            let (revision, other) = read(call, before(&self.name, self.create_revision)).await?;
-            let Some(other) = other else { return Ok(true) };
-            let gone = self.node.watches.deleted(other.key, revision + 1).await;
-            gone.map_err(|error| passed_on(&status::failed(error, call.deadline)))?;
-        }
-    }
-
-    /// Returns the store's revision and whether the key still exists. Its lease may have expired.
-    pub(in crate::api) async fn is_there(&self, call: &Call) -> Result<(Revision, bool), Status> {
-        let query = RangeQuery::latest(KeyRange::single(self.key.clone()));
-        let (revision, found) = read(call, query).await?;
-        let is_mine = |found: KeyValue| found.create_revision == self.create_revision;
-        Ok((revision, found.is_some_and(is_mine)))
-    }
-
-    pub(in crate::api) fn keep(&mut self) {
-        self.kept = true;
-    }
-}
-
-impl Drop for QueuedKey {
-    fn drop(&mut self) {
-        // Without a runtime, the member is shutting down, and the key will expire with its lease.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            return;
+    let own = RangeQuery::latest(KeyRange::single(key.clone()));
+    let (_, mut found) = read(call, own.clone()).await?;
+    let create_revision = create_revision.or(found.as_ref().map(|it| it.create_revision));
+    let is_meant = |pair: &KeyValue| Some(pair.create_revision) == create_revision;
+    loop {
+        // With nothing to delete, the transaction still checks the caller's permission.
+        let read_at = found.filter(is_meant).map_or(0, |it| it.mod_revision);
+        let txn = Txn {
+            failure: vec![Operation::Range(own.clone())],
+            ..if_equal(key, CompareTarget::Mod(read_at), vec![delete(key)])
         };
-        if self.kept {
-            return;
+        let (revision, outcome) = transact(call, txn).await?;
+        found = pairs(outcome).next().flatten();
+        if !found.as_ref().is_some_and(is_meant) {
+            return Ok(revision);
         }
-        let (node, caller) = (self.node.clone(), self.caller.clone());
-        let txn = if_created_at(&self.key, self.create_revision, vec![delete(&self.key)]);
-        runtime.spawn(async move {
-            let deadline = Instant::now() + WITHDRAW_TIMEOUT;
-            let withdrawn = node
-                .writes.propose_and_wait(&caller, Command::Txn(txn), deadline)
-                .await;
-            if let Err(error) = withdrawn {
-                tracing::debug!(%error, "cannot leave lock queue; the key stays until its lease expires");
-            }
-        });
     }
 }
 

@@ -6,7 +6,7 @@
 //! | [`range_stream`] | the streaming call of `KV` |
 //! | [`long_watch_response`] | a response of `Watch` that doesn't fit in memory |
 //! | [`maintenance`] [`downgrade`] [`hashes`] [`snapshot`] | `etcdserverpb.Maintenance` |
-//! | [`lock`] [`election`] [`lock_queue`] | two services, and the queue of keys that both use |
+//! | [`lock`] [`election`] [`lock_queue`] [`queued_key`] | two services, the queue of keys that both use, and a call's place in it |
 //! | [`adoption`] | `quorate.adoption.v1.Adoption`, a Quorate extension |
 //! | [`insight`] [`doctor`] | `quorate.v1.Insight`, a Quorate extension |
 
@@ -25,6 +25,7 @@ pub(super) mod lock;
 pub(super) mod lock_queue;
 mod long_watch_response;
 pub(super) mod maintenance;
+mod queued_key;
 pub(super) mod range_stream;
 pub(super) mod snapshot;
 pub(super) mod watch;

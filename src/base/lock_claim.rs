@@ -1,0 +1,237 @@
+//! The rules for a place in the queue of a lock or an election. The member's services and the client share them.
+//!
+//! A contender puts the key `NAME/LEASE`, and the key with the lowest create revision holds the lock. Several calls can
+//! share one key, because a retry uses the same lease. The member of the first attempt may notice much later that its
+//! client has given up. These rules keep it from deleting a key that the retry depends on:
+//!
+//! 1. Every call writes the key when it joins. A rewrite keeps the create revision, which is the place in the queue and
+//!    the fencing token.
+//! 2. A call wins only if the key is first and the call wrote it last. So a key that was returned has been written since
+//!    any other call wrote it.
+//! 3. A call that gives up touches the key only if it wrote it last, and if no other call can have returned it.
+//! 4. A call that created the key deletes it. Any other call can't tell whether an earlier one still waits, so it moves
+//!    the key to a short lease instead. A call that still waits takes the key back. Otherwise the key expires.
+//!
+//! ```text
+//! revision 5   A creates the key at a member that then pauses
+//! revision 8   B, the retry, rewrites it
+//! revision 9   the holder unlocks, and B wins
+//!              A's member wakes, and deletes the key only if it was last written at 5
+//! ```
+
+use crate::types::{LeaseId, Revision};
+
+/// etcd's error for a call whose key is gone.
+pub const SESSION_EXPIRED: &str = "mutex: session is expired";
+
+/// A contender's key at one revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Seen {
+    pub create_revision: Revision,
+    pub mod_revision: Revision,
+    pub lease: LeaseId,
+    /// Whether no older key is in the queue.
+    pub is_first: bool,
+}
+
+/// What a call must do next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Put the key with the call's lease, if its mod revision is still this one. 0 means that the key must not exist.
+    Write(Revision),
+    /// Wait until the key changes, or the one before it is deleted.
+    Wait,
+    Won,
+    /// The key is gone.
+    Lost,
+}
+
+/// What a call that gives up does with the key, if the key's mod revision is still the given one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Withdrawal {
+    Delete(Revision),
+    /// Attach the key to a new lease with the shortest TTL.
+    LetExpire(Revision),
+}
+
+/// One call's claim on a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    lease: LeaseId,
+    /// The key as this call last wrote it. `None` until the call has joined.
+    written: Option<Seen>,
+    withdrawal: Option<Withdrawal>,
+}
+
+impl Claim {
+    pub fn new(lease: LeaseId) -> Self {
+        Self {
+            lease,
+            written: None,
+            withdrawal: None,
+        }
+    }
+
+    /// The place in the queue, once the call has joined.
+    pub fn create_revision(&self) -> Option<Revision> {
+        self.written.map(|it| it.create_revision)
+    }
+
+    /// `None` if the key must stay.
+    pub fn withdrawal(&self) -> Option<Withdrawal> {
+        self.withdrawal
+    }
+
+    /// Decides from the key's latest state, which is `None` if it doesn't exist.
+    pub fn next(&self, seen: Option<Seen>) -> Step {
+        let Some(written) = self.written else {
+            return Step::Write(seen.map_or(0, |it| it.mod_revision));
+        };
+        match seen.filter(|it| it.create_revision == written.create_revision) {
+            None => Step::Lost,
+            Some(seen) if seen.lease != self.lease => Step::Write(seen.mod_revision),
+            Some(seen) if !seen.is_first => Step::Wait,
+            Some(seen) if seen.mod_revision == written.mod_revision => Step::Won,
+            Some(seen) => Step::Write(seen.mod_revision),
+        }
+    }
+
+    /// Records that a [`Step::Write`] changed the key from `before` to `after`.
+    pub fn wrote(&mut self, before: Option<Seen>, after: Seen) {
+        self.written = Some(after);
+        self.withdrawal = match before {
+            None => Some(Withdrawal::Delete(after.mod_revision)),
+            // A key on the short lease is one that no call has returned.
+            Some(before) if after.is_first && before.lease == self.lease => None,
+            Some(_) => Some(Withdrawal::LetExpire(after.mod_revision)),
+        };
+    }
+
+    /// Records that there is nothing to withdraw, because the caller has been told that it won, or the key is gone.
+    pub fn end(&mut self) {
+        self.withdrawal = None;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: LeaseId = 7;
+    const SHORT_LEASE: LeaseId = 8;
+
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+    enum Stage {
+        Running,
+        /// It gave up, and its withdrawal hasn't been applied yet.
+        Leaving,
+        Ended,
+    }
+
+    /// Three calls with one lease, behind a holder that unlocks at some point.
+    #[derive(Clone, Debug)]
+    struct World {
+        revision: Revision,
+        key: Option<Seen>,
+        is_free: bool,
+        is_returned: bool,
+        /// Each call, with the key as it last saw it.
+        calls: [(Claim, Option<Seen>, Stage); 3],
+    }
+
+    impl World {
+        fn seen(&self) -> Option<Seen> {
+            let is_first = self.is_free;
+            self.key.map(|key| Seen { is_first, ..key })
+        }
+
+        fn is_unchanged(&self, mod_revision: Revision) -> bool {
+            self.key.map_or(0, |it| it.mod_revision) == mod_revision
+        }
+
+        fn put(&mut self, lease: LeaseId) {
+            self.revision += 1;
+            self.key = Some(Seen {
+                create_revision: self.key.map_or(self.revision, |it| it.create_revision),
+                mod_revision: self.revision,
+                lease,
+                is_first: false,
+            });
+        }
+
+        /// Whether a running call has joined the present key.
+        fn is_awaited(&self) -> bool {
+            let place = self.key.map(|it| it.create_revision);
+            let mut running = self.calls.iter().filter(|it| it.2 == Stage::Running);
+            place.is_some() && running.any(|it| it.0.create_revision() == place)
+        }
+
+        fn advance(&mut self, call: usize) {
+            let (mut claim, seen, mut stage) = self.calls[call];
+            match (stage, claim.next(seen), claim.withdrawal()) {
+                (Stage::Running, Step::Write(at), _) if self.is_unchanged(at) => {
+                    self.put(LEASE);
+                    claim.wrote(seen, self.seen().unwrap());
+                }
+                (Stage::Running, Step::Write(_) | Step::Wait, _) => {}
+                (Stage::Running, Step::Won, _) => (self.is_returned, stage) = (true, Stage::Ended),
+                (Stage::Running, Step::Lost, _) => panic!("a waiting call lost its key: {self:?}"),
+                (Stage::Leaving, _, withdrawal) => {
+                    match withdrawal {
+                        Some(Withdrawal::Delete(at)) if self.is_unchanged(at) => self.key = None,
+                        Some(Withdrawal::LetExpire(at)) if self.is_unchanged(at) => {
+                            self.put(SHORT_LEASE);
+                        }
+                        _ => {}
+                    }
+                    stage = Stage::Ended;
+                }
+                (Stage::Ended, ..) => {}
+            }
+            self.calls[call] = (claim, self.seen(), stage);
+        }
+
+        fn successors(&self) -> Vec<Self> {
+            let changed = |change: &dyn Fn(&mut Self)| {
+                let mut world = self.clone();
+                change(&mut world);
+                world
+            };
+            let mut all = vec![changed(&|it| it.is_free = true)];
+            // A call that still waits takes the key back in time.
+            if self.key.is_some_and(|it| it.lease == SHORT_LEASE) && !self.is_awaited() {
+                all.push(changed(&|it| it.key = None));
+            }
+            for call in 0..self.calls.len() {
+                all.push(changed(&|it| it.advance(call)));
+                if self.calls[call].2 == Stage::Running {
+                    all.push(changed(&|it| it.calls[call].2 = Stage::Leaving));
+                }
+            }
+            all
+        }
+    }
+
+    #[test]
+    fn no_order_of_retries_and_withdrawals_loses_a_key_or_leaves_one_waiting() {
+        let mut open = vec![World {
+            revision: 1,
+            key: None,
+            is_free: false,
+            is_returned: false,
+            calls: [(Claim::new(LEASE), None, Stage::Running); 3],
+        }];
+        let mut visited = std::collections::HashSet::new();
+        while let Some(world) = open.pop() {
+            if !visited.insert(format!("{world:?}")) {
+                continue;
+            }
+            let is_kept = world.key.is_some_and(|it| it.lease == LEASE);
+            assert!(is_kept || !world.is_returned, "{world:?}");
+            let have_all_ended = world.calls.iter().all(|it| it.2 == Stage::Ended);
+            assert!(!is_kept || !have_all_ended || world.is_free, "{world:?}");
+            open.extend(world.successors());
+        }
+        assert!(visited.len() > 1000);
+    }
+}
