@@ -48,7 +48,7 @@ impl Client {
 }
 
 /// Keeps one lease alive for as long as [`KeepAlive::next`] is awaited. It sends a renewal a third of the TTL after
-/// each response, and fails over to the next member if one doesn't respond.
+/// the last one that succeeded, and fails over to the next member if one doesn't respond.
 pub struct KeepAlive<'c> {
     client: &'c Client,
     id: LeaseId,
@@ -69,6 +69,8 @@ struct Open<'c> {
     answers: Streaming<LeaseKeepAliveResponse>,
     /// Whether a request is waiting for its response.
     is_asked: bool,
+    /// When the latest request was sent.
+    asked_at: Instant,
 }
 
 impl<'c> KeepAlive<'c> {
@@ -83,6 +85,19 @@ impl<'c> KeepAlive<'c> {
             deadline: Instant::now() + first,
             refusal: None,
         }
+    }
+
+    /// For a lease that has just been granted. Its TTL is known, so the first renewal has time to fail over too.
+    pub(super) fn of_new_lease(client: &'c Client, id: LeaseId, ttl_seconds: i64) -> Self {
+        let mut keep_alive = Self::new(client, id);
+        keep_alive.renewed(ttl_seconds, Instant::now());
+        keep_alive
+    }
+
+    fn renewed(&mut self, ttl_seconds: i64, at: Instant) {
+        let life = Duration::from_secs(ttl_seconds.unsigned_abs());
+        (self.due, self.deadline) = (at + life / 3, at + life);
+        self.answer_max = (life / 3).max(REOPEN_AFTER);
     }
 
     /// The error, if renewal stopped because a member rejected it. The lease itself may still exist.
@@ -111,10 +126,9 @@ impl<'c> KeepAlive<'c> {
             match waiting.await {
                 Ok(Ok(Some(answer))) if answer.ttl <= 0 => return None,
                 Ok(Ok(Some(answer))) => {
-                    let life = Duration::from_secs(answer.ttl.unsigned_abs());
-                    let now = Instant::now();
-                    (self.due, self.deadline) = (now + life / 3, now + life);
-                    self.answer_max = (life / 3).max(REOPEN_AFTER);
+                    // The lease's countdown may have begun as soon as the request was sent.
+                    let asked_at = self.open.as_ref().map_or(self.due, |it| it.asked_at);
+                    self.renewed(answer.ttl, asked_at);
                     return Some(answer);
                 }
                 Ok(Err(refusal)) => {
@@ -147,7 +161,7 @@ impl<'c> KeepAlive<'c> {
             if open.questions.send(question).await.is_err() {
                 return Ok(None);
             }
-            open.is_asked = true;
+            (open.is_asked, open.asked_at) = (true, Instant::now());
         }
         match open.answers.message().await {
             Ok(answer) => {
@@ -169,6 +183,7 @@ async fn open(
     let (questions, messages) = mpsc::channel(1);
     questions.try_send(question).unwrap_or_default();
     let request = require_leader(identity.signed(ReceiverStream::new(messages)));
+    let asked_at = Instant::now();
     match lease(channel).lease_keep_alive(request).await {
         Ok(response) => Ok(Some(Open {
             connection,
@@ -176,6 +191,7 @@ async fn open(
             questions,
             answers: response.into_inner(),
             is_asked: true,
+            asked_at,
         })),
         Err(status) => judge(client, status, connection, &identity),
     }

@@ -10,7 +10,7 @@
 //! | [`error`] [`reason`] | why a call failed |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
-//! | [`session`] | locks and elections, built on keys alone so that they work with any etcd |
+//! | [`session`] [`place`] | locks and elections, built on keys alone so that they work with any etcd |
 //!
 //! [`Watch`] and [`KeepAlive`] fail over to the next member when they lose their connection. They have no task of their
 //! own, so they only make progress while they are awaited.
@@ -23,6 +23,7 @@ mod endpoint;
 mod error;
 mod lease;
 mod login;
+mod place;
 mod reason;
 mod retry;
 mod session;
@@ -38,12 +39,13 @@ pub use credentials::Credentials;
 pub use endpoint::{address, with_scheme};
 pub use error::ClientError;
 pub use lease::KeepAlive;
+pub use place::{Place, by_age};
 pub use quorate_base::types::NOT_SERVING;
 pub use quorate_base::types::prefix_end;
 #[doc(hidden)]
 pub use reason::{BEHIND, Reason};
 pub use retry::Client;
-pub use session::{Place, Session, by_age};
+pub use session::Session;
 pub use watch::Watch;
 
 #[cfg(test)]

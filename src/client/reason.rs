@@ -1,6 +1,7 @@
 //! Determines why a member rejected a call. etcd's protocol gives the reason only in the error message, and only this
 //! module parses those messages.
 
+use quorate_base::lock_claim::SESSION_EXPIRED;
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
@@ -34,6 +35,8 @@ pub enum Reason {
     NotGranted,
     LeaseNotFound,
     LeaseExists,
+    /// The key of a contender for a lock or a leadership is gone.
+    SessionExpired,
     Compacted,
     FutureRevision,
     TooManyOperations,
@@ -48,6 +51,7 @@ pub enum Reason {
 /// These texts are matched against the end of an error message, because a canceled watch adds a prefix to them.
 const ENDINGS: &[(&str, Reason)] = &[
     (NO_LEADER, Reason::NoLeader),
+    (SESSION_EXPIRED, Reason::SessionExpired),
     ("etcdserver: not leader", Reason::NotLeader),
     ("etcdserver: rpc not supported for learner", Reason::Learner),
     ("etcdserver: too many requests", Reason::TooManyRequests),

@@ -25,6 +25,7 @@ pub(super) async fn run(session: &Session, options: Elect) -> Result<Done, Failu
         mut arguments,
         mut command,
         listen,
+        holding,
     } = options;
     // If the name or the proposal is missing before `--`, the words after it are ordinary arguments.
     if arguments.len() < 2 {
@@ -56,7 +57,8 @@ pub(super) async fn run(session: &Session, options: Elect) -> Result<Done, Failu
                 command: &command,
                 variables,
                 expired: "elect: session expired",
-                lost: None,
+                lost: "elect: session expired",
+                options: &holding,
             };
             claim.run(session).await
         }

@@ -1,12 +1,21 @@
 //! Runs the child command of `watch`, `lock` or `elect`, and reports its failure in Go's wording.
 
 use super::go;
+use quorate_base::env::process::{adopt_orphans, children, descendants, send_signal};
+use rustix::process::Signal;
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
-use tokio::process::Command;
+use std::time::Duration;
+use tokio::process::{Child, Command};
+use tokio::time::{Instant, sleep};
+
+/// Only a parent is notified of an exit, so a command's descendants must be polled.
+const POLL: Duration = Duration::from_millis(20);
+/// A process can outlast SIGKILL if it belongs to another user, or waits for a disk.
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The failure of a child command.
 #[derive(Debug)]
@@ -19,23 +28,73 @@ pub(super) struct Ended {
 /// Runs a non-empty command to completion, with `variables` added to its environment. As in etcdctl, it inherits stdout
 /// and stderr and has no stdin.
 pub(super) async fn run(command: &[OsString], variables: &[(&str, OsString)]) -> Result<(), Ended> {
-    let (program, arguments) = match command {
-        [program, arguments @ ..] => (program.as_os_str(), arguments),
-        [] => (OsStr::new(""), command),
-    };
-    let status = Command::new(program)
-        .args(arguments)
-        .envs(variables.iter().map(|(name, value)| (name, value)))
-        .stdin(Stdio::null())
-        .status()
-        .await;
-    match status {
-        Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(ended(status)),
-        Err(error) => Err(Ended {
+    Running::start(command, variables)?.wait().await
+}
+
+/// A command that was started as for [`run`].
+pub(super) struct Running(Child);
+
+impl Running {
+    pub(super) fn start(
+        command: &[OsString],
+        variables: &[(&str, OsString)],
+    ) -> Result<Self, Ended> {
+        let (program, arguments) = match command {
+            [program, arguments @ ..] => (program.as_os_str(), arguments),
+            [] => (OsStr::new(""), command),
+        };
+        let child = Command::new(program)
+            .args(arguments)
+            .envs(variables.iter().map(|(name, value)| (name, value)))
+            .stdin(Stdio::null())
+            .spawn();
+        child.map(Self).map_err(|error| Ended {
             text: not_started(program, &error),
             code: 1,
-        }),
+        })
+    }
+
+    /// Cancel safe.
+    pub(super) async fn wait(&mut self) -> Result<(), Ended> {
+        match self.0.wait().await {
+            Ok(status) if status.success() => Ok(()),
+            Ok(status) => Err(ended(status)),
+            Err(error) => Err(Ended {
+                text: format!("wait: {}", go::system_error(&error)),
+                code: 1,
+            }),
+        }
+    }
+
+    /// Sends SIGTERM to the command and to the processes that it has started, and SIGKILL to those that remain after
+    /// `grace`. A shell passes on neither. The command has no process group of its own, because it would lose the terminal.
+    pub(super) async fn stop(mut self, grace: Duration) {
+        let command = self.0.id();
+        // These were inherited from a shell that replaced itself with this program.
+        let mut others = children().unwrap_or_default();
+        others.retain(|&child| Some(child) != command);
+        // Without this, a process would drop out of the list when its parent exits.
+        adopt_orphans().unwrap_or_default();
+        let mut running = || {
+            // Without `/proc`, only the command itself is known.
+            let own = command.filter(|_| matches!(self.0.try_wait(), Ok(None)));
+            let all = descendants(&others).unwrap_or_default().into_iter();
+            Vec::from_iter(own.into_iter().chain(all.filter(|&it| Some(it) != command)))
+        };
+        for (signal, limit) in [(Signal::TERM, grace), (Signal::KILL, KILL_TIMEOUT)] {
+            let deadline = Instant::now() + limit;
+            let mut left = running();
+            // A handler of SIGTERM may start processes to clean up, so it is sent only once.
+            let mut is_due = true;
+            while !left.is_empty() && Instant::now() < deadline {
+                for process in left.into_iter().filter(|_| is_due) {
+                    send_signal(process, signal);
+                }
+                is_due = signal == Signal::KILL;
+                sleep(POLL).await;
+                left = running();
+            }
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::ffi::OsString;
 use std::iter::Peekable;
 use std::os::unix::ffi::OsStringExt;
 use std::str::Chars;
+use std::time::Duration;
 
 /// Go's `%q`: puts the bytes in double quotes, and escapes invalid UTF-8 and unprintable characters.
 pub(super) fn quote(bytes: &[u8]) -> String {
@@ -159,6 +160,11 @@ pub(super) fn parse_seconds(text: &str) -> Result<i64, String> {
         let seconds = duration.map(|it| it.as_nanos().div_ceil(1_000_000_000));
         seconds.and_then(|it| it.try_into().ok()).ok_or(error)
     })
+}
+
+/// A duration, where a number without a unit means seconds, as it does for `--ttl`.
+pub(super) fn parse_seconds_or_duration(text: &str) -> Result<Duration, String> {
+    parse_duration(text).or_else(|error| text.parse().map(Duration::from_secs).map_err(|_| error))
 }
 
 /// `strconv.ParseInt`, with Go's error messages.

@@ -1,17 +1,27 @@
-//! The logic that `lock` and `elect` share: queue for a lock or leadership, then hold it until a signal arrives or the
-//! child command exits.
+//! The logic that `lock` and `elect` share: queue for a lock or leadership, then hold it until a signal arrives, the
+//! child command exits, or it is lost.
 
-use super::exec;
-use super::outcome::{Done, Failure};
+use super::exec::{Ended, Running};
+use super::go;
+use super::options::Holding;
+use super::outcome::{Done, Failure, complain};
 use super::print::Answer;
 use super::session::Session;
 use super::signal::Signals;
+use super::terminal::own_name;
 use bytes::Bytes;
-use quorate_client::{self as client, Place};
+use futures_util::future::OptionFuture;
+use quorate_client::{self as client, Place, Reason};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+use tokio::time::sleep;
 
+/// The time between SIGTERM and SIGKILL for a command that has lost its lock.
+const STOP_GRACE: Duration = Duration::from_secs(10);
+/// The exit code when `--wait` has passed. It is `EX_TEMPFAIL` of `sysexits.h`, which means "try again later".
+const STILL_HELD_CODE: u8 = 75;
 /// The default lease TTL of a session in etcd's client.
 pub(super) const SESSION_TTL_SECONDS: i64 = 60;
 
@@ -28,8 +38,9 @@ pub(super) struct Claim<'a> {
     pub(super) variables: fn(&Place<'_>) -> Variables,
     /// The error if the lease expires.
     pub(super) expired: &'static str,
-    /// The error if the key is gone before it is printed. etcdctl's `elect` has none.
-    pub(super) lost: Option<&'static str>,
+    /// The error if the key is gone before it is printed.
+    pub(super) lost: &'static str,
+    pub(super) options: &'a Holding,
 }
 
 impl Claim<'_> {
@@ -51,54 +62,75 @@ impl Claim<'_> {
         lease: &mut client::Session<'_>,
         signals: &mut Signals,
     ) -> Result<(), Failure> {
-        let mut place = Place::join(lease, self.name.as_bytes(), self.value).await?;
+        let joining = Place::join(lease, self.name.as_bytes(), self.value.clone());
+        let mut place = joining.await?;
+        let limit = self.options.wait.filter(|_| place.must_wait());
         tokio::select! {
-            turn = place.wait_turn() => turn?,
+            turn = place.wait_turn() => turn.map_err(|error| match error.reason() {
+                Reason::SessionExpired => Failure::error(self.expired),
+                _ => error.into(),
+            })?,
             () = signals.next() => return Err(Failure::error("context canceled")),
             () = lease.expired() => return Err(Failure::error(self.expired)),
+            Some(()) = OptionFuture::from(limit.map(sleep)) => return Err(self.still_held()),
         }
         if !self.command.is_empty() {
-            let ended = run_command(lease, self.command, &(self.variables)(&place)).await;
-            let left = place.leave().await;
-            ended?;
-            return Ok(left?);
+            return self.run_command(lease, &place).await;
         }
         let own_key = RangeRequest {
             key: place.key.clone(),
             ..RangeRequest::default()
         };
         let response = session.client().await?.range(own_key).await?;
-        if let Some(lost) = self.lost.filter(|_| response.kvs.is_empty()) {
-            return Err(Failure::error(lost));
+        if response.kvs.is_empty() {
+            return Err(Failure::error(self.lost));
         }
         session.show(&Answer::Range(response, false))?;
         tokio::select! {
             () = signals.next() => Ok(place.leave().await?),
             () = lease.expired() => Err(Failure::error(self.expired)),
+            () = place.lost() => Err(Failure::error(self.expired)),
         }
     }
-}
 
-/// Renews the lease while the command runs. The command is not stopped if the lease expires, because its fencing token
-/// makes late writes fail.
-async fn run_command(
-    lease: &mut client::Session<'_>,
-    command: &[OsString],
-    variables: &[(&str, OsString)],
-) -> Result<(), Failure> {
-    let mut running = std::pin::pin!(exec::run(command, variables));
-    let mut is_expired = false;
-    let ended = loop {
-        tokio::select! {
-            ended = &mut running => break ended,
-            () = lease.expired(), if !is_expired => is_expired = true,
+    fn still_held(&self) -> Failure {
+        let name = go::quote(self.name.as_bytes());
+        let waited = go::duration(self.options.wait.unwrap_or_default());
+        let text = format!("{name} is held by another client; gave up after {waited} (--wait)");
+        Failure::new(text, STILL_HELD_CODE)
+    }
+
+    /// Renews the lease while the command runs, and then releases the lock.
+    async fn run_command(
+        &self,
+        lease: &mut client::Session<'_>,
+        place: &Place<'_>,
+    ) -> Result<(), Failure> {
+        let failed = |ended: Ended| Failure::new(ended.text, ended.code);
+        let stops = !self.options.keep_running && own_name() != "etcdctl";
+        let mut running = Running::start(self.command, &(self.variables)(place)).map_err(failed)?;
+        let cause = tokio::select! {
+            ended = running.wait() => {
+                let left = place.leave().await;
+                ended.map_err(failed)?;
+                return Ok(left?);
+            }
+            () = lease.expired() => "its lease could not be renewed",
+            () = place.lost(), if stops => "its key was deleted, or its lease has ended",
+        };
+        if !stops {
+            running.wait().await.map_err(failed)?;
+            return Err(Failure::error(
+                "session expired while the command was running",
+            ));
         }
-    };
-    match ended {
-        Err(ended) => Err(Failure::new(ended.text, ended.code)),
-        Ok(()) if is_expired => Err(Failure::error(
-            "session expired while the command was running",
-        )),
-        Ok(()) => Ok(()),
+        let name = go::quote(self.name.as_bytes());
+        complain(&format!(
+            "Lost {name}, because {cause}. Stopping the command."
+        ));
+        running.stop(STOP_GRACE).await;
+        Err(Failure::error(
+            "session expired while the command was running, so the command was stopped",
+        ))
     }
 }

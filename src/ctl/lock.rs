@@ -40,7 +40,8 @@ pub(super) async fn run(session: &Session, options: &Lock) -> Result<Done, Failu
         command,
         variables,
         expired: "session expired",
-        lost: Some("lock lost on init"),
+        lost: "lock lost on init",
+        options: &options.holding,
     };
     claim.run(session).await
 }

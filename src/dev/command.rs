@@ -7,8 +7,8 @@ use super::plan::foreign_variables;
 use super::signals::{Asked, Signals};
 use super::terminal::say;
 use anyhow::{Context, Result};
-use quorate_base::env::process::{adopt_orphans, children};
-use rustix::process::{Pid, Signal, getpgrp, kill_process};
+use quorate_base::env::process::{adopt_orphans, children, send_signal};
+use rustix::process::{Signal, getpgrp};
 use rustix::termios::tcgetpgrp;
 use std::ffi::OsString;
 use std::io::ErrorKind;
@@ -69,12 +69,12 @@ pub(super) async fn run(
             status = child.wait() => break status.context("cannot wait for the command")?,
             asked = signals.next() => {
                 if asked != Asked::Interrupt || !has_terminal() {
-                    send(child.id(), asked.signal());
+                    if let Some(id) = child.id() { send_signal(id, asked.signal()); }
                     limit.get_or_insert(Instant::now() + GRACE);
                 }
             }
             () = grace_over => {
-                send(child.id(), Signal::KILL);
+                child.start_kill().unwrap_or_default();
                 limit = None;
             }
         }
@@ -87,16 +87,6 @@ pub(super) async fn run(
 fn has_terminal() -> bool {
     let foreground = tcgetpgrp(std::io::stdin()).or_else(|_| tcgetpgrp(std::io::stderr()));
     foreground.is_ok_and(|group| group == getpgrp())
-}
-
-/// Sends a signal. Does nothing if the process has exited.
-fn send(process: Option<u32>, signal: Signal) {
-    let process = process
-        .and_then(|id| i32::try_from(id).ok())
-        .and_then(Pid::from_raw);
-    if let Some(process) = process {
-        kill_process(process, signal).unwrap_or_default();
-    }
 }
 
 /// Stops the processes that the command left behind, and any that those leave behind in turn.
@@ -118,7 +108,7 @@ async fn end_orphans(before: &[u32]) {
                 }
                 for orphan in left {
                     if !asked.contains(&orphan) {
-                        send(Some(orphan), signal);
+                        send_signal(orphan, signal);
                         asked.push(orphan);
                     }
                 }

@@ -37,6 +37,8 @@ mod kubectl_reading;
 mod lease;
 mod library;
 mod lock;
+mod lock_command;
+mod lock_retry;
 mod long_work;
 mod maintenance;
 mod members;

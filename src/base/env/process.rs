@@ -2,9 +2,10 @@
 #![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
 
 use rustix::process::{
-    Resource, Rlimit, Signal, getpid, getppid, getrlimit, set_child_subreaper,
+    Pid, Resource, Rlimit, Signal, getpid, getppid, getrlimit, kill_process, set_child_subreaper,
     set_parent_process_death_signal, setrlimit,
 };
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 
@@ -88,8 +89,36 @@ pub fn adopt_orphans() -> io::Result<()> {
 
 /// This process's running children.
 pub fn children() -> io::Result<Vec<u32>> {
-    let own = std::process::id();
-    let mut children = Vec::new();
+    Ok(by_parent()?.remove(&std::process::id()).unwrap_or_default())
+}
+
+/// This process's running descendants, parents first, apart from the children in `spared` and their descendants.
+pub fn descendants(spared: &[u32]) -> io::Result<Vec<u32>> {
+    let mut by_parent = by_parent()?;
+    let mut found = by_parent.remove(&std::process::id()).unwrap_or_default();
+    found.retain(|child| !spared.contains(child));
+    let mut next = 0;
+    while let Some(parent) = found.get(next) {
+        found.extend(by_parent.remove(parent).unwrap_or_default());
+        next += 1;
+    }
+    Ok(found)
+}
+
+/// Sends a signal. Does nothing if the process has exited, or belongs to another user.
+pub fn send_signal(process: u32, signal: Signal) {
+    if let Some(process) = i32::try_from(process).ok().and_then(Pid::from_raw) {
+        kill_process(process, signal).unwrap_or_default();
+    }
+}
+
+/// The running processes, by their parent.
+fn by_parent() -> io::Result<BTreeMap<u32, Vec<u32>>> {
+    let mut all = BTreeMap::<u32, Vec<u32>>::new();
+    // The IDs of another namespace's `/proc` would name the wrong processes.
+    if fs::read_link("/proc/self")?.as_os_str() != std::process::id().to_string().as_str() {
+        return Ok(all);
+    }
     for entry in fs::read_dir("/proc")? {
         let name = entry?.file_name();
         let Some(id) = name.to_str().and_then(|name| name.parse().ok()) else {
@@ -97,11 +126,11 @@ pub fn children() -> io::Result<Vec<u32>> {
         };
         // A process that has just exited no longer has this file.
         let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
-        if parent_of_living(&stat) == Some(own) {
-            children.push(id);
+        if let Some(parent) = parent_of_living(&stat) {
+            all.entry(parent).or_default().push(id);
         }
     }
-    Ok(children)
+    Ok(all)
 }
 
 /// The parent ID in the line that [`read_stat`] parses, or `None` for a zombie or dead process.

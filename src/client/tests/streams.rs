@@ -245,8 +245,8 @@ async fn keep_alive_ends_when_the_ttl_passes_without_a_response() {
     member(&network, "only:1", vec![once]).await;
     let client = client(&network, &["only:1"]);
     let mut keep_alive = KeepAlive::new(&client, 5);
-    assert_eq!(keep_alive.next().await.unwrap().ttl, 1);
     let start = tokio::time::Instant::now();
+    assert_eq!(keep_alive.next().await.unwrap().ttl, 1);
     assert!(keep_alive.next().await.is_none());
     assert!(start.elapsed() >= Duration::from_millis(900));
 }

@@ -3,6 +3,7 @@
 use crate::go;
 use clap::{Args, Parser, Subcommand};
 use std::ffi::OsString;
+use std::time::Duration;
 
 #[derive(Args, Debug, Clone)]
 pub(crate) struct Watch {
@@ -81,6 +82,8 @@ pub(crate) struct Lock {
     #[arg(long, default_value = "10", allow_negative_numbers = true)]
     #[arg(value_parser = go::parse_seconds)]
     pub(crate) ttl: i64,
+    #[command(flatten)]
+    pub(crate) holding: Holding,
 }
 
 #[derive(Args, Debug)]
@@ -91,6 +94,19 @@ pub(crate) struct Elect {
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,
     /// Observation mode
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with_all = ["wait", "keep_running"])]
     pub(crate) listen: bool,
+    #[command(flatten)]
+    pub(crate) holding: Holding,
+}
+
+// The flags that `lock` and `elect` share. A doc comment would replace the commands' descriptions.
+#[derive(Args, Debug)]
+pub(crate) struct Holding {
+    /// Exit with 75 if another client is still ahead after this long, such as 30s. 0 means don't wait (default: wait forever)
+    #[arg(long, value_name = "DURATION", value_parser = go::parse_seconds_or_duration)]
+    pub(crate) wait: Option<Duration>,
+    /// Let the command finish if the lock or leadership is lost, instead of stopping it
+    #[arg(long)]
+    pub(crate) keep_running: bool,
 }

@@ -28,7 +28,7 @@ pub(super) use cluster::{Cluster, EndpointCommand, MemberCommand};
 pub(super) use doctor::Doctor;
 pub use global::{Global, with_environment};
 pub(super) use kv::{Compaction, Del, Get, Ls, Operation, Put, Txn};
-pub(super) use lease::{Elect, LeaseCommand, Lock, Watch, WatchLine};
+pub(super) use lease::{Elect, Holding, LeaseCommand, Lock, Watch, WatchLine};
 pub(super) use maintenance::{
     AlarmCommand, CheckCommand, Defrag, DowngradeCommand, SnapshotCommand, SnapshotFormat,
 };

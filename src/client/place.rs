@@ -1,0 +1,313 @@
+//! Locks and elections, built from a [`Session`] and a queue of keys.
+//!
+//! Both use etcd's recipe. Each contender puts the key `<name>/<lease in hexadecimal>`, attached to its lease. The
+//! contender with the oldest key under the name holds the lock, and each of the others waits for its predecessor. A
+//! contender that dies loses its lease, and with it its key. In this queue, lease 1f holds the lock and two contenders
+//! wait:
+//!
+//! ```text
+//! jobs/1f  created at 7
+//! jobs/3a  created at 9     watches jobs/1f
+//! jobs/22  created at 12    watches jobs/3a
+//! ```
+//!
+//! A former holder may not know yet that it has lost its lease. To guard against that, use a fencing token: the create
+//! revision of the holder's key, or the revision at which it learned that it holds the lock. Either is greater than
+//! that of every earlier holder, so a resource is safe if it rejects tokens lower than the highest it has seen.
+//!
+//! A session can join a queue twice, for example to retry. [`quorate_base::lock_claim`] has the rules for that.
+
+use super::error::ClientError;
+use super::retry::Client;
+use super::session::Session;
+use super::watch::Watch;
+use bytes::Bytes;
+use quorate_base::lock_claim::{Claim, SESSION_EXPIRED, Seen, Step, Withdrawal};
+use quorate_base::types::{HexId, LeaseId, Revision, prefix_end};
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
+use quorate_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, TxnResponse, WatchCreateRequest,
+};
+use std::time::Duration;
+
+/// The pause before a holder checks its key again after an error.
+const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// A contender's key in the queue of a lock or an election.
+pub struct Place<'c> {
+    client: &'c Client,
+    /// The prefix of all contenders' keys.
+    prefix: Bytes,
+    pub key: Bytes,
+    pub create_revision: Revision,
+    /// The store's revision at which this key was found to be first in the queue.
+    pub held_since: Revision,
+    lease: LeaseId,
+    claim: Claim,
+    /// The latest state that this place has seen.
+    view: View,
+    has_won: bool,
+}
+
+/// A contender's key and the one before it, at one revision.
+#[derive(Default)]
+struct View {
+    revision: Revision,
+    own: Option<Seen>,
+    ahead: Option<Bytes>,
+}
+
+impl View {
+    /// Reads the responses to [`Place::reads`].
+    fn of(response: TxnResponse) -> Self {
+        let responses = response.responses.into_iter();
+        let mut pairs = responses.filter_map(|it| match it.response? {
+            Response::ResponseRange(range) => Some(range.kvs.into_iter().next()),
+            _ => None,
+        });
+        let ahead = pairs.next().flatten().map(|it| it.key);
+        let own = pairs.next().flatten().map(|it| Seen {
+            create_revision: it.create_revision,
+            mod_revision: it.mod_revision,
+            lease: it.lease,
+            is_first: ahead.is_none(),
+        });
+        Self {
+            revision: response.header.map_or(0, |header| header.revision),
+            own,
+            ahead,
+        }
+    }
+}
+
+impl<'c> Place<'c> {
+    /// Puts the session's key into the queue `name`. If it is already there, it gets this value, and keeps its place and
+    /// its create revision.
+    pub async fn join(
+        session: &Session<'c>,
+        name: &[u8],
+        value: Bytes,
+    ) -> Result<Self, ClientError> {
+        let prefix = Bytes::from([name, b"/"].concat());
+        let id = HexId(session.lease.cast_unsigned()).to_string();
+        let mut place = Self {
+            client: session.client,
+            key: Bytes::from([&prefix, id.as_bytes()].concat()),
+            prefix,
+            create_revision: 0,
+            held_since: 0,
+            lease: session.lease,
+            claim: Claim::new(session.lease),
+            view: View::default(),
+            has_won: false,
+        };
+        loop {
+            place.write(Some(value.clone())).await?;
+            if let Some(create_revision) = place.claim.create_revision() {
+                (place.create_revision, place.held_since) = (create_revision, place.view.revision);
+                return Ok(place);
+            }
+        }
+    }
+
+    /// Whether another contender was ahead when this place last looked.
+    pub fn must_wait(&self) -> bool {
+        self.view.ahead.is_some()
+    }
+
+    /// Waits until there is no older key under the prefix. Fails over if the member becomes unreachable or has no
+    /// leader. Fails as soon as this contender's own key is gone. Cancel safe.
+    pub async fn wait_turn(&mut self) -> Result<(), ClientError> {
+        loop {
+            match self.try_to_win().await {
+                Err(error) if error.is_passing() => self.client.pause().await,
+                ended => return ended,
+            }
+        }
+    }
+
+    async fn try_to_win(&mut self) -> Result<(), ClientError> {
+        // The key may have expired since it was last seen.
+        self.view = self.look().await?;
+        loop {
+            match self.claim.next(self.view.own) {
+                Step::Write(_) => self.write(None).await?,
+                Step::Wait => {
+                    let ahead = self.view.ahead.clone().unwrap_or_default();
+                    tokio::select! {
+                        woken = self.changed(ahead, &[FilterType::Noput], self.view.revision) => woken?,
+                        woken = self.changed(self.key.clone(), &[], self.view.revision) => woken?,
+                    }
+                    self.view = self.look().await?;
+                }
+                Step::Won if self.has_won => return Ok(()),
+                Step::Won => {
+                    (self.has_won, self.held_since) = (true, self.view.revision);
+                    return Ok(());
+                }
+                Step::Lost => return Err(tonic::Status::unknown(SESSION_EXPIRED).into()),
+            }
+        }
+    }
+
+    /// Returns when the key is gone, because it was deleted or its lease has ended. It can't tell while no member
+    /// responds, so await [`Session::expired`] too. Cancel safe.
+    pub async fn lost(&self) {
+        loop {
+            let woken = match self.look().await {
+                Ok(view) if self.claim.next(view.own) == Step::Lost => return,
+                Ok(view) => {
+                    self.changed(self.key.clone(), &[FilterType::Noput], view.revision)
+                        .await
+                }
+                Err(error) => Err(error),
+            };
+            if woken.is_err() {
+                tokio::time::sleep(CHECK_AGAIN_AFTER).await;
+            }
+        }
+    }
+
+    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise gives up the place, unless the session has
+    /// another one in this queue. If it has had one, the key takes a few seconds to go.
+    pub async fn leave(&self) -> Result<(), ClientError> {
+        let delete = || {
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key: self.key.clone(),
+                ..DeleteRangeRequest::default()
+            })
+        };
+        if self.has_won {
+            // Each delete names the write that it follows, so one that arrives late can't hit a later join.
+            let mut own = self.view.own;
+            while let Some(seen) = own.filter(|it| it.create_revision == self.create_revision) {
+                let response = self.if_unchanged(seen.mod_revision, vec![delete()]).await?;
+                own = View::of(response).own;
+            }
+            return Ok(());
+        }
+        let (at, then) = match self.claim.withdrawal() {
+            None => return Ok(()),
+            Some(Withdrawal::Delete(at)) => (at, delete()),
+            Some(Withdrawal::LetExpire(at)) => {
+                // The server raises this TTL to its minimum.
+                let shortest = LeaseGrantRequest { ttl: 1, id: 0 };
+                let lease = self.client.lease_grant(shortest).await?.id;
+                (at, self.put(None, lease))
+            }
+        };
+        self.if_unchanged(at, vec![then]).await.map(drop)
+    }
+
+    /// Reads the key before this contender's, or the last one if it has none, and then its own.
+    fn reads(&self) -> Vec<Request> {
+        let ahead = RangeRequest {
+            max_create_revision: self.view.own.map_or(0, |it| it.create_revision - 1),
+            keys_only: true,
+            ..by_age(&self.prefix, SortOrder::Descend)
+        };
+        let own = RangeRequest {
+            key: self.key.clone(),
+            ..RangeRequest::default()
+        };
+        vec![Request::RequestRange(ahead), Request::RequestRange(own)]
+    }
+
+    async fn look(&self) -> Result<View, ClientError> {
+        let request = TxnRequest {
+            success: operations(self.reads()),
+            ..TxnRequest::default()
+        };
+        Ok(View::of(self.client.txn(request).await?))
+    }
+
+    /// Without a `value`, the key must exist, and keeps its own.
+    fn put(&self, value: Option<Bytes>, lease: LeaseId) -> Request {
+        Request::RequestPut(PutRequest {
+            key: self.key.clone(),
+            ignore_value: value.is_none(),
+            value: value.unwrap_or_default(),
+            lease,
+            ..PutRequest::default()
+        })
+    }
+
+    /// Puts the key, unless it has changed since it was last seen.
+    async fn write(&mut self, value: Option<Bytes>) -> Result<(), ClientError> {
+        let before = self.view.own;
+        let mut then = self.reads();
+        // A new key comes after all others, so it must not exist yet when the one before it is read.
+        then.insert(1, self.put(value, self.lease));
+        let at = before.map_or(0, |it| it.mod_revision);
+        let response = self.if_unchanged(at, then).await?;
+        let succeeded = response.succeeded;
+        self.view = View::of(response);
+        if let Some(after) = self.view.own.filter(|_| succeeded) {
+            self.claim.wrote(before, after);
+        }
+        Ok(())
+    }
+
+    /// Runs `then` if the key has this mod revision, and [`Self::reads`] otherwise.
+    async fn if_unchanged(
+        &self,
+        mod_revision: Revision,
+        then: Vec<Request>,
+    ) -> Result<TxnResponse, ClientError> {
+        let unchanged = Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key: self.key.clone(),
+            target_union: Some(TargetUnion::ModRevision(mod_revision)),
+            ..Compare::default()
+        };
+        let request = TxnRequest {
+            compare: vec![unchanged],
+            success: operations(then),
+            failure: operations(self.reads()),
+        };
+        self.client.txn(request).await
+    }
+
+    /// Waits for an event of `key` after `revision`, or for a compaction of that history.
+    async fn changed(
+        &self,
+        key: Bytes,
+        filters: &[FilterType],
+        revision: Revision,
+    ) -> Result<(), ClientError> {
+        let request = WatchCreateRequest {
+            key,
+            start_revision: revision + 1,
+            filters: filters.iter().map(|&it| it.into()).collect(),
+            ..WatchCreateRequest::default()
+        };
+        let mut watch = Watch::new(self.client, request);
+        while let Some(answer) = watch.next().await
+            && answer?.events.is_empty()
+        {}
+        Ok(())
+    }
+}
+
+/// A request for the oldest or the newest key with this prefix, depending on `order`.
+pub fn by_age(prefix: &Bytes, order: SortOrder) -> RangeRequest {
+    RangeRequest {
+        key: prefix.clone(),
+        range_end: prefix_end(prefix),
+        limit: 1,
+        sort_order: order.into(),
+        sort_target: SortTarget::Create.into(),
+        ..RangeRequest::default()
+    }
+}
+
+fn operations(requests: Vec<Request>) -> Vec<RequestOp> {
+    let requests = requests.into_iter().map(Some);
+    requests.map(|request| RequestOp { request }).collect()
+}
