@@ -266,6 +266,8 @@ pub(crate) const HUNTS: &[Hunt] = &[
     simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(55),
     // Only some seeds ask `doctor`.
     simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
+    light_hunt("cleanup-hits-retry", &[Workload::Lock], &["pause-leader"]),
+    light_hunt("wins-without-key", &[Workload::Lock], &["pause-leader"]),
     Hunt {
         nodes: Some(5),
         rate: 20,

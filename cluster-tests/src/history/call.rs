@@ -25,12 +25,24 @@ pub enum Call {
     KeepAlive {
         id: i64,
     },
+    /// A Lock call, or a Campaign if it has a value. It puts the key [`queue_key`], and waits for its turn.
+    Acquire {
+        name: String,
+        lease: i64,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        value: Option<String>,
+    },
     /// A change to a user or a role, made as root.
     Change(Change),
     /// Exchanges a name and a password for a token.
     LogIn {
         user: String,
     },
+}
+
+/// The key that a lease has in the queue of a lock or an election.
+pub fn queue_key(name: &str, lease: i64) -> String {
+    format!("{name}/{lease:x}")
 }
 
 /// Grants or revokes one of the things that a user needs to access their keys.
@@ -206,7 +218,8 @@ impl Call {
             Self::Compact { .. }
             | Self::Grant { .. }
             | Self::Revoke { .. }
-            | Self::KeepAlive { .. } => true,
+            | Self::KeepAlive { .. }
+            | Self::Acquire { .. } => true,
         }
     }
 }
@@ -226,6 +239,10 @@ pub enum Answer {
         ttl: i64,
     },
     Revoked,
+    /// The caller holds the lock or leads. Only a Campaign returns the fencing token.
+    Acquired {
+        token: Option<i64>,
+    },
     Compacted,
     /// The response to a change to a user or a role.
     Changed,
@@ -344,6 +361,10 @@ impl fmt::Display for Call {
             Self::Grant { id, ttl } => write!(formatter, "grant {id:x} for {ttl} s"),
             Self::Revoke { id } => write!(formatter, "revoke {id:x}"),
             Self::KeepAlive { id } => write!(formatter, "renew {id:x}"),
+            Self::Acquire { name, lease, value } => match value {
+                Some(_) => write!(formatter, "campaign for {name} with lease {lease:x}"),
+                None => write!(formatter, "lock {name} with lease {lease:x}"),
+            },
             Self::Change(change) => write!(formatter, "{change}"),
             Self::LogIn { user } => write!(formatter, "log in as {user}"),
         }

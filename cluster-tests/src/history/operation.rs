@@ -58,10 +58,10 @@ impl Operation {
     }
 
     /// Whether the response proves that the cluster committed something. A leader that can't commit still renews leases, and
-    /// a transaction whose branch only reads needs no commit either.
+    /// a transaction whose branch only reads needs no commit either. A lock's commit can be long before its response.
     pub fn is_acknowledged_write(&self) -> bool {
         match (&self.call, self.answer()) {
-            (Call::KeepAlive { .. }, _) | (_, None) => false,
+            (Call::KeepAlive { .. } | Call::Acquire { .. }, _) | (_, None) => false,
             (_, Some((_, Answer::Txn { done, .. }))) => {
                 done.iter().any(|it| !matches!(it, Done::Get(_)))
             }

@@ -23,7 +23,13 @@ pub enum Cause {
 const JUDGES: &[(Cause, &[&str])] = &[
     (
         Cause::Remark,
-        &["liveness", "raft", "lease-late", "lock-unfenced"],
+        &[
+            "liveness",
+            "raft",
+            "lease-late",
+            "lock-unfenced",
+            "lock-holder",
+        ],
     ),
     (Cause::Coverage, &["coverage"]),
     (

@@ -17,6 +17,7 @@
 //! | [`serializable`] | stale reads return a state that existed, and a member never goes back in time |
 //! | [`lease`] | a key lives as long as its lease, not less and not much more, and survives an outage |
 //! | [`lock`] | guarded writes happen in the order of their fencing tokens |
+//! | [`lock_queue`] | Lock and Campaign have one holder at a time, also when callers retry |
 //! | [`users`] | a request is allowed exactly when the user has permission |
 //! | [`compaction`] | a revision is readable until it is compacted |
 //! | [`undo`] | an undo restores the values of its target revision |
@@ -41,6 +42,7 @@ pub mod lease;
 pub mod linearizable;
 pub mod liveness;
 pub mod lock;
+pub mod lock_queue;
 pub mod log;
 pub mod oracle;
 pub mod raft;
@@ -73,6 +75,7 @@ pub const JUDGES: &[Judge] = &[
     serializable::judge,
     lease::judge,
     lock::judge,
+    |case| vec![lock_queue::judge(case)],
     compaction::judge,
     users::judge,
     |case| vec![undo::judge(case.recording)],

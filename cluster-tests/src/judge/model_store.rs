@@ -1,7 +1,7 @@
 //! A correct single-member store for testing the judges. It records every call, and tests then inject errors into the
 //! recording.
 
-use crate::history::call::{Act, Answer, Call, Done, Found, Pair, Range, Txn};
+use crate::history::call::{Act, Answer, Call, Done, Found, Pair, Range, Txn, queue_key};
 use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recording::{FinalState, Recording};
 use crate::history::watch::{
@@ -141,6 +141,21 @@ impl ModelStore {
             Call::Revoke { id } => {
                 self.expire(*id);
                 Answer::Revoked
+            }
+            // Every call wins at once, so a test decides whether that is right.
+            Call::Acquire { name, lease, value } => {
+                let key = queue_key(name, *lease);
+                let put = Act::Put {
+                    key: key.clone(),
+                    value: value.clone().unwrap_or_default(),
+                    lease: *lease,
+                };
+                self.txn(&Txn {
+                    then: vec![put],
+                    ..Txn::default()
+                });
+                let token = value.as_ref().map(|_| self.state[&key].create_revision);
+                Answer::Acquired { token }
             }
             Call::Change(_) => Answer::Changed,
             Call::LogIn { user } => Answer::Token(format!("{user}.{}", self.now)),

@@ -7,11 +7,11 @@ use crate::history::recording::About;
 
 /// The judges that each server is exempt from. The version must match exactly, so that an exemption never applies to
 /// another server.
-const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv"])];
+const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv", "lock-holder"])];
 
 /// Judges that are skipped in upgrade runs. Those runs start on a released version of Quorate, which fails these
 /// checks.
-const NOT_IN_UPGRADES: &[&str] = &["watch-header", "lease-outage"];
+const NOT_IN_UPGRADES: &[&str] = &["watch-header", "lease-outage", "lock-holder"];
 
 /// The features that a judge needs beyond those of its workload.
 fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
@@ -23,6 +23,8 @@ fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
         "durability" | "lock-fenced" if lacks.contains(&Feature::Watch) => {
             &[Feature::PreviousValues]
         }
+        // No response shows the writes that a member makes for a Lock or a Campaign.
+        "lock-holder" => &[Feature::Watch, Feature::Versions],
         "watch-progress" | "watch-bookmarkable" => &[Feature::Progress],
         _ if judge.starts_with("raft") => &[Feature::Status],
         _ => &[],

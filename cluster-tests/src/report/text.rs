@@ -126,6 +126,7 @@ pub fn told(operation: &Operation) -> String {
                 }
                 Answer::Lease { id, ttl } => format!("lease {id:x} for {ttl} s"),
                 Answer::Revoked => "revoked".to_owned(),
+                Answer::Acquired { .. } => "acquired".to_owned(),
                 Answer::Compacted => "compacted".to_owned(),
                 Answer::Changed => "done".to_owned(),
                 Answer::Token(_) => "a token".to_owned(),

@@ -417,6 +417,7 @@ fn format_response(call: &Call, revision: i64, answer: &Answer) -> String {
             _ => format!("renewed, {ttl} s"),
         },
         Answer::Revoked => format!("revoked @{revision}"),
+        Answer::Acquired { .. } => format!("acquired @{revision}"),
         Answer::Compacted => "compacted".to_owned(),
         Answer::Changed => "done".to_owned(),
         Answer::Token(_) => "a token".to_owned(),

@@ -241,6 +241,11 @@ impl Client {
 
     /// Makes a call and records it. Switches to the next member if the outcome is unknown or the member wasn't reached.
     pub async fn ask(&mut self, call: Call) -> Outcome {
+        self.ask_until(call, std::future::pending()).await
+    }
+
+    /// Like [`Self::ask`], but cancels the call when `gives_up` completes.
+    pub async fn ask_until(&mut self, call: Call, gives_up: impl Future<Output = ()>) -> Outcome {
         let invoked = self.context.recorder.now();
         self.node = self.context.members.replacement(self.node);
         let node = self.node;
@@ -249,7 +254,11 @@ impl Client {
                 if let Some((_, caller)) = &self.caller {
                     member_client = member_client.with_caller(caller.clone());
                 }
-                perform_in_time(&mut member_client, &call).await
+                tokio::select! {
+                    biased;
+                    answer = perform_in_time(&mut member_client, &call) => answer,
+                    () = gives_up => Err(Status::cancelled("the client gave up")),
+                }
             }
             Err(status) => Err(status),
         };

@@ -15,6 +15,7 @@ pub mod compaction;
 pub mod kubernetes;
 pub mod lease;
 pub mod lock;
+pub mod lock_queue;
 pub mod probe;
 pub mod register;
 pub mod serializable;
@@ -60,7 +61,8 @@ pub enum Workload {
     Watch,
     /// Checks that keys live as long as their leases, and not much longer.
     Lease,
-    /// Writes under a lock, including writes by clients that don't know that they have lost it.
+    /// Writes under a lock, including writes by clients that don't know that they have lost it. Also calls Lock and
+    /// Campaign, gives up, and retries at other members.
     Lock,
     /// Compactions, with readers and watchers at old revisions.
     Compaction,
@@ -172,6 +174,13 @@ impl Workload {
             for number in (self.clients()..).take(lease::ABANDONING_CLIENTS) {
                 let client = Client::new(context, self.name(), number, pace);
                 tasks.spawn(lease::abandon(client));
+            }
+        }
+        if self == Self::Lock && !context.lacks.contains(&Feature::Locks) {
+            // So do these.
+            for first in (self.clients()..).step_by(2).take(lock_queue::CONTENDERS) {
+                let pair = [first, first + 1].map(|it| Client::new(context, self.name(), it, pace));
+                tasks.spawn(lock_queue::contend(pair));
             }
         }
     }

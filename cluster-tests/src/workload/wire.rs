@@ -22,6 +22,8 @@ use quorate_proto::etcdserverpb::{
     RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::v3electionpb::CampaignRequest;
+use quorate_proto::v3lockpb::LockRequest;
 use tonic::Status;
 
 /// The connection's deadline covers only the response's headers, and a machine can lose power before it sends the rest.
@@ -98,6 +100,9 @@ pub async fn perform(client: &mut MemberClient, call: &Call) -> Result<(Header, 
             };
             Ok((header(answer.header.as_ref()), lease))
         }
+        Call::Acquire { name, lease, value } => {
+            acquire(client, name, *lease, value.as_deref()).await
+        }
         Call::Change(one) => Ok((change(client, one).await?, Answer::Changed)),
         Call::LogIn { user } => {
             let request = AuthenticateRequest {
@@ -109,6 +114,24 @@ pub async fn perform(client: &mut MemberClient, call: &Call) -> Result<(Header, 
             Ok((header(answer.header.as_ref()), token))
         }
     }
+}
+
+async fn acquire(
+    client: &mut MemberClient,
+    name: &str,
+    lease: i64,
+    value: Option<&str>,
+) -> Result<(Header, Answer), Status> {
+    let name = wire_key(name);
+    let Some(value) = value.map(bytes) else {
+        let answer = client.lock.lock(LockRequest { name, lease }).await?;
+        let header = header(answer.get_ref().header.as_ref());
+        return Ok((header, Answer::Acquired { token: None }));
+    };
+    let request = CampaignRequest { name, lease, value };
+    let answer = client.election.campaign(request).await?.into_inner();
+    let token = answer.leader.map(|leader| leader.rev);
+    Ok((header(answer.header.as_ref()), Answer::Acquired { token }))
 }
 
 async fn change(client: &mut MemberClient, change: &Change) -> Result<Header, Status> {

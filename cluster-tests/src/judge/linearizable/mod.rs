@@ -26,6 +26,7 @@ pub mod shrink;
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
+use super::lock_queue::is_queued;
 use crate::feature::Feature;
 use crate::history::call::{Act, Call};
 use crate::history::operation::{Operation, Outcome};
@@ -180,7 +181,10 @@ impl<'a> NonRegisterKeys<'a> {
     }
 
     fn covers(&self, key: &str) -> bool {
-        self.keys.contains(key) || self.ranges.iter().any(|range| range.contains(key))
+        // Lock and Campaign put these keys, with a lease.
+        is_queued(key)
+            || self.keys.contains(key)
+            || self.ranges.iter().any(|range| range.contains(key))
     }
 }
 

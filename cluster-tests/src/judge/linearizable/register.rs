@@ -182,6 +182,7 @@ pub fn only_key(call: &Call) -> Option<&str> {
         | Call::Grant { .. }
         | Call::Revoke { .. }
         | Call::KeepAlive { .. }
+        | Call::Acquire { .. }
         | Call::Change(_)
         | Call::LogIn { .. } => None,
     }

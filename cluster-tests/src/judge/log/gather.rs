@@ -361,6 +361,7 @@ pub fn pairs(answer: &Answer) -> Vec<&Pair> {
             .collect(),
         Answer::Lease { .. }
         | Answer::Revoked
+        | Answer::Acquired { .. }
         | Answer::Compacted
         | Answer::Changed
         | Answer::Token(_) => Vec::new(),

@@ -61,6 +61,7 @@ fn check(case: &Case<'_>, operation: &Operation, header: &Header, answer: &Answe
         }
         (Call::Grant { .. } | Call::KeepAlive { .. }, Answer::Lease { .. })
         | (Call::Revoke { .. }, Answer::Revoked)
+        | (Call::Acquire { .. }, Answer::Acquired { .. })
         | (Call::Compact { .. }, Answer::Compacted)
         | (Call::Change(_), Answer::Changed)
         | (Call::LogIn { .. }, Answer::Token(_)) => Ok(Ok(())),

@@ -14,6 +14,7 @@ use crate::history::call::{Act, Call, Txn};
 use crate::history::operation::Outcome;
 use crate::judge::case::Case;
 use crate::judge::finding::{Finding, Violation};
+use crate::judge::lock_queue::is_queued;
 use crate::judge::log::Revision;
 use crate::judge::log::state::Change;
 use crate::workload::Workload;
@@ -83,6 +84,8 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
             foreign += 1;
         } else if is_end_of_a_lease(case, &leased, revision) {
             expired += 1;
+        } else if matches!(changes.as_slice(), [(key, _)] if is_queued(key)) {
+            // A Lock or a Campaign writes several times. The judge `lock-holder` checks what that leads to.
         } else {
             let may = unknown.of(&changes).iter().copied();
             let may = may.filter(|number| fits(case, floors, *number, revision.revision, &changes));
