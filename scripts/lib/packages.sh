@@ -197,6 +197,16 @@ smoke_debian() (
     cmp packaging/debian/etcd.settings "$root/etc/default/etcd"
     in_debian dpkg --purge quorate-etcd quorate
     [ ! -e "$root/etc/default/etcd" ]
+
+    # A routine cleanup purges the etcd that was replaced.
+    in_debian sh -c 'dpkg --install /tmp/etcd-server_*.deb'
+    printf 'ETCD_MAX_TXN_OPS=200\n' >> "$root/etc/default/etcd"
+    in_debian sh -c 'dpkg --install /tmp/quorate_*.deb /tmp/quorate-etcd_*.deb' < /dev/null
+    in_debian dpkg --purge etcd-server
+    expect "the data after etcd's purge" precious "$(cat "$root/var/lib/etcd/default/member/data")"
+    expect "the settings after etcd's purge" "$settings" "$(cat "$root/etc/default/etcd")"
+    in_debian id etcd
+    expect "the modes of the settings" "600 600" "$(stat -c %a "$root"/etc/default/{etcd,quorate} | xargs)"
 )
 
 # The image by its files: each has the digest that it is called by, and the configuration names the layer that there is.
