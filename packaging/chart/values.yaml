@@ -38,7 +38,8 @@ auth:
   rbac:
     # Requires clients to authenticate, and creates the root user.
     create: true
-    # If empty, generated on first install. Set it if you use `helm template` or Argo CD, which cannot read the generated one.
+    # Put it in quotes. If empty, generated on first install. Set it if you use `helm template` or Argo CD, which cannot
+    # read the generated one.
     # Existing data keeps its own password. To change that, see "The root password" in docs/helm-chart.md.
     rootPassword: ""
     existingSecret: ""
@@ -62,8 +63,10 @@ auth:
     existingSecret: ""
     certFilename: cert.pem
     certKeyFilename: key.pem
-    # Defaults to ca.crt if client certificates are required.
+    # Defaults to ca.crt if client certificates are required. Setting it makes the members require them.
     caFilename: ""
+    # New: the CA in existingSecret with which the chart's jobs verify the members. Defaults to caFilename.
+    serverCaFilename: ""
   # Choose these at the first install. To change them later, see "Turn on peer TLS" in docs/helm-chart.md.
   peer:
     secureTransport: false
@@ -75,6 +78,7 @@ auth:
     caFilename: ""
 
 autoCompactionMode: ""
+# Defaults to 1h, unless the mode is `revision` or other values may set compaction. 0 turns compaction off.
 autoCompactionRetention: ""
 initialClusterToken: etcd-cluster-k8s
 logLevel: info
@@ -105,10 +109,8 @@ service:
   type: ClusterIP
   ports:
     client: 2379
-    peer: 2380
   nodePorts:
     client: ""
-    peer: ""
   clusterIP: ""
   loadBalancerIP: ""
   loadBalancerSourceRanges: []

@@ -18,6 +18,7 @@ import kubernetes_validate  # type: ignore[import-untyped]
 from rendered import Object, only, render
 from reused_values import faults_of_reused_values
 from running_release import faults_of_running_release
+from safe_values import faults_of_safety
 
 KUBERNETES = ("1.25", "1.37")
 # Objects that the cluster must have a definition for.
@@ -344,6 +345,7 @@ def main() -> None:
     wrong += faults_of_archive_settings(helm, chart)
     wrong += faults_of_archive_key(helm, chart)
     wrong += faults_of_auto_restore(helm, chart)
+    wrong += faults_of_safety(helm, chart)
     wrong += faults_of_alerts(helm, chart)
     wrong += faults_of_reused_values(helm, chart)
     wrong += faults_of_running_release(helm, chart)

@@ -33,8 +33,8 @@ class Release:
         by_kind = {found["kind"]: {found["metadata"]["name"]: found} for found in existing}
         return ["--set", values, "--set-json", f"existing={json.dumps(by_kind)}"]
 
-    def objects(self, values: str, *existing: Object) -> list[Object]:
-        return render(self.helm, self.chart, *self._words(values, list(existing)))[0]
+    def objects(self, values: str, *existing: Object, more: tuple[str, ...] = ()) -> list[Object]:
+        return render(self.helm, self.chart, *self._words(values, list(existing)), *more)[0]
 
     def output(self, values: str, *existing: Object) -> str:
         """The notes, or the error."""
@@ -53,6 +53,12 @@ def faults_of_password(release: Release) -> Iterator[str]:
         yield "an uninstall deletes the root password"
     if only(release.objects("replicaCount=3", secret), "Secret")["data"] != secret["data"]:
         yield "a reinstall replaces the root password"
+    for known in (b"20240517", b"2.0240517e+07"):
+        old = secret | {"data": {"etcd-root-password": base64.b64encode(known).decode()}}
+        # --set-json makes a float, as a values file and --reuse-values do.
+        reused = release.objects("replicaCount=3", old, more=("--set-json", "auth.rbac.rootPassword=20240517"))
+        if only(reused, "Secret")["data"] != old["data"]:
+            yield f"an upgrade replaces the root password {known!r}"
     password = base64.b64decode(secret["data"]["etcd-root-password"]).decode()
     for values, expected in {
         f"auth.rbac.rootPassword={password}": False,

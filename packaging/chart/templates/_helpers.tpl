@@ -1,6 +1,19 @@
 {{/* Every template starts with this: see files/added-values.yaml. It prints nothing. */}}
 {{- define "etcd.addMissingValues" -}}
 {{- include "etcd.addMissing" (list .Values (.Files.Get "files/added-values.yaml" | fromYaml)) -}}
+{{- include "etcd.restoreIntegers" .Values -}}
+{{- end -}}
+
+{{/* Helm reads every number in a values file as a float, and would print 1000000 as 1e+06. The password has its own rule. */}}
+{{- define "etcd.restoreIntegers" -}}
+{{- $values := . -}}
+{{- range $key, $value := omit $values "rootPassword" -}}
+{{- if kindIs "map" $value -}}
+{{- include "etcd.restoreIntegers" $value -}}
+{{- else if and (kindIs "float64" $value) (contains "e+" (toString $value)) (regexMatch "^-?[0-9]{1,15}$" (toJson $value)) -}}
+{{- $_ := set $values $key (int64 $value) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 
 {{/* (list VALUES DEFAULTS). Unlike `merge`, it keeps values that are false, 0 or empty. */}}
@@ -178,10 +191,10 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{- end }}
 {{- end -}}
 
-{{/* Variables for the certificates of a port: (list SECTION CONTEXT), "client" or "peer". */}}
+{{/* Variables for the certificates of a port: (list SIDE VALUES), where SIDE is "client" or "peer". */}}
 {{- define "etcd.tls" -}}
 {{- $side := index . 0 -}}
-{{- $tls := index (index . 1).Values.auth $side -}}
+{{- $tls := index . 1 -}}
 {{- $prefix := eq $side "peer" | ternary "ETCD_PEER_" "ETCD_" -}}
 {{- $folder := printf "/opt/bitnami/etcd/certs/%s" $side -}}
 {{- if and $tls.secureTransport $tls.useAutoTLS }}
@@ -206,6 +219,14 @@ storageClassName: {{ eq . "-" | ternary "" . | quote }}
 {{/* Whether a port has certificates from a secret. */}}
 {{- define "etcd.hasCertificates" -}}
 {{- if and .secureTransport (not .useAutoTLS) -}}yes{{- end -}}
+{{- end -}}
+
+{{/* The CA file with which the chart's jobs verify the members, if there is one. */}}
+{{- define "etcd.serverCa" -}}
+{{- $tls := .Values.auth.client -}}
+{{- if and (include "etcd.hasCertificates" $tls) (or $tls.serverCaFilename $tls.caFilename $tls.enableAuthentication) -}}
+/opt/bitnami/etcd/certs/client/{{ coalesce $tls.serverCaFilename $tls.caFilename "ca.crt" }}
+{{- end -}}
 {{- end -}}
 
 {{- define "etcd.hasConfiguration" -}}
@@ -267,10 +288,6 @@ topologyKey: kubernetes.io/hostname
 {{- default .Values.service.ports.client .Values.service.port -}}
 {{- end -}}
 
-{{- define "etcd.peerPort" -}}
-{{- default .Values.service.ports.peer .Values.service.peerPort -}}
-{{- end -}}
-
 {{/* "none" is passed on to the members, which then end the archive. */}}
 {{- define "etcd.hasArchive" -}}
 {{- if and .Values.archive.url (ne .Values.archive.url "none") -}}yes{{- end -}}
@@ -310,13 +327,18 @@ topologyKey: kubernetes.io/hostname
     defaultMode: 0440
 {{- end -}}
 
-{{/* Rejects the settings with which an automatic restore could never happen. */}}
-{{- define "etcd.checkAutoRestore" -}}
-{{- if not .Values.archive.url -}}
-{{- fail "archive.autoRestore needs archive.url" -}}
-{{- end -}}
-{{- if and (include "etcd.hasArchive" .) (ne .Values.podManagementPolicy "Parallel") (gt (int .Values.replicaCount) 1) -}}
-{{- fail "archive.autoRestore needs podManagementPolicy=Parallel, because no pod is ready until all have restored" -}}
+{{/*
+The history that members retain, if the chart sets it. The default is an hour, because without compaction every cluster reaches
+its quota. It doesn't apply if the release may set compaction in another way, which the chart would override or conflict with.
+*/}}
+{{- define "etcd.compactionRetention" -}}
+{{- $values := .Values -}}
+{{- $others := list $values.extraEnvVars $values.configuration $values.command $values.args | toYaml | lower -}}
+{{- $hasHidden := or $values.extraEnvVarsCM $values.extraEnvVarsSecret $values.existingConfigmap -}}
+{{- if $values.autoCompactionRetention -}}
+{{- $values.autoCompactionRetention -}}
+{{- else if not (or (eq (toString $values.autoCompactionRetention) "0") (eq (toString $values.autoCompactionMode) "revision") $hasHidden (regexMatch "auto.compaction" $others)) -}}
+1h
 {{- end -}}
 {{- end -}}
 
@@ -340,9 +362,13 @@ of which a member needs up to 25 s.
 {{- end -}}
 {{- end -}}
 
-{{/* A duration such as 1h30m, in seconds. */}}
+{{/* A duration such as 1h30m, as a number. */}}
+{{- define "etcd.milliseconds" -}}
+{{- (toDate "2006-01-02T15Z07" "1970-01-01T00Z" | mustDateModify (toString .)).UnixMilli -}}
+{{- end -}}
+
 {{- define "etcd.seconds" -}}
-{{- toDate "2006-01-02T15Z07" "1970-01-01T00Z" | mustDateModify (toString .) | unixEpoch -}}
+{{- div (include "etcd.milliseconds" .) 1000 -}}
 {{- end -}}
 
 {{/* The rules in files/archive-rules.yaml, for this release's pods and settings. */}}

@@ -73,10 +73,10 @@ spec:
                 - --cert={{ $folder }}/{{ $tls.certFilename }}
                 - --key={{ $folder }}/{{ $tls.certKeyFilename }}
                 {{- end }}
-                {{- if and $hasCertificates (or $tls.enableAuthentication $tls.caFilename) }}
-                - --cacert={{ $folder }}/{{ default "ca.crt" $tls.caFilename }}
+                {{- if include "etcd.serverCa" . }}
+                - --cacert={{ include "etcd.serverCa" . }}
                 {{- else if $tls.secureTransport }}
-                # No CA is configured for the members. The bucket's certificate is still verified.
+                # There is no CA for the members, and no password to send them. The bucket's certificate is still verified.
                 - --insecure-skip-tls-verify
                 {{- end }}
               {{- end }}

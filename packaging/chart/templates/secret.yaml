@@ -2,7 +2,7 @@
 {{- $name := include "common.names.fullname" . }}
 {{- if and (include "etcd.hasUsers" .) (not .Values.auth.rbac.existingSecret) }}
 {{- $known := include "etcd.knownPassword" . }}
-{{- $password := .Values.auth.rbac.rootPassword }}
+{{- $password := include "etcd.givenPassword" . }}
 {{- /* The volumes outlive the release, and their data only accepts this password. */}}
 apiVersion: v1
 kind: Secret
@@ -11,7 +11,7 @@ metadata:
 type: Opaque
 data:
   {{- if $password }}
-  etcd-root-password: {{ $password | toString | b64enc | quote }}
+  etcd-root-password: {{ $password | quote }}
   {{- else if $known }}
   etcd-root-password: {{ $known | quote }}
   {{- else }}

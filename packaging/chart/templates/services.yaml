@@ -23,16 +23,13 @@ spec:
   {{- end }}
   {{- end }}
   ports:
-    {{- range $port, $number := dict "client" (include "etcd.clientPort" .) "peer" (include "etcd.peerPort" .) }}
-    - name: {{ $port }}
-      port: {{ $number }}
-      targetPort: {{ $port }}
-      {{- if ne $.Values.service.type "ClusterIP" }}
-      {{- with index $.Values.service.nodePorts $port }}
-      nodePort: {{ . }}
+    # Not the peer port, which gives full control. Members reach each other through the headless Service.
+    - name: client
+      port: {{ include "etcd.clientPort" . }}
+      targetPort: client
+      {{- if and (ne .Values.service.type "ClusterIP") .Values.service.nodePorts.client }}
+      nodePort: {{ .Values.service.nodePorts.client }}
       {{- end }}
-      {{- end }}
-    {{- end }}
   selector:
     {{- include "etcd.selector" . | nindent 4 }}
     app.kubernetes.io/component: etcd

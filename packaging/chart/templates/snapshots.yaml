@@ -68,7 +68,10 @@ spec:
                 {{- if include "etcd.hasUsers" . }}
                 {{- include "etcd.password" . | nindent 16 }}
                 {{- end }}
-                {{- include "etcd.tls" (list "client" .) | nindent 16 }}
+                {{- $tls := .Values.auth.client }}
+                {{- /* A client trusts the CA of the members' certificates, not that of other clients. */}}
+                {{- $tls = merge (dict "caFilename" $tls.serverCaFilename) $tls }}
+                {{- include "etcd.tls" (list "client" $tls) | nindent 16 }}
               {{- with $recovery.cronjob.resources }}
               resources:
                 {{- toYaml . | nindent 16 }}

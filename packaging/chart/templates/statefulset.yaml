@@ -8,9 +8,7 @@
 {{- $hasKey := and (eq .Values.auth.token.type "jwt") .Values.auth.token.privateKey.existingSecret }}
 {{- $archive := include "etcd.hasArchive" . | empty | ternary dict .Values.archive }}
 {{- $hasOwnCommand := or .Values.command .Values.args }}
-{{- if .Values.archive.autoRestore }}
-{{- include "etcd.checkAutoRestore" . }}
-{{- end }}
+{{- include "etcd.checkValues" . }}
 {{- include "etcd.checkPeerChange" . }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -150,18 +148,19 @@ spec:
               value: {{ .Values.auth.rbac.allowNoneAuthentication | ternary "yes" "no" | quote }}
             {{- end }}
             {{- if $hasKey }}
+            {{- $token := .Values.auth.token }}
             - name: ETCD_AUTH_TOKEN
-              value: "jwt,priv-key=/opt/bitnami/etcd/certs/token/{{ .Values.auth.token.privateKey.filename }},sign-method={{ .Values.auth.token.signMethod }},ttl={{ .Values.auth.token.ttl }}"
+              value: {{ printf "jwt,priv-key=/opt/bitnami/etcd/certs/token/%v,sign-method=%v,ttl=%v" $token.privateKey.filename $token.signMethod $token.ttl | quote }}
             {{- end }}
-            {{- include "etcd.tls" (list "client" .) | nindent 12 }}
-            {{- include "etcd.tls" (list "peer" .) | nindent 12 }}
+            {{- include "etcd.tls" (list "client" .Values.auth.client) | nindent 12 }}
+            {{- include "etcd.tls" (list "peer" .Values.auth.peer) | nindent 12 }}
             {{- with .Values.autoCompactionMode }}
             - name: ETCD_AUTO_COMPACTION_MODE
               value: {{ . | quote }}
             {{- end }}
-            {{- with .Values.autoCompactionRetention }}
+            {{- with include "etcd.compactionRetention" . }}
             - name: ETCD_AUTO_COMPACTION_RETENTION
-              value: {{ . | toString | quote }}
+              value: {{ . | quote }}
             {{- end }}
             {{- if .Values.auditLog }}
             - name: QUORATE_AUDIT_LOG
