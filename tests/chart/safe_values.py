@@ -33,7 +33,7 @@ REFUSED = {
 }
 RETENTION = "ETCD_AUTO_COMPACTION_RETENTION"
 # Values, a variable of the members, and all values that they get for it.
-PASSED = (
+PASSED: tuple[tuple[str, str, list[str]], ...] = (
     ("initialClusterToken: 20240517", "ETCD_INITIAL_CLUSTER_TOKEN", ["20240517"]),
     ("{autoCompactionMode: revision, autoCompactionRetention: 1000000}", RETENTION, ["1000000"]),
     ("{}", RETENTION, ["1h"]),
