@@ -15,7 +15,6 @@ pub enum UiMode {
     Write,
 }
 
-/// etcd's wildcard, which is also its default.
 const WILDCARD: &str = "*";
 
 pub(super) fn has_gateway(given: &Given) -> bool {
@@ -41,10 +40,12 @@ pub(super) fn ui(given: &Given) -> Result<UiMode, ConfigError> {
     }
 }
 
-/// The origins that CORS allows, as `http://host:port`. Empty allows all.
+/// The origins that CORS allows, as `http://host:port` or `*`. etcd's default is `*`, with which any website can
+/// change the data through its visitors' browsers.
 pub(super) fn cors(given: &Given) -> Result<Vec<String>, ConfigError> {
-    match given.text_or("cors", WILDCARD).trim() {
-        WILDCARD => Ok(Vec::new()),
+    match given.text_or("cors", "").trim() {
+        "" => Ok(Vec::new()),
+        WILDCARD => Ok(vec![WILDCARD.to_owned()]),
         origins => {
             let origins = urls::list("cors", origins)?;
             Ok(origins.iter().map(urls::CheckedUrl::text).collect())

@@ -8,6 +8,7 @@
 use super::error::ConfigError;
 use super::flag_table::{self, FLAGS, Flag};
 use super::given::{Fallback, Given};
+use super::security::{Ignored, folded, is_security_flag};
 use super::{paths, unknown_variables};
 
 /// Bitnami's image uses these to create the user `root` at the first start.
@@ -25,13 +26,28 @@ impl Environment {
     ) -> Result<Self, ConfigError> {
         let variables = variables.into_iter();
         let set: Vec<_> = variables.filter(|(_, value)| !value.is_empty()).collect();
-        match set.iter().find(|(name, _)| PASSWORDS.contains(&&**name)) {
-            Some((name, _)) => Err(ConfigError::new(format!(
+        let password = set.iter().find_map(|(name, _)| {
+            let meant = PASSWORDS.iter().find(|it| folded(it) == folded(name))?;
+            Some((name, meant))
+        });
+        match password {
+            Some((name, meant)) if name == meant => Err(ConfigError::new(format!(
                 "{name} is not supported: users can only be added to a running cluster, and \
                  until then anyone could read and write"
             ))),
+            Some((name, meant)) => Err(ConfigError::new(format!(
+                "{name} is not a setting, but looks like {meant} of the container image: rename it, or remove it"
+            ))),
             None => Ok(Self(set)),
         }
+    }
+
+    /// The variables whose names are almost those of security settings.
+    pub(super) fn near_misses(&self) -> Vec<Ignored> {
+        let names = self.0.iter().map(|(name, _)| name);
+        // These have their own check.
+        let names = names.filter(|name| bitnami_flag(name).is_none());
+        names.filter_map(|name| Ignored::variable(name)).collect()
     }
 
     pub(super) fn get(&self, variable: &str) -> Option<&str> {
@@ -65,14 +81,20 @@ impl Environment {
         warnings
     }
 
-    /// Keeps only Quorate's own settings, because etcd's come from a file. Returns the names of the dropped settings.
-    pub(super) fn keep_own(&mut self) -> Vec<String> {
+    /// Keeps only Quorate's own settings, because etcd's come from a file. Returns the dropped settings.
+    pub(super) fn keep_own(&mut self) -> Vec<Fallback> {
         let flag_of = |variable: &str| FLAGS.iter().find(|flag| flag.variable() == variable);
         let is_own = |(variable, _): &(String, String)| flag_of(variable).is_some_and(Flag::is_own);
         let (own, others) = std::mem::take(&mut self.0).into_iter().partition(is_own);
         self.0 = own;
-        let settings = others.into_iter().map(|(variable, _)| variable);
-        settings.filter(|name| flag_of(name).is_some()).collect()
+        let dropped = others.into_iter().filter_map(|(spelling, value)| {
+            Some(Fallback {
+                flag: flag_of(&spelling).or_else(|| bitnami_flag(&spelling))?,
+                spelling,
+                value,
+            })
+        });
+        dropped.collect()
     }
 
     /// Adds these variables to the settings from the command line.
@@ -130,25 +152,20 @@ fn stray_text_warning(flag: &Flag, variable: &str, value: &str) -> Option<String
     ))
 }
 
-/// Whether a flag is a security setting.
-fn is_security_flag(name: &str) -> bool {
-    ["cert", "tls", "ca-file", "crl", "auth-token"]
-        .iter()
-        .any(|part| name.contains(part))
+/// The flag that a variable such as `ETCD_CFG_CERT_FILE` names.
+fn bitnami_flag(variable: &str) -> Option<&'static Flag> {
+    let name = variable.strip_prefix(BITNAMI_PREFIX)?;
+    flag_table::find(&name.to_lowercase().replace('_', "-"))
 }
 
 /// Rejects security settings such as `ETCD_CFG_CERT_FILE`. etcd ignores them, but a user who sets one expects the
 /// member to be protected by it.
 fn reject_security_setting(variable: &str, value: String) -> Result<(), ConfigError> {
-    let Some(name) = variable.strip_prefix(BITNAMI_PREFIX) else {
-        return Ok(());
-    };
-    match flag_table::find(&name.to_lowercase().replace('_', "-")) {
-        Some(flag)
-            if is_security_flag(flag.name) && !["", flag.default].contains(&value.as_str()) =>
-        {
+    match bitnami_flag(variable) {
+        Some(flag) if is_security_flag(flag) && !["", flag.default].contains(&value.as_str()) => {
             Err(ConfigError::new(format!(
-                "{variable} is not supported: it is not an etcd setting. Use ETCD_{name}"
+                "{variable} is not supported: it is not an etcd setting. Use {}",
+                flag.variable()
             )))
         }
         Some(flag) => flag.accept(variable, value).map(drop),

@@ -188,7 +188,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("cipher-suites", List, "", "TLS 1.2 cipher suites, by their Go names; empty allows all"),
     works("tls-min-version", Text, "TLS1.2", "minimum TLS version: TLS1.2 or TLS1.3"),
     works("tls-max-version", Text, "", "maximum TLS version: TLS1.2 or TLS1.3; empty allows the newest"),
-    works("cors", List, "*", "origins allowed by CORS, as http://host:port; * or empty allows all"),
+    works("cors", List, "", "other web origins that can call the client port, as http://host:port; * allows all"),
     works("host-whitelist", List, "*", "host names accepted in requests without TLS; * or empty allows all"),
     works("auth-token", Text, "simple", "'simple', or 'jwt,sign-method=…,priv-key=…,pub-key=…,ttl=…'"),
     works("auth-token-ttl", Count, "300", "seconds until an unused token expires").counting(Unit::Seconds),
@@ -282,6 +282,46 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     own("nameserver", "QUORATE_NAMESERVER"),
 ]
 };
+
+/// The fields of `--config-file` that are inside a section, and their flags.
+#[rustfmt::skip]
+pub(super) const SECTIONS: &[(&str, &str)] = &[
+    ("client-transport-security.cert-file", "cert-file"),
+    ("client-transport-security.key-file", "key-file"),
+    ("client-transport-security.client-cert-file", "client-cert-file"),
+    ("client-transport-security.client-key-file", "client-key-file"),
+    ("client-transport-security.client-cert-auth", "client-cert-auth"),
+    ("client-transport-security.trusted-ca-file", "trusted-ca-file"),
+    ("client-transport-security.auto-tls", "auto-tls"),
+    ("client-transport-security.allowed-cn", "client-cert-allowed-cn"),
+    ("client-transport-security.allowed-hostname", "client-cert-allowed-hostname"),
+    ("client-transport-security.skip-client-san-verification", "peer-skip-client-san-verification"),
+    ("peer-transport-security.cert-file", "peer-cert-file"),
+    ("peer-transport-security.key-file", "peer-key-file"),
+    ("peer-transport-security.client-cert-file", "peer-client-cert-file"),
+    ("peer-transport-security.client-key-file", "peer-client-key-file"),
+    ("peer-transport-security.client-cert-auth", "peer-client-cert-auth"),
+    ("peer-transport-security.trusted-ca-file", "peer-trusted-ca-file"),
+    ("peer-transport-security.auto-tls", "peer-auto-tls"),
+    ("peer-transport-security.allowed-cn", "peer-cert-allowed-cn"),
+    ("peer-transport-security.allowed-hostname", "peer-cert-allowed-hostname"),
+    ("peer-transport-security.skip-client-san-verification", "peer-skip-client-san-verification"),
+    ("socket-options.reuse-port", "socket-reuse-port"),
+    ("socket-options.reuse-address", "socket-reuse-address"),
+    ("discovery-config.token", "discovery-token"),
+    ("discovery-config.client.endpoints", "discovery-endpoints"),
+    ("discovery-config.client.dial-timeout", "discovery-dial-timeout"),
+    ("discovery-config.client.request-timeout", "discovery-request-timeout"),
+    ("discovery-config.client.keepalive-time", "discovery-keepalive-time"),
+    ("discovery-config.client.keepalive-timeout", "discovery-keepalive-timeout"),
+    ("discovery-config.client.secure.insecure-transport", "discovery-insecure-transport"),
+    ("discovery-config.client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
+    ("discovery-config.client.secure.cert", "discovery-cert"),
+    ("discovery-config.client.secure.key", "discovery-key"),
+    ("discovery-config.client.secure.cacert", "discovery-cacert"),
+    ("discovery-config.client.auth.username", "discovery-user"),
+    ("discovery-config.client.auth.password", "discovery-password"),
+];
 
 pub(super) fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)

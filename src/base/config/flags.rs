@@ -55,19 +55,26 @@ pub fn read_for_member(
     };
     let mut environment = Environment::new(environment)?;
     let mut fallbacks = environment.take_fallbacks();
+    let near_misses = environment.near_misses();
     let mistyped = environment.take_mistyped();
     let file = given
         .get("config-file")
         .or(environment.get("ETCD_CONFIG_FILE"));
     if let Some(file) = file.map(str::to_owned).filter(|file| !file.is_empty()) {
         let variables = environment.keep_own();
-        given = given.keep_own(&file, variables);
+        given = given.keep_own(&file, &variables);
         // As in etcd, the file wins over `ETCD_` variables.
         fallbacks.splice(..0, settings_file::add_to(&mut given, &file)?);
     }
     environment.add_to(&mut given)?;
     for fallback in fallbacks {
         given.fall_back(fallback)?;
+    }
+    for ignored in std::mem::take(&mut given.ignored)
+        .into_iter()
+        .chain(near_misses)
+    {
+        ignored.check(|flag| given.text_or(flag, ""))?;
     }
     given.notes.extend(mistyped);
     let config = checked::config(&mut given, has_member)?;

@@ -4,6 +4,7 @@ use super::error::ConfigError;
 use super::flag_table::{self, Accepted, Flag, Form, Kind};
 use super::go_duration::parse_duration;
 use super::go_number::parse_integer;
+use super::security::Ignored;
 use super::units::Unit;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -19,6 +20,8 @@ pub(super) struct Given {
     named: BTreeSet<&'static str>,
     /// Warnings for the log.
     pub(super) notes: Vec<String>,
+    /// Security settings that aren't read as they were written.
+    pub(super) ignored: Vec<Ignored>,
     /// Whether etcd's settings come from `--config-file`.
     pub(super) is_from_file: bool,
 }
@@ -30,7 +33,7 @@ struct Value {
     by_older_name: bool,
 }
 
-/// A value for one of Quorate's own flags, in a place where etcd's settings go.
+/// A value that another source of settings can override, such as one of Quorate's own flags in an `ETCD_` variable.
 pub(super) struct Fallback {
     pub(super) flag: &'static Flag,
     pub(super) spelling: String,
@@ -90,15 +93,22 @@ impl Given {
     }
 
     /// Drops etcd's flags because `file` replaces them, and warns about them and the ignored `variables`.
-    pub(super) fn keep_own(mut self, file: &str, variables: Vec<String>) -> Self {
+    pub(super) fn keep_own(mut self, file: &str, variables: &[Fallback]) -> Self {
         let is_own = |name: &&str| flag_table::find(name).is_some_and(Flag::is_own);
         let (own, others): (BTreeSet<_>, BTreeSet<_>) = self.named.into_iter().partition(is_own);
-        self.values.retain(|name, _| own.contains(name));
+        let flags = self.values.extract_if(.., |name, _| !own.contains(name));
+        let flags = flags.filter_map(|(name, it)| {
+            Ignored::overridden(flag_table::find(name)?, &it.spelling, &it.text, file)
+        });
+        let overridden =
+            |it: &Fallback| Ignored::overridden(it.flag, &it.spelling, &it.value, file);
+        let overridden = Vec::from_iter(flags.chain(variables.iter().filter_map(overridden)));
         let others = others.into_iter().filter(|name| *name != "config-file");
         let mut ignored: Vec<_> = others.map(|name| format!("--{name}")).collect();
         ignored.extend(
             variables
-                .into_iter()
+                .iter()
+                .map(|it| it.spelling.clone())
                 .filter(|name| name != "ETCD_CONFIG_FILE"),
         );
         let mut notes = Vec::new();
@@ -110,6 +120,7 @@ impl Given {
             values: self.values,
             named: own,
             notes,
+            ignored: overridden,
             is_from_file: true,
         }
     }

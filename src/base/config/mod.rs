@@ -15,6 +15,7 @@
 //! | [`urls`] [`go_duration`] [`go_number`] | etcd's syntax for URLs, durations and numbers |
 //! | [`units`] | parses sizes and durations for flags that take only a number in etcd |
 //! | [`paths`] [`unknown_variables`] | detect stray characters in paths, and mistyped variable names |
+//! | [`security`] | stops a start that would ignore a security setting |
 //!
 //! This module uses the disk only to read the configuration file and to check whether a suspicious path exists. It uses
 //! the network only to resolve names, when it must compare two URLs that are spelled differently.
@@ -37,6 +38,7 @@ mod go_number;
 mod intended_dir;
 mod logging;
 mod paths;
+mod security;
 mod settings_file;
 mod tls;
 mod units;
@@ -194,7 +196,7 @@ pub struct Config {
     pub grpc_gateway: bool,
     /// The page at `/ui`.
     pub ui: UiMode,
-    /// The origins that CORS allows, as `http://host:port`. Empty allows all.
+    /// The origins that CORS allows, as `http://host:port`, or `*` for all. Empty allows none.
     pub cors: Vec<String>,
     /// The host names that are accepted over plain HTTP. Empty allows all.
     pub host_whitelist: Vec<String>,

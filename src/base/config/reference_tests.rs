@@ -12,9 +12,12 @@ These are the flags of `quorate serve`. For other commands, run `quorate help CO
 
 * Set either a flag or its variable. Setting both is an error, and an empty variable counts as unset.
 * A switch takes a value only after `=`, as in `--strict-reconfig-check=false`.
-* With `--config-file`, etcd's flags and variables are ignored. Quorate's own still apply.
+* With `--config-file`, etcd's flags and variables are ignored. Quorate's own still apply. The file must have at least one setting.
 * Quorate's own flags also work as fields of that file, and as `ETCD_` variables. The flag or its `QUORATE_` variable wins, with a warning.
-* A member doesn't start with an unknown flag.
+* A member doesn't start with an unknown flag. Unknown variables and fields are logged.
+* A member doesn't start if it would ignore a security setting: one for TLS, browsers, tokens, the audit log or the archive's key. That
+  happens if `--config-file` overrides the setting with its default, or if the setting is unset and a variable or field has its name
+  apart from case, hyphens and underscores.
 * A duration can be `500ms`, `1h30m`, `7d`, `2 weeks` or `1y` (365 days). That also works in flags that count milliseconds, seconds or years.
 * A size can be `8GB` or `512Mi`, in upper or lower case. `k`, `M`, `G` and `T` are powers of 1000, and `Ki`, `Mi`, `Gi` and `Ti` are powers of 1024.
 ";

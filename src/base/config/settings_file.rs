@@ -13,9 +13,10 @@
 //! ```
 
 use super::error::ConfigError;
-use super::flag_table::{self, Flag, Form};
+use super::flag_table::{self, Flag, Form, SECTIONS};
 use super::given::{Fallback, Given};
 use super::go_number::{parse_integer, parse_yaml_integer};
+use super::security::{Ignored, folded};
 use crate::env::settings_file;
 use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
@@ -25,46 +26,6 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-/// The fields that are inside a section, and their flags.
-#[rustfmt::skip]
-const SECTIONS: &[(&str, &str)] = &[
-    ("client-transport-security.cert-file", "cert-file"),
-    ("client-transport-security.key-file", "key-file"),
-    ("client-transport-security.client-cert-file", "client-cert-file"),
-    ("client-transport-security.client-key-file", "client-key-file"),
-    ("client-transport-security.client-cert-auth", "client-cert-auth"),
-    ("client-transport-security.trusted-ca-file", "trusted-ca-file"),
-    ("client-transport-security.auto-tls", "auto-tls"),
-    ("client-transport-security.allowed-cn", "client-cert-allowed-cn"),
-    ("client-transport-security.allowed-hostname", "client-cert-allowed-hostname"),
-    ("client-transport-security.skip-client-san-verification", "peer-skip-client-san-verification"),
-    ("peer-transport-security.cert-file", "peer-cert-file"),
-    ("peer-transport-security.key-file", "peer-key-file"),
-    ("peer-transport-security.client-cert-file", "peer-client-cert-file"),
-    ("peer-transport-security.client-key-file", "peer-client-key-file"),
-    ("peer-transport-security.client-cert-auth", "peer-client-cert-auth"),
-    ("peer-transport-security.trusted-ca-file", "peer-trusted-ca-file"),
-    ("peer-transport-security.auto-tls", "peer-auto-tls"),
-    ("peer-transport-security.allowed-cn", "peer-cert-allowed-cn"),
-    ("peer-transport-security.allowed-hostname", "peer-cert-allowed-hostname"),
-    ("peer-transport-security.skip-client-san-verification", "peer-skip-client-san-verification"),
-    ("socket-options.reuse-port", "socket-reuse-port"),
-    ("socket-options.reuse-address", "socket-reuse-address"),
-    ("discovery-config.token", "discovery-token"),
-    ("discovery-config.client.endpoints", "discovery-endpoints"),
-    ("discovery-config.client.dial-timeout", "discovery-dial-timeout"),
-    ("discovery-config.client.request-timeout", "discovery-request-timeout"),
-    ("discovery-config.client.keepalive-time", "discovery-keepalive-time"),
-    ("discovery-config.client.keepalive-timeout", "discovery-keepalive-timeout"),
-    ("discovery-config.client.secure.insecure-transport", "discovery-insecure-transport"),
-    ("discovery-config.client.secure.insecure-skip-tls-verify", "discovery-insecure-skip-tls-verify"),
-    ("discovery-config.client.secure.cert", "discovery-cert"),
-    ("discovery-config.client.secure.key", "discovery-key"),
-    ("discovery-config.client.secure.cacert", "discovery-cacert"),
-    ("discovery-config.client.auth.username", "discovery-user"),
-    ("discovery-config.client.auth.password", "discovery-password"),
-];
-
 /// Flags that aren't read from the file, because etcd reads them elsewhere. etcd's sample file sets
 /// `discovery-fallback` to a value that the flag would reject.
 const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
@@ -72,6 +33,13 @@ const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
 /// Adds the file's settings for etcd's flags, and returns those for Quorate's own.
 pub(super) fn add_to(given: &mut Given, file: &str) -> Result<Vec<Fallback>, ConfigError> {
     let Fields { fields, warnings } = read_file(file)?;
+    // A failed template or a full disk leaves such a file, and the defaults would start an empty, open member.
+    // /dev/null is no accident.
+    if file != "/dev/null" && !fields.iter().any(|it| matches!(it.1, Field::Known(..))) {
+        return Err(ConfigError::new(format!(
+            "cannot use {file} for --config-file: it has no settings. To use the defaults, leave out --config-file"
+        )));
+    }
     for warning in warnings {
         given.note(format!("{file}: {warning}"));
     }
@@ -84,7 +52,10 @@ pub(super) fn add_to(given: &mut Given, file: &str) -> Result<Vec<Fallback>, Con
                 value,
             }),
             Field::Known(flag, value) => given.set(flag, &format!("{path} in {file}"), value)?,
-            Field::Unknown => unknown.push(path),
+            Field::Unknown => {
+                given.ignored.extend(Ignored::field(&path, file));
+                unknown.push(path);
+            }
         }
     }
     if !unknown.is_empty() {
@@ -98,8 +69,9 @@ pub fn variables_of_file(file: &str) -> Result<Vec<(String, String)>, ConfigErro
     let Fields { fields, .. } = read_file(file)?;
     let fields = fields.into_iter().map(|(path, field)| match field {
         Field::Known(flag, value) => (flag.etcd_variable(), value),
-        // An unknown field maps to an unknown variable, so that it is reported as unrecognized.
-        Field::Unknown => (format!("ETCD_{}", path.to_uppercase()), "set".to_owned()),
+        // An unknown field maps to an unknown variable, so that it is reported as unrecognized. In upper case,
+        // `data_dir` would become a real one.
+        Field::Unknown => (format!("ETCD_{path}"), "set".to_owned()),
     });
     Ok(fields.collect())
 }
@@ -122,6 +94,13 @@ fn read(bytes: &[u8]) -> Result<Fields, String> {
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
         return Err(format!("line {line} is not UTF-8: save the file as UTF-8"));
     }
+    let text = str::from_utf8(bytes).unwrap_or_default();
+    if let Some(at) = text.lines().position(has_misleading_space) {
+        return Err(format!(
+            "line {} has a no-break space where YAML needs an ordinary one",
+            at + 1
+        ));
+    }
     let mut options = serde_saphyr::Options::default();
     options.duplicate_keys = DuplicateKeyPolicy::PassThrough;
     options.leading_zero_numbers_as_strings = true;
@@ -135,6 +114,15 @@ fn read(bytes: &[u8]) -> Result<Fields, String> {
         first.warnings.push(warning.to_owned());
     }
     Ok(first)
+}
+
+/// Text copied from a web page can have no-break spaces. YAML reads them as letters, so one that indents a field moves it
+/// out of its section, and one after the colon makes the line a single word.
+fn has_misleading_space(line: &str) -> bool {
+    let is_odd = |it: char| it.is_whitespace() && !it.is_ascii();
+    let code = line.split('#').next().unwrap_or(line).trim_ascii_start();
+    let after_name = code.split_once(':').map_or("", |(_, rest)| rest);
+    code.starts_with(is_odd) || after_name.starts_with(is_odd)
 }
 
 fn explain(error: &serde_saphyr::Error) -> String {
@@ -261,10 +249,12 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 }
 
+/// A section with a mistyped name counts too, so that the security settings in it are noticed.
 fn is_section(path: &str) -> bool {
+    let name = folded(path);
     SECTIONS.iter().any(|(field, _)| {
-        let rest = field.strip_prefix(path);
-        rest.is_some_and(|rest| rest.starts_with('.'))
+        let mut ends = field.match_indices('.');
+        ends.any(|(end, _)| folded(&field[..end]) == name)
     })
 }
 

@@ -9,6 +9,17 @@ fn read_with(arguments: &[&str], environment: &[(&str, &str)]) -> Result<Command
     read(arguments.iter().map(|word| (*word).to_owned()), environment)
 }
 
+fn read_file(
+    text: &str,
+    arguments: &[&str],
+    environment: &[(&str, &str)],
+) -> Result<CommandLine, ConfigError> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    let flag = format!("--config-file={}", file.path().display());
+    read_with(&[arguments, &[&flag]].concat(), environment)
+}
+
 fn config(arguments: &[&str]) -> Config {
     match read_with(arguments, &[]).unwrap().start {
         Start::Serve(config) => *config,
@@ -134,12 +145,149 @@ fn unsupported_security_variables_fail_startup() {
     );
 }
 
+#[test]
+fn variable_that_almost_names_an_unset_security_setting_fails_startup() {
+    let archive = "--archive=file:///archive";
+    for (variable, meant) in [
+        ("QUORATE_ARCHIVE_KEYFILE", "QUORATE_ARCHIVE_KEY_FILE"),
+        ("etcd_archive-key-file", "QUORATE_ARCHIVE_KEY_FILE"),
+        ("ETCD_TRUSTED_CAFILE", "ETCD_TRUSTED_CA_FILE"),
+        ("ETCD_CFG_CLIENTCERTAUTH", "ETCD_CLIENT_CERT_AUTH"),
+        ("QUORATE_PEER_CERT_FILE", "ETCD_PEER_CERT_FILE"),
+        ("ETCD__AUDIT_LOG", "QUORATE_AUDIT_LOG"),
+        ("ETCD_ROOTPASSWORD", "ETCD_ROOT_PASSWORD"),
+    ] {
+        let set = [(variable, "s3cret")];
+        for read in [read_with(&[archive], &set), read_file("name: a", &[], &set)] {
+            let sentence = read.unwrap_err().sentence;
+            assert!(sentence.starts_with(variable), "{sentence}");
+            assert!(sentence.contains(meant), "{sentence}");
+            assert!(!sentence.contains("s3cret"), "{sentence}");
+        }
+        read_with(&[archive], &[(variable, "")]).unwrap();
+    }
+    let stray = [("QUORATE_ARCHIVE_KEYFILE", "k"), ("ETCDCTL_CERT_FILE", "c")];
+    read_with(&[archive, "--archive-key-file=k"], &stray).unwrap();
+    read_with(&[archive], &[("ETCD_ARCHIVE_KEY_FILE", "k")]).unwrap();
+}
+
+#[test]
+fn field_that_almost_names_an_unset_security_setting_fails_startup() {
+    for (field, meant) in [
+        ("archive_key_file: k", "archive-key-file"),
+        ("archiveKeyFile: k", "archive-key-file"),
+        (
+            "peer-transport-security: {trusted_ca_file: a}",
+            "peer-transport-security.trusted-ca-file",
+        ),
+        (
+            "client_transport_security: {client-cert-auth: true}",
+            "client-transport-security.client-cert-auth",
+        ),
+        (
+            "client-transport-security: {client-crl-file: r}",
+            "client-crl-file",
+        ),
+    ] {
+        let refusal = read_file(&format!("name: a\n{field}"), &[], &[]).unwrap_err();
+        let expected = format!("security setting {meant}, which is not set");
+        assert!(refusal.sentence.contains(&expected), "{refusal}");
+    }
+    let text = "archive: file:///a\narchive_key_file: k\ndata_dir: d";
+    read_file(text, &[], &[("QUORATE_ARCHIVE_KEY_FILE", "k")]).unwrap();
+}
+
+#[test]
+fn mistyped_field_never_becomes_a_real_variable() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |text: &str| {
+        std::fs::write(&file, text).unwrap();
+        super::read(
+            [],
+            variables_of_file(file.path().to_str().unwrap()).unwrap(),
+        )
+    };
+    assert_eq!(
+        read("data_dir: d").unwrap().start,
+        Start::Serve(Box::default())
+    );
+    let refusal = read("peer_transport_security: {cert-file: c}").unwrap_err();
+    assert!(
+        refusal.sentence.contains("ETCD_PEER_CERT_FILE"),
+        "{refusal}"
+    );
+}
+
+#[test]
+fn config_file_cannot_drop_a_security_setting() {
+    let sample = "name: a\nclient-transport-security: {client-cert-auth: false}";
+    for (flags, variables, named) in [
+        (
+            &[][..],
+            &[("ETCD_TRUSTED_CA_FILE", "a")][..],
+            "ETCD_TRUSTED_CA_FILE",
+        ),
+        (
+            &[],
+            &[("ETCD_CLIENT_CERT_AUTH", "1")],
+            "ETCD_CLIENT_CERT_AUTH",
+        ),
+        (&[], &[("ETCD_CFG_CERT_FILE", "c")], "ETCD_CFG_CERT_FILE"),
+        (&["--peer-auto-tls"], &[], "--peer-auto-tls"),
+    ] {
+        let refusal = read_file(sample, flags, variables).unwrap_err();
+        let expected = format!("{named} would be ignored");
+        assert!(refusal.sentence.contains(&expected), "{refusal}");
+    }
+    read_file(
+        sample,
+        &["--auto-tls=false"],
+        &[("ETCD_CLIENT_CERT_AUTH", "0")],
+    )
+    .unwrap();
+    read_file("bcrypt-cost: 12", &[], &[("ETCD_BCRYPT_COST", "11")]).unwrap();
+}
+
+#[test]
+fn config_file_without_settings_fails_startup() {
+    for text in [
+        "",
+        "\u{feff}\r\n",
+        "# name: a",
+        "---\n",
+        "{}",
+        "etcd: {name: a}",
+    ] {
+        let refusal = read_file(text, &[], &[]).unwrap_err();
+        assert!(
+            refusal.sentence.contains("no settings"),
+            "{text}: {refusal}"
+        );
+    }
+}
+
+#[test]
+fn misleading_no_break_space_is_reported_with_its_line() {
+    for text in [
+        "# first\nname:\u{a0}a",
+        "peer-transport-security:\n\u{a0}\u{a0}auto-tls: true",
+        "peer-transport-security:\n  auto-tls:\u{202f}true",
+    ] {
+        let refusal = read_file(text, &[], &[]).unwrap_err();
+        assert!(
+            refusal.sentence.contains("line 2 has a no-break space"),
+            "{refusal}"
+        );
+    }
+    read_file("name: a\u{a0}b # note:\u{a0}c", &[], &[]).unwrap();
+}
+
 /// The flags in etcd 3.7.1's `--help`, with their default values.
 const ETCD_FLAGS: &str = include_str!("../../../tests/data/etcd-3.7.1-flags.txt");
 
 #[test]
 fn etcd_defaults_are_accepted_without_warnings() {
-    let ours = ["heartbeat-interval", "election-timeout"];
+    let ours = ["heartbeat-interval", "election-timeout", "cors"];
     for line in ETCD_FLAGS.lines() {
         let name = line.split('=').next().unwrap();
         let client = "--advertise-client-urls=http://localhost:2379";
@@ -334,6 +482,7 @@ fn browser_flags_are_parsed() {
         Default::default()
     );
     assert_eq!(closed.ui, UiMode::Off);
+    assert_eq!(config(&["--cors=*"]).cors, ["*"]);
     let some = config(&[
         "--cors=https://b:443, http://a:80",
         "--host-whitelist=Etcd.example, n1",
@@ -667,7 +816,7 @@ fn config_file_overrides_etcd_flags_but_not_quorate_flags() {
         &[&flag, "--name=m2", "--max-txn-ops=7"],
         &[
             ("ETCD_NAME", "m3"),
-            ("ETCD_CERT_FILE", "/a.pem"),
+            ("ETCD_LOG_LEVEL", "debug"),
             ("ETCD_PORT", "1"),
             ("QUORATE_PEER_DIAL", dial),
         ],
@@ -679,7 +828,7 @@ fn config_file_overrides_etcd_flags_but_not_quorate_flags() {
     assert_eq!(config.peer_dial["http://a:1"], "127.0.0.1:9");
     let expected = [
         format!(
-            "all settings come from {path}; ignoring --max-txn-ops, --name, ETCD_NAME, ETCD_CERT_FILE"
+            "all settings come from {path}; ignoring --max-txn-ops, --name, ETCD_NAME, ETCD_LOG_LEVEL"
         ),
         format!("unknown fields in {path}: unheard-of"),
     ];
