@@ -5,6 +5,7 @@ use super::variables::Variables;
 use chrono::DateTime;
 use quorate_base::env::Env;
 use quorate_ctl as ctl;
+use std::cmp::Reverse;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -24,6 +25,9 @@ pub enum Script {
 /// How many pods to try when taking a snapshot. No cluster has more members than this, so a healthy member is found
 /// even if the first pods are down.
 const MEMBERS_MAX: u32 = 9;
+
+/// The suffix of a snapshot that isn't verified yet.
+const NEW: &str = ".new";
 
 const UNVERIFIED: &str = "warning: sending root's password without verifying the member's certificate; \
                           set ETCD_TRUSTED_CA_FILE or ETCDCTL_CACERT to verify it\n";
@@ -71,7 +75,6 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     let kept: usize = kept.parse().map_err(wrong)?;
     let directory = PathBuf::from(variables.get("ETCD_SNAPSHOTS_DIR").unwrap_or("/snapshots"));
     let name = name_at(env.clock.unix_ms());
-    let path = directory.join(&name);
     let endpoints = endpoints(variables);
     if variables.get("ETCD_ROOT_PASSWORD").is_some()
         && endpoints
@@ -92,23 +95,18 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     };
     let endpoint = endpoints.into_iter().find(is_healthy);
     let endpoint = endpoint.ok_or("no member is healthy")?;
-    let shown = path.to_string_lossy();
+    // Not under its final name, which a better snapshot from the same minute may have.
+    let new = directory.join(format!("{name}{NEW}"));
+    let shown = new.to_string_lossy();
     let save = ["snapshot", "save", "--format=etcd", &shown];
     let saved = ctl::run(&command(&save, &endpoint, variables), &[], env);
     if saved != ExitCode::SUCCESS {
         return Ok(saved);
     }
-    let read = ctl::run_data(&["status".into(), path.clone().into()], env);
-    if read == ExitCode::SUCCESS {
-        let removed = remove_old(&directory, &name, kept, env);
-        removed.map_err(|error| {
-            format!(
-                "cannot remove old snapshots in {}: {error}",
-                directory.display()
-            )
-        })?;
-    }
-    Ok(read)
+    let revision_of = |file: &Path| ctl::backup_revision(file, env);
+    rotate(&directory, &name, kept, env, revision_of)?;
+    ctl::outcome::complain(&format!("Verified it, and renamed it to {name}"));
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A snapshot's file name, as in Bitnami's image: the time in UTC to the minute, so that names sort chronologically.
@@ -118,16 +116,53 @@ fn name_at(unix_ms: u64) -> String {
     time.format("db-%Y-%m-%d_%H-%M").to_string()
 }
 
-fn remove_old(directory: &Path, newest: &str, kept: usize, env: &Env) -> io::Result<()> {
-    let mut names = env.disk.list(directory)?;
-    // Skip partial snapshots and unrelated files, whose names don't match the pattern.
-    names.retain(|name| name != newest && name.len() == newest.len() && name.starts_with("db-"));
-    names.sort_unstable();
-    names.reverse();
-    for name in names.iter().skip(kept) {
-        env.disk.remove_file(&directory.join(name))?;
+/// Gives the new snapshot its name, and removes all but `kept` others. A snapshot with a higher revision always stays,
+/// because the cluster may have lost its data since then.
+fn rotate(
+    directory: &Path,
+    newest: &str,
+    kept: usize,
+    env: &Env,
+    revision_of: impl Fn(&Path) -> Result<Option<i64>, String>,
+) -> Result<(), String> {
+    let failed = |error| format!("cannot tidy {}: {error}", directory.display());
+    let (new, path) = (
+        directory.join(format!("{newest}{NEW}")),
+        directory.join(newest),
+    );
+    let revision = revision_of(&new)?.ok_or_else(|| format!("{} is damaged", new.display()))?;
+    let mut names = env.disk.list(directory).map_err(failed)?;
+    let mut better = Vec::new();
+    if names.iter().any(|name| name == newest) && revision_of(&path)? > Some(revision) {
+        env.disk.remove_file(&new).map_err(failed)?;
+        better.push(newest);
+    } else {
+        env.disk.rename(&new, &path).map_err(failed)?;
+        env.disk.sync_dir(directory).map_err(failed)?;
     }
-    Ok(())
+    // Skip partial snapshots and unrelated files, whose names don't match the pattern.
+    let is_snapshot = |name: &str| name.len() == newest.len() && name.starts_with("db-");
+    let stem = |name: &String| name.strip_suffix(NEW).unwrap_or(name).to_owned();
+    names.retain(|name| stem(name) != newest && is_snapshot(&stem(name)));
+    // The files of interrupted runs come last, and never take the place of a finished snapshot.
+    names.sort_unstable_by_key(|name| Reverse((is_snapshot(name), name.clone())));
+    let kept = kept.min(names.iter().filter(|name| is_snapshot(name)).count());
+    for name in names.iter().skip(kept) {
+        let old = directory.join(name);
+        match revision_of(&old)? > Some(revision) {
+            true => better.push(name),
+            false => env.disk.remove_file(&old).map_err(failed)?,
+        }
+    }
+    match better.is_empty() {
+        true => Ok(()),
+        false => Err(format!(
+            "the cluster is at revision {revision}, but {} has a later one in {}, so the cluster may have lost data. \
+             Restore that snapshot. If you started over on purpose, move it away",
+            directory.display(),
+            better.join(" and ")
+        )),
+    }
 }
 
 /// The endpoints to try. On Kubernetes, these are the pods of the stateful set, with the advertised port. Elsewhere
@@ -268,13 +303,14 @@ mod tests {
         for name in [
             "db-2026-05-01_00-00",
             "db-2026-05-02_00-00",
-            &newest,
+            "db-2026-05-03_00-00.new",
+            &format!("{newest}{NEW}"),
             "db-of-mine",
             "notes",
         ] {
             drop(Env::real().disk.create(&dir.path().join(name)).unwrap());
         }
-        remove_old(dir.path(), &newest, 1, &Env::real()).unwrap();
+        rotate(dir.path(), &newest, 1, &Env::real(), |_| Ok(Some(1))).unwrap();
         let mut left = Env::real().disk.list(dir.path()).unwrap();
         left.sort();
         assert_eq!(

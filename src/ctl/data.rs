@@ -30,7 +30,7 @@ use quorate_server::start::restore::{
 use quorate_store::archive::revisions::REVISION_MAX;
 use quorate_store::backup::Report;
 use quorate_store::backup::Summary;
-use quorate_store::backup::etcd::{HashKv, Imported};
+use quorate_store::backup::etcd::{EtcdError, HashKv, Imported};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -236,6 +236,22 @@ pub fn run_etcdutl(arguments: &[OsString], env: &Env) -> ExitCode {
              quorate version: {QUORATE_VERSION}\n"
         ))),
     })
+}
+
+/// The revision of the backup in `file`, or `None` if it is damaged or no backup. Fails if the system can't read it.
+pub fn backup_revision(file: &Path, env: &Env) -> Result<Option<i64>, String> {
+    let is_system_error = |cause: &(dyn std::error::Error + 'static)| {
+        let error = match cause.downcast_ref() {
+            Some(EtcdError::File(quorate_store::bbolt::Error::Io(error))) => Some(error),
+            _ => cause.downcast_ref(),
+        };
+        error.is_some_and(|it| it.raw_os_error().is_some())
+    };
+    match inspect(file, &env.disk) {
+        Ok(summary) => Ok(Some(summary.revision)),
+        Err(error) if error.chain().any(is_system_error) => Err(format!("{error:#}")),
+        Err(_) => Ok(None),
+    }
 }
 
 fn answer(done: Result<Done, Failure>) -> ExitCode {

@@ -68,6 +68,6 @@ mod verify;
 mod watch;
 
 pub use archive::run as run_archive;
-pub use data::{as_data_arguments, run_data, run_etcdutl};
+pub use data::{as_data_arguments, backup_revision, run_data, run_etcdutl};
 pub use manual::OtherCommand;
 pub use run::{run, with_command_first};

@@ -13,6 +13,7 @@ mod harness;
 mod access;
 mod archive;
 mod availability;
+mod backup_job;
 mod behind;
 mod binary;
 mod bootstrap;
