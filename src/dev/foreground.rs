@@ -81,7 +81,7 @@ async fn start(options: &Options, home: &Home, env: &Env) -> Result<(Cluster, us
     plan.behind = options.chaos;
     if is_interactive {
         plan.flags.extend(KEEPS_AN_HOUR.map(str::to_owned));
-        // Restrict CORS to our own page, so that other web pages can't read the members' responses.
+        // Our page has its own port, which makes it another origin for the members.
         plan.flags.push(format!("--cors=http://{}", places.page()));
     }
     let cluster = Cluster::start(plan, is_interactive, env).await?;

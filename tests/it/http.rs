@@ -368,6 +368,51 @@ async fn cors_stops_writes_from_other_origins() {
 }
 
 #[tokio::test]
+async fn by_default_only_the_members_own_page_can_write_from_a_browser() {
+    let mut cluster = Cluster::new(1);
+    let page = "Grpc-Metadata-Quorate-Has-Alternatives: true\r\n";
+    let cross_site = format!("Sec-Fetch-Site: cross-site\r\n{page}");
+    for cors in [vec![], vec!["*".to_owned()]] {
+        let (is_open, mut config) = (!cors.is_empty(), cluster.config(0));
+        config.cors = cors;
+        cluster.start_with(0, config);
+        for (host, origin, more, is_own) in [
+            ("127.0.0.1:2379", "http://other.example", "", false),
+            ("127.0.0.1:2379", "http://127.0.0.1:8000", "", false),
+            ("127.0.0.1:2379", "null", "", false),
+            (
+                "127.0.0.1:2379",
+                "https://other.example",
+                &cross_site,
+                false,
+            ),
+            // DNS rebinding.
+            (
+                "other.example:2379",
+                "http://other.example:2379",
+                page,
+                false,
+            ),
+            // A forwarded port, a proxy that ends TLS, and one that rewrites the host.
+            ("localhost:9999", "http://localhost:9999", "", true),
+            ("proxy.example", "https://proxy.example", "", true),
+            ("10.0.0.1:2379", "http://proxy.example", page, true),
+        ] {
+            cluster.put(0, "a", "old").await;
+            let request = format!(
+                "POST /v3/kv/put HTTP/1.1\r\nHost: {host}\r\nOrigin: {origin}\r\n{more}Connection: close\r\n\
+                 Content-Type: text/plain\r\nContent-Length: 14\r\n\r\n{{\"key\":\"YQ==\"}}"
+            );
+            let answer = send_raw(&cluster, &request).await;
+            let has_written = cluster.get(0, "a", false).await.unwrap().is_empty();
+            assert_eq!(has_written, is_own || is_open, "{origin}: {answer}");
+            assert_eq!(answer.contains("allow-origin"), is_open, "{answer}");
+        }
+        cluster.stop(0);
+    }
+}
+
+#[tokio::test]
 async fn gateway_ignores_line_breaks_only_in_base64_fields() {
     let cluster = serving().await;
     let txn = r#"{"success":[{"request_put":{"key":"YQ==\n","value":"Zm9v\r\nYmFy\u000a"}}]}"#;

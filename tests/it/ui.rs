@@ -191,6 +191,8 @@ async fn page_shows_a_leader_change() {
         (&hello["mode"], &hello["auth"]),
         (&json!("read"), &json!(false))
     );
+    let cluster_id = u64::from_str_radix(hello["cluster"].as_str().unwrap(), 16);
+    assert!(cluster_id.is_ok(), "{hello}");
     let id = |number: usize| {
         let name = format!("n{number}");
         let members = hello["members"].as_array().unwrap();

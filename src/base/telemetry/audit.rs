@@ -13,15 +13,21 @@ use super::writer::{self, Guard, Queue};
 use super::{open, time_text};
 use crate::config::LogOutput;
 use crate::env::{Clock, Env, log_file};
+use parking_lot::Mutex;
 use serde::Serialize;
 use std::io::{self, Write};
 use std::sync::Arc;
+
+/// How long a loss counts as recent.
+const RECENT_MS: u64 = 15 * 60_000;
 
 /// The audit log. It stays open as long as the member is serving.
 pub struct AuditLog {
     queue: Queue,
     clock: Arc<dyn Clock>,
     lost: Arc<Counter>,
+    /// The last value of `lost` that was read, and when it was first read.
+    last_loss: Mutex<(u64, u64)>,
     _guard: Guard,
 }
 
@@ -66,6 +72,7 @@ impl AuditLog {
             queue,
             clock: env.clock.clone(),
             lost,
+            last_loss: Mutex::default(),
             _guard: guard,
         })
     }
@@ -86,6 +93,19 @@ impl AuditLog {
     /// The number of lines that were dropped or couldn't be written.
     pub fn lost(&self) -> &Counter {
         &self.lost
+    }
+
+    /// Like [`Self::lost`], but 0 if the number hasn't grown in the last 15 minutes. The caller must ask regularly.
+    pub fn lost_if_recent(&self) -> u64 {
+        let mut last = self.last_loss.lock();
+        let (lost, now) = (self.lost.value(), self.clock.unix_ms());
+        if lost != last.0 {
+            *last = (lost, now);
+        }
+        match now.abs_diff(last.1) < RECENT_MS {
+            true => lost,
+            false => 0,
+        }
     }
 }
 

@@ -7,18 +7,29 @@ use http::header::{
     HeaderMap, HeaderValue, ORIGIN,
 };
 use http::{Request, Response, StatusCode};
+use std::net::IpAddr;
 use tonic::Status;
 
+/// The member's own page sends this header with every call. A browser sends it to another origin only if a preflight
+/// allows that, and [`allow`] never does.
+const PAGE_HEADER: &str = "grpc-metadata-quorate-has-alternatives";
+
 pub(super) struct Access {
-    /// The allowed origins, each in the form `http://host:port`. An empty list allows every origin.
+    /// The allowed origins, each in the form `http://host:port`, or `*` for all.
     origins: Vec<String>,
     /// An empty list allows every host name.
     hosts: Vec<String>,
+    own_names: OwnNames,
 }
 
 impl Access {
-    pub(super) fn new(origins: Vec<String>, hosts: Vec<String>) -> Self {
-        Self { origins, hosts }
+    /// `urls` are this member's advertised URLs.
+    pub(super) fn new(origins: Vec<String>, hosts: Vec<String>, urls: &[String]) -> Self {
+        Self {
+            own_names: OwnNames::new(urls, &hosts),
+            origins,
+            hosts,
+        }
     }
 
     /// Rejects a plaintext request for an unknown host name, to prevent DNS rebinding (CVE-2018-5702). A page whose
@@ -56,7 +67,7 @@ impl Access {
     ) -> Result<(), Box<Response<HttpBody>>> {
         if request.method().is_safe()
             || self.allowed_origin(request.headers()).is_some()
-            || is_same_origin(request)
+            || (seems_same_origin(request) && !self.may_be_rebound(request))
         {
             return Ok(());
         }
@@ -64,9 +75,18 @@ impl Access {
         Err(Box::new(gateway::refuse(&Status::permission_denied(text))))
     }
 
+    /// Whether the request's page may be a website that has pointed its own name at this member. No website can do that
+    /// with a page from an HTTPS URL, or with a name that has no dot.
+    fn may_be_rebound<B>(&self, request: &Request<B>) -> bool {
+        let origin = request.headers().get(ORIGIN);
+        origin.is_some_and(|it| !it.as_bytes().starts_with(b"https://"))
+            && host_name(request).contains('.')
+            && !self.own_names.include_host_of(request)
+    }
+
     /// The value of `Access-Control-Allow-Origin` for a request with these headers, if its origin is allowed.
     pub(super) fn allowed_origin(&self, asked: &HeaderMap) -> Option<HeaderValue> {
-        if self.origins.is_empty() {
+        if self.origins.iter().any(|it| it == "*") {
             return Some(HeaderValue::from_static("*"));
         }
         let origin = asked.get(ORIGIN)?;
@@ -80,6 +100,31 @@ impl Access {
         let is_allowed = |known: &String| *known == text || *known == with_port;
         let is_allowed = self.origins.iter().any(is_allowed);
         is_allowed.then(|| origin.clone())
+    }
+}
+
+/// The host names under which a page is the member's own, in addition to IP addresses and `localhost`.
+pub(super) struct OwnNames(Vec<String>);
+
+impl OwnNames {
+    /// `urls` are this member's advertised URLs, and `names` are additional host names.
+    pub(super) fn new(urls: &[String], names: &[String]) -> Self {
+        let of_url = |url: &String| {
+            let place = url.split_once("://")?.1;
+            let host = place.split('/').next()?;
+            Some(host.split(':').next()?.to_owned())
+        };
+        let of_urls = urls.iter().filter_map(of_url);
+        Self(of_urls.chain(names.iter().cloned()).collect())
+    }
+
+    /// With TLS, any name counts, because the browser has checked it against the certificate.
+    pub(super) fn include_host_of<B>(&self, request: &Request<B>) -> bool {
+        let host = host_name(request);
+        is_secure(request)
+            || host.parse::<IpAddr>().is_ok()
+            || host.eq_ignore_ascii_case("localhost")
+            || self.0.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 }
 
@@ -107,6 +152,12 @@ pub(super) fn is_same_origin<B>(request: &Request<B>) -> bool {
         }
         (None, None) => true,
     }
+}
+
+/// Like [`is_same_origin`], but also true for the member's page behind a plain HTTP proxy that rewrites `Host`.
+pub(super) fn seems_same_origin<B>(request: &Request<B>) -> bool {
+    let has = |name| request.headers().contains_key(name);
+    is_same_origin(request) || (has(PAGE_HEADER) && !has("sec-fetch-site"))
 }
 
 /// Whether a browser sent the request for a page that this member has served.
@@ -149,7 +200,7 @@ mod tests {
 
     #[test]
     fn unknown_host_is_rejected_unless_the_request_uses_tls() {
-        let access = Access::new(Vec::new(), vec!["n1".into(), "::1".into()]);
+        let access = Access::new(Vec::new(), vec!["n1".into(), "::1".into()], &[]);
         for host in ["n1", "N1:2379", "[::1]:2379", "[::1]"] {
             assert!(access.check_host(&asked(host)).is_ok(), "{host}");
         }
@@ -163,7 +214,7 @@ mod tests {
             ..HttpClient::default()
         });
         assert!(access.check_host(&by_tls).is_ok());
-        let open = Access::new(Vec::new(), Vec::new());
+        let open = Access::new(Vec::new(), Vec::new(), &[]);
         assert!(open.check_host(&asked("evil.example")).is_ok());
     }
 
@@ -173,11 +224,12 @@ mod tests {
             let origins = origins.iter().map(ToString::to_string).collect();
             let mut headers = HeaderMap::new();
             headers.insert(ORIGIN, HeaderValue::from_str(origin).unwrap());
-            let allowed = Access::new(origins, Vec::new()).allowed_origin(&headers);
+            let allowed = Access::new(origins, Vec::new(), &[]).allowed_origin(&headers);
             allowed.map(|origin| origin.to_str().unwrap().to_owned())
         };
         let some = ["http://a:80", "https://b:8443"];
-        assert_eq!(allowed(&[], "http://x").as_deref(), Some("*"));
+        assert_eq!(allowed(&[], "http://x"), None);
+        assert_eq!(allowed(&["*"], "http://x").as_deref(), Some("*"));
         assert_eq!(allowed(&some, "http://a").as_deref(), Some("http://a"));
         assert_eq!(
             allowed(&some, "https://b:8443").as_deref(),

@@ -16,6 +16,7 @@ use crate::diagnosis::Monitor;
 use http::{Method, Request, Response, StatusCode};
 use quorate_base::config::{Config, version_json};
 use quorate_base::env::network::BoxFuture;
+use quorate_base::telemetry::audit::AuditLog;
 use quorate_node::{Node, Reporter};
 use quorate_proto::peer::Condition;
 use std::sync::Arc;
@@ -49,7 +50,10 @@ struct Inner {
 
 impl Reporter for Inner {
     fn condition(&self) -> Condition {
-        self.monitor.condition()
+        Condition {
+            audit_lines_lost: self.service.audit().map_or(0, AuditLog::lost_if_recent),
+            ..self.monitor.condition()
+        }
     }
 
     fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String> {
@@ -70,7 +74,11 @@ impl Site {
     ) -> anyhow::Result<Self> {
         let gateway = config.grpc_gateway.then(|| Gateway::new(service.clone()));
         let inner = Arc::new(Inner {
-            access: Access::new(config.cors.clone(), config.host_whitelist.clone()),
+            access: Access::new(
+                config.cors.clone(),
+                config.host_whitelist.clone(),
+                &config.advertise_client_urls,
+            ),
             ui: Ui::new(config, &node, &service),
             health: Health::new(node, config.request_timeout()),
             livez: Checks::livez(),

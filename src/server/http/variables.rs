@@ -24,7 +24,12 @@ pub(super) fn page(node: &Node) -> Response<HttpBody> {
 }
 
 /// Flags whose values must be hidden from readers of this page.
-const SECRETS: [&str; 2] = ["discovery-password", "discovery-user"];
+const SECRETS: [&str; 4] = [
+    "discovery-password",
+    "discovery-token",
+    "discovery-user",
+    "initial-cluster-token",
+];
 
 fn without_secrets(arguments: Vec<String>) -> Vec<String> {
     let is_secret =

@@ -358,10 +358,12 @@ async fn the_suggested_command_works_in_a_shell() {
     let data_dir = site.cluster.data_dir(0).join("it's $HOME; `here`");
     let config = Config {
         data_dir: data_dir.clone(),
+        initial_cluster_token: "s3cret".to_owned(),
         ..site.cluster.config(0)
     };
     site.start_with(0, config);
     let page = site.waits(0, "has not confirmed").await + "\n";
+    assert!(!page.contains("s3cret"), "{page}");
     site.cluster.stop(0);
     let mut shell = command(Path::new("/bin/sh"));
     shell.env("PATH", Path::new(BINARY).parent().unwrap());

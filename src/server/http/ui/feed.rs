@@ -44,7 +44,7 @@ pub struct Hello {
     pub dev: bool,
     /// Whether authentication is enabled.
     pub auth: bool,
-    /// The cluster's name.
+    /// The cluster's ID, or a name for it. Never its token, because any user can read this.
     pub cluster: String,
     /// The ID of the member that serves the page.
     pub me: String,

@@ -1,12 +1,11 @@
 //! Protects `/ui` from other web pages that are open in the user's browser.
 
-use super::super::access;
+use super::super::access::{self, OwnNames};
 use super::super::response;
 use crate::api::HttpBody;
 use http::header::{HeaderMap, HeaderName, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use http::{Request, Response, StatusCode};
 use serde_json::json;
-use std::net::IpAddr;
 
 /// The content security policy: the page can run only its own scripts, and connect only to the member that served it.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
@@ -14,36 +13,24 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       require-trusted-types-for 'script'";
 
 pub struct Guard {
-    /// The allowed host names, in addition to IP addresses and `localhost`.
-    names: Vec<String>,
+    names: OwnNames,
 }
 
 impl Guard {
     /// `urls` are this member's advertised URLs, and `names` are additional host names.
     pub fn new(urls: &[String], names: &[String]) -> Self {
-        let of_url = |url: &String| {
-            let place = url.split_once("://")?.1;
-            let host = place.split('/').next()?;
-            Some(host.split(':').next()?.to_owned())
-        };
-        let of_urls = urls.iter().filter_map(of_url);
         Self {
-            names: of_urls.chain(names.iter().cloned()).collect(),
+            names: OwnNames::new(urls, names),
         }
     }
 
     /// Rejects unknown host names, to prevent DNS rebinding. A page whose name resolves to this member would otherwise
     /// count as same-origin. With TLS, the certificate prevents that.
     pub fn check_host<B>(&self, request: &Request<B>) -> Result<(), Box<Response<HttpBody>>> {
-        let host = access::host_name(request);
-        let is_ours = |name: &String| name.eq_ignore_ascii_case(host);
-        if access::is_secure(request)
-            || host.parse::<IpAddr>().is_ok()
-            || host.eq_ignore_ascii_case("localhost")
-            || self.names.iter().any(is_ours)
-        {
+        if self.names.include_host_of(request) {
             return Ok(());
         }
+        let host = access::host_name(request);
         let text = format!(
             "unknown host name {host:?}: use the member's IP address, or start the member with --host-whitelist {host}"
         );
@@ -52,7 +39,7 @@ impl Guard {
 
     /// Rejects requests from pages of another origin.
     pub fn check_origin<B>(request: &Request<B>) -> Result<(), Box<Response<HttpBody>>> {
-        match access::is_same_origin(request) {
+        match access::seems_same_origin(request) {
             true => Ok(()),
             false => Err(Box::new(refusal(
                 StatusCode::FORBIDDEN,

@@ -31,6 +31,7 @@ use http::header::{
 };
 use http::{Method, Request, Response, StatusCode};
 use quorate_base::config::{Config, ETCD_VERSION, QUORATE_VERSION, UiMode};
+use quorate_base::types::HexId;
 use quorate_node::Node;
 use quorate_proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
@@ -70,7 +71,7 @@ impl Ui {
             mode,
             dev: false,
             auth: false,
-            cluster: config.initial_cluster_token.clone(),
+            cluster: HexId(node.replica.identity.cluster_id).to_string(),
             me: id_text(node.replica.identity.member_id),
             tick: u64::try_from(TICK.as_millis()).unwrap_or(0),
         };

@@ -318,7 +318,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn pick(&self, rebuilt: &Rebuilt, answers: &Answers, bump: Revision) -> Plan {
-        let (config, env, point) = (self.start.config, self.start.env, rebuilt.filled.what.point);
+        let (env, point) = (self.start.env, rebuilt.filled.what.point);
         let mut members = vec![self.me.clone()];
         for (peer, answer) in answers {
             // The members' own names and URLs, because the archive and the flags can be outdated.
@@ -335,7 +335,7 @@ impl<'a> Attempt<'a> {
             entry: point.index,
             bump,
             members,
-            token: format!("{}-restored-{random:016x}", config.initial_cluster_token),
+            token: format!("restored-{random:016x}"),
         }
     }
 

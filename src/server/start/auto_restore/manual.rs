@@ -5,6 +5,9 @@ use crate::start::shell::shell_word;
 use quorate_base::config::{ArchiveSettings, Config};
 use quorate_store::archive::revisions::ADVISED_BUMP;
 
+/// The shell fills in the token, because anyone can read the advice on `/readyz`.
+const TOKEN_FLAG: &str = r#"--initial-cluster-token="${ETCD_INITIAL_CLUSTER_TOKEN:-etcd-cluster}""#;
+
 /// How to restore this member by hand. The command comes last, so that it is easy to copy.
 pub(super) fn advice(
     config: &Config,
@@ -22,7 +25,6 @@ pub(super) fn advice(
         format!("--data-dir={}", config.data_dir.display()),
         format!("--initial-advertise-peer-urls={}", me.urls.join(",")),
         format!("--initial-cluster={}", cluster.join(",")),
-        format!("--initial-cluster-token={}", config.initial_cluster_token),
         format!("--bump-revision={ADVISED_BUMP}"),
         "--mark-compacted".to_owned(),
     ];
@@ -36,7 +38,7 @@ pub(super) fn advice(
     format!(
         ". If the old cluster is gone for good, you can stop all members and restore each one by hand. Leave any \
          machine that won't return out of --initial-cluster, here and in the members' flags. For this member, \
-         run: quorate snapshot restore {}",
+         put its cluster token in ETCD_INITIAL_CLUSTER_TOKEN, and run: quorate snapshot restore {} {TOKEN_FLAG}",
         words.join(" ")
     )
 }

@@ -55,7 +55,8 @@ async function request(path, options = {}) {
   const token = feed.token;
   /** @type {Record<string, string>} */
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
-  // Without this, a member that has no quorum blocks the call instead of failing it.
+  // Without this, a member that has no quorum blocks the call instead of failing it. Behind a proxy, the header also
+  // shows the member that the call comes from its own page.
   headers["Grpc-Metadata-Quorate-Has-Alternatives"] = "true";
   const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
   const signal = AbortSignal.any(limit ? [limit, connections.signal] : [connections.signal]);
