@@ -147,6 +147,7 @@ async fn lost_quorum_is_diagnosed_although_logins_fail() {
         String::from_utf8_lossy(&output.stderr).contains("No report from n2"),
         "{output:?}"
     );
+    assert_eq!(output.status.code(), Some(6));
     members[0].kill();
     let mut remote = doctor(&members[0]);
     remote.args([
@@ -278,6 +279,11 @@ fn bundle_covers_all_members_and_has_no_keys_values_or_secrets() {
         program
     });
     let member = &members[0];
+    let variables = member.page("/debug/vars");
+    assert!(
+        variables.contains("--initial-cluster-token=..."),
+        "{variables}"
+    );
     member.run(&["put", "s3cret/key", "s3cret-value"]);
     member.run(&["user", "add", "s3cret-user:pw"]);
     enable_auth(member);
@@ -398,10 +404,15 @@ async fn clients_of_a_saturated_member_are_named_only_to_root() {
                 while kv.clone().range(of(&token, scan.clone())).await.is_ok() {}
             },
         ));
+    let file = member.place.data_dir.with_file_name("bundle.json");
     let text_for = async |user: &str| {
         eventually_within(TIMEOUT, "saturation", async || {
             let mut doctor = doctor(&member);
             doctor.args(["--user", user, "--endpoints", &member.place.endpoint]);
+            std::fs::remove_file(&file).ok();
+            doctor
+                .args(["--command-timeout=30s", "--bundle"])
+                .arg(&file);
             let output = tokio::task::spawn_blocking(move || doctor.output().unwrap());
             let text = String::from_utf8(output.await.unwrap().stdout).unwrap();
             text.contains("is saturated").then_some(text)
@@ -409,17 +420,28 @@ async fn clients_of_a_saturated_member_are_named_only_to_root() {
         .await
     };
     let both = async {
+        let root = text_for("root:s3cret-password").await;
         (
-            text_for("root:s3cret-password").await,
+            root,
+            std::fs::read_to_string(&file).unwrap(),
             text_for("guest:password").await,
         )
     };
-    let (root, guest) = tokio::select! {
+    let (root, bundle, guest) = tokio::select! {
         texts = both => texts,
         _ = flood => panic!("the lists failed"),
     };
     assert!(root.contains("  root at 127."), "{root}");
     assert!(!guest.contains("root at "), "{guest}");
+    assert!(bundle.contains("  user-1 at 127.") && !bundle.contains("root at "));
+}
+
+#[tokio::test]
+async fn lost_audit_lines_are_a_finding() {
+    let member = Server::started(&["--audit-log=/dev/full"]);
+    member.run(&["put", "k", "v"]);
+    let is_found = |report: &Value| finding(report, "audit-lines-lost").is_some();
+    assert_eq!(wait_for(doctor(&member), is_found).await.1, 2);
 }
 
 async fn diagnosis_at(member: &Server, endpoints: &[&str]) -> (Value, i32) {

@@ -2,7 +2,7 @@
 
 use super::sources::Source;
 use super::text::printable;
-use crate::outcome::Failure;
+use crate::outcome::{Done, Failure};
 use crate::session::Session;
 use quorate_base::commit;
 use quorate_base::config::QUORATE_VERSION;
@@ -11,13 +11,13 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Returns the message for the user, which names the members that are missing.
+/// The bundle is partial if a member is missing from it.
 pub(super) async fn save(
     session: &Session,
     sources: &[Source],
     diagnosis: &Value,
     path: &Path,
-) -> Result<String, Failure> {
+) -> Result<Done, Failure> {
     let failed =
         |why: String| Failure::error(printable(&format!("cannot save {}: {why}", path.display())));
     let members = collect(sources).await.map_err(failed)?;
@@ -36,23 +36,30 @@ pub(super) async fn save(
         return Err(failed(error.to_string()));
     }
     let mut message = format!(
-        "Saved {}. It has addresses and file names, but no keys, values or secrets.\n",
+        "Saved {}. It has addresses and file names, but no keys, values, user names or secrets.\n",
         path.display()
     );
-    for member in members {
+    for member in &members {
         if let Some((name, error)) = member["name"].as_str().zip(member["error"].as_str()) {
             message += &printable(&format!("No report from {name}: {error}"));
             message.push('\n');
         }
     }
-    Ok(message)
+    let is_partial = !members.iter().all(is_complete);
+    let mut done = Done::text("");
+    done.stderr = message;
+    done.failure = is_partial.then(|| Failure::new("the bundle is partial", 6));
+    Ok(done)
+}
+
+fn is_complete(member: &Value) -> bool {
+    member["report"].is_object()
 }
 
 /// In a partition, each side provides the reports of its own members.
 async fn collect(sources: &[Source]) -> Result<Vec<Value>, String> {
     let mut members = BTreeMap::<String, Value>::new();
     let mut failure = "no member responded".to_owned();
-    let is_complete = |member: &Value| member["report"].is_object();
     for source in sources.iter().filter(|it| it.report.is_ok()) {
         let response = source
             .client

@@ -79,7 +79,12 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
         Some(_) => Vec::from_iter(sources.iter().filter_map(|it| disagreement(it, &report))),
         None => Vec::new(),
     };
-    notes.extend(saturation);
+    let shared_notes = notes
+        .iter()
+        .cloned()
+        .chain(saturation::with_aliases(&saturation));
+    let shared_notes = Vec::from_iter(shared_notes);
+    notes.extend(saturation::with_names(&saturation));
     if best.is_some() {
         let failing = failing_endpoints(&sources, &report).filter(|_| has_endpoints);
         for finding in conflict.into_iter().chain(failing) {
@@ -97,18 +102,22 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
             text::render(&report, endpoint, &notes, &flags.unwrap_or_default())
         }
     });
-    done.failure = match report.verdict.health {
+    done.failure = failure_for(report.verdict.health);
+    if let Some(path) = &options.bundle {
+        document["notes"] = json!(shared_notes);
+        let saved = bundle::save(session, &sources, &document, path).await;
+        let saved = saved.unwrap_or_else(Done::failed);
+        (done.stderr, done.failure) = (saved.stderr, saved.failure.or(done.failure));
+    }
+    Ok(done)
+}
+
+fn failure_for(health: Health) -> Option<Failure> {
+    match health {
         Health::Healthy => None,
         Health::AtRisk => Some(Failure::new("", AT_RISK)),
         Health::Down => Some(Failure::new("", DOWN)),
-    };
-    if let Some(path) = &options.bundle {
-        match bundle::save(session, &sources, &document, path).await {
-            Ok(message) => done.stderr = message,
-            Err(failure) => done.failure = Some(failure),
-        }
     }
-    Ok(done)
 }
 
 /// Explains why the member in `dir` doesn't answer. The exit code is 1, because that says nothing about its cluster.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 On a member's machine, it uses the admin socket, which needs no quorum and no login. It changes nothing.
-Exit codes: 0 healthy, 2 at risk, 3 down. Any other code means that the command itself failed.")]
+Exit codes: 0 healthy, 2 at risk, 3 down, 6 the bundle lacks a member. Any other code means that the command itself failed.")]
 pub(crate) struct Doctor {
     /// Also save a bug report to this new JSON file. It has no keys, values or secrets
     #[arg(long, value_name = "FILE")]

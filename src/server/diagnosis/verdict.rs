@@ -45,6 +45,7 @@ kinds! {
     QuotaLow "quota-low",
     DiskLow "disk-low",
     Repaired "repaired",
+    AuditLinesLost "audit-lines-lost",
     UndoShortened "undo-shortened",
     ArchiveBehind "archive-behind",
     ArchiveDamaged "archive-damaged",

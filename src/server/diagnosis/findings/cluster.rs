@@ -211,10 +211,14 @@ impl<'a> Cluster<'a> {
         runs(state) && is_recent && self.trouble(state).is_none()
     }
 
-    fn is_stopped_by_damage(self, state: &MemberState) -> bool {
+    pub(super) fn is_damaged(self, state: &MemberState) -> bool {
         let mut alarms = self.frame.alarms.iter();
         let is_named = alarms.any(|it| it.alarm == "CORRUPT" && it.id == state.id);
-        (is_named || !state.evidence.repairs.state_damage.is_empty())
+        is_named || !state.evidence.repairs.state_damage.is_empty()
+    }
+
+    fn is_stopped_by_damage(self, state: &MemberState) -> bool {
+        self.is_damaged(state)
             && condition(state)
                 .is_some_and(|it| matches!(it.service(), Service::CutOff | Service::Starting))
     }

@@ -33,6 +33,7 @@ const RULES: &[Rule] = &[
     network::no_entries,
     network::silent_name_server,
     process::connection_limit,
+    process::lost_audit_lines,
     history::conflict,
     damage::repairing,
     damage::unrepaired,
@@ -79,14 +80,16 @@ pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
     };
     let advice = advertised::advice_on_client_urls(members).unwrap_or_default();
     let detail = format!("{} {advice}", verdict.detail).trim().to_owned();
-    let unhealthy = frame
-        .of
-        .iter()
-        .filter(|it| !cluster.is_known_healthy(it))
-        .map(|it| {
-            let state = cluster.trouble(it).map_or("unknown", Trouble::name);
-            (id_text(it.id), state.to_owned())
-        });
+    let unhealthy = frame.of.iter().filter_map(|it| {
+        let state = match cluster.trouble(it) {
+            Some(trouble) => trouble.name(),
+            // It still serves what it can read.
+            None if cluster.is_damaged(it) || damage::is_repairing(it) => Trouble::Damaged.name(),
+            None if cluster.is_known_healthy(it) => return None,
+            None => "unknown",
+        };
+        Some((id_text(it.id), state.to_owned()))
+    });
     Verdict {
         detail,
         findings,

@@ -1,4 +1,4 @@
-//! Findings about a member's process: its connections, its open files and its restarts.
+//! Findings about a member's process: its connections, its open files, its restarts and its audit log.
 
 use super::cluster::{Cluster, condition};
 use crate::diagnosis::frame::MemberState;
@@ -104,5 +104,25 @@ pub(super) fn restarting(cluster: Cluster<'_>) -> Option<Finding> {
         evidence: Vec::from_iter(evidence).join(" "),
         next: next.to_owned(),
         ..cluster.finding(Kind::MemberRestarting, Severity::Warning, &unstable)
+    })
+}
+
+pub(super) fn lost_audit_lines(cluster: Cluster<'_>) -> Option<Finding> {
+    let lost = |state: &MemberState| condition(state).map_or(0, |it| it.audit_lines_lost);
+    let losing = cluster.having(|it| lost(it) > 0);
+    losing.first()?;
+    let evidence = losing.iter().map(|it| {
+        let (name, count) = (cluster.name(it.id), lost(it));
+        format!("{name} has lost {count} since it started.")
+    });
+    Some(Finding {
+        headline: format!(
+            "{} recently lost lines of the audit log.",
+            cluster.subject(&losing, "has", "have")
+        ),
+        evidence: Vec::from_iter(evidence).join(" "),
+        next: "Make room on the device of --audit-log, or check that its reader keeps up."
+            .to_owned(),
+        ..cluster.finding(Kind::AuditLinesLost, Severity::Warning, &losing)
     })
 }

@@ -381,6 +381,15 @@ fn member_that_damage_has_stopped_is_neither_behind_nor_stalled() {
 }
 
 #[test]
+fn damaged_member_that_still_serves_is_not_listed_as_healthy() {
+    let mut frame = healthy(3);
+    frame.member(1).evidence.repairs.state_damage = "7.sst is damaged".to_owned();
+    frame.member(2).evidence.repairs.repairing = "the log is damaged".to_owned();
+    let states = Vec::from_iter(frame.diagnosed().unhealthy);
+    assert_eq!(states, [1, 2].map(|id| (id_text(id), "damaged".to_owned())));
+}
+
+#[test]
 fn slow_disk_ranks_above_a_lag_only_on_the_same_member() {
     let mut frame = healthy(5);
     frame.member(3).same = 7;
