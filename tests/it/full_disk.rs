@@ -555,3 +555,40 @@ fn patient() -> std::process::Command {
     program.arg("--election-timeout=1000");
     program
 }
+
+#[tokio::test]
+async fn member_that_has_met_a_file_system_quota_treats_it_as_a_full_disk() {
+    let mut cluster = crate::harness::Cluster::started(1);
+    cluster.put(0, "old", "value").await;
+    let ballast = cluster.data_dir(0).join("member/ballast");
+    std::fs::write(&ballast, "room").unwrap();
+    let request = PutRequest {
+        key: "new".into(),
+        ..PutRequest::default()
+    };
+    cluster.gates[0].set_quota(Some(0));
+    cluster.kv(0).put(request.clone()).await.unwrap_err();
+    let error = format!("{:#}", cluster.take(0).end().unwrap_err());
+    assert!(error.contains("the disk is full"), "{error}");
+    assert!(!ballast.exists());
+
+    cluster.gates[0].set_quota(Some(16 << 20));
+    cluster.start(0);
+    eventually("the NOSPACE alarm", async || {
+        let refusal = cluster.kv(0).put(request.clone()).await.err()?;
+        refusal.message().contains("space exceeded").then_some(())
+    })
+    .await;
+    let delete = DeleteRangeRequest {
+        key: "old".into(),
+        ..DeleteRangeRequest::default()
+    };
+    let deleted = cluster.kv(0).delete_range(delete).await.unwrap();
+    assert_eq!(deleted.into_inner().deleted, 1);
+
+    cluster.gates[0].set_quota(None);
+    eventually("a put", async || {
+        cluster.kv(0).put(request.clone()).await.ok()
+    })
+    .await;
+}

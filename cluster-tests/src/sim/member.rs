@@ -27,8 +27,6 @@ use tokio::time::sleep;
 const PERIOD_US: u64 = 100_000;
 /// How often a blocked job checks whether the disk still hangs.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The free space of a full disk.
-const FULL: Option<u64> = Some(0);
 const TINY_STEP_BYTES: u32 = 1000;
 
 pub(super) struct Member {
@@ -310,7 +308,7 @@ impl Member {
             Some(DiskFault::ReadError) => fail(Operation::Read),
             Some(DiskFault::WriteError) => fail(Operation::Write),
             Some(DiskFault::SyncError) => fail(Operation::Sync),
-            Some(DiskFault::Full) => self.disk.set_free_space(FULL),
+            Some(DiskFault::Full) => self.disk.fill(),
             Some(DiskFault::Hang) => disk.hang(),
         }
     }

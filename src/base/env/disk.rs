@@ -4,6 +4,7 @@
 //! [`DiskFile::sync`] or [`DiskFile::write_durably_at`], and names after [`Disk::sync_dir`] on their directory. A
 //! simulated disk can lose anything that wasn't made durable in this way.
 
+pub use super::disk_errors::{is_damage, is_full, names_damage, names_full};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::os::unix::fs::PermissionsExt;
@@ -31,6 +32,10 @@ pub trait Disk: Send + Sync + 'static {
         Err(io::ErrorKind::Unsupported.into())
     }
     fn remove_file(&self, path: &Path) -> io::Result<()>;
+    /// Removes a directory only if it is empty.
+    fn remove_dir(&self, _path: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// Names (not paths) in a directory, sorted.
@@ -54,6 +59,8 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Bytes free for an ordinary process on the file system that holds `path`, or `u64::MAX` if it doesn't say.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// Called while space is short. A disk that has to measure its free space does so again.
+    fn look_for_more_room(&self) {}
     /// On a simulated disk, the size to assume for RocksDB's memtables. The real one differs between runs of one seed.
     fn modeled_memtable_bytes(&self) -> Option<u64> {
         None
@@ -78,6 +85,7 @@ pub trait DiskFile: Send + Sync {
         Ok(buffer)
     }
     /// Like [`Self::read_vec_at`], but bypasses the page cache if possible, to see what is really on the disk.
+    /// It also gets past a bad sector nearby, which fails every cached read of the same folio.
     fn read_uncached_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
         self.read_vec_at(bytes, offset)
     }
@@ -119,18 +127,6 @@ pub fn private_temporary_dir() -> io::Result<tempfile::TempDir> {
     let private = std::fs::Permissions::from_mode(0o700);
     let mut builder = tempfile::Builder::new();
     builder.prefix("quorate-").permissions(private).tempdir()
-}
-
-/// Whether a read failed because of the file's contents: a bad sector, or a checksum of the file system.
-pub fn is_damage(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    matches!(
-        Errno::from_io_error(error),
-        Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)
-    ) || matches!(
-        error.kind(),
-        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
-    )
 }
 
 /// Reads a whole small file; `None` if it does not exist.

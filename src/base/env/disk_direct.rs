@@ -9,6 +9,7 @@
 )]
 
 use super::aligned_buffer::{AlignedBuffer, BLOCK};
+use super::disk_errors::is_unsupported;
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions};
@@ -25,7 +26,7 @@ pub(super) fn reopen(file: &File, flags: OFlags) -> io::Result<File> {
         .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
 
-/// Returns `None` if the file system doesn't support such a read, or returns too little.
+/// Returns `None` if the file system doesn't support such a read, or if the file ends early.
 pub(super) fn read(file: &File, bytes: usize, offset: u64) -> io::Result<Option<Vec<u8>>> {
     let mut options = OpenOptions::new();
     options
@@ -34,18 +35,25 @@ pub(super) fn read(file: &File, bytes: usize, offset: u64) -> io::Result<Option<
     let Ok(direct) = options.open(format!("/proc/self/fd/{}", file.as_raw_fd())) else {
         return Ok(None);
     };
-    let whole = bytes.next_multiple_of(BLOCK);
+    let before = usize::try_from(offset % BLOCK as u64).map_err(io::Error::other)?;
+    let whole = (before + bytes).next_multiple_of(BLOCK);
     let mut space = vec![0; whole + BLOCK];
     let start = space.as_ptr().align_offset(BLOCK).min(BLOCK);
-    match direct.read_at(&mut space[start..start + whole], offset) {
-        Ok(read) if read >= bytes => {
-            space.truncate(start + bytes);
-            space.drain(..start);
-            Ok(Some(space))
+    let mut done = 0;
+    // A read can end just before a bad block, and leave the error for the next one.
+    while done < before + bytes {
+        let from = offset - before as u64 + done as u64;
+        match direct.read_at(&mut space[start + done..start + whole], from) {
+            Ok(0) => return Ok(None),
+            Ok(read) => done += read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if is_unsupported(&error) => return Ok(None),
+            Err(error) => return Err(error),
         }
-        Err(error) if super::disk::is_damage(&error) => Err(error),
-        Ok(_) | Err(_) => Ok(None),
     }
+    space.truncate(start + before + bytes);
+    space.drain(..start + before);
+    Ok(Some(space))
 }
 
 /// A second handle to an append-only file. Its writes are durable when they return.

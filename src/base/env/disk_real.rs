@@ -6,6 +6,7 @@
 
 use super::aligned_buffer::BLOCK;
 use super::disk_direct::{DirectFile, reopen};
+use super::disk_errors::is_unsupported;
 use super::{Disk, DiskFile};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{OFlags, StatVfs};
@@ -62,6 +63,10 @@ impl Disk for RealDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir(path)
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -207,7 +212,7 @@ impl DiskFile for RealFile {
             .map(|direct| direct.write(&self.file, bytes, offset));
         match direct {
             // The disk requires larger blocks.
-            Some(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => {}
+            Some(Err(error)) if is_unsupported(&error) => {}
             Some(done) => return done,
             None => {}
         }
@@ -232,7 +237,7 @@ impl DiskFile for RealFile {
             .map(|uncached| uncached.write_all_at(blocks, offset));
         match uncached {
             Some(Ok(())) => {}
-            Some(Err(error)) if error.kind() != io::ErrorKind::InvalidInput => return Err(error),
+            Some(Err(error)) if !is_unsupported(&error) => return Err(error),
             // The disk requires larger blocks.
             Some(Err(_)) | None => self.file.write_all_at(blocks, offset)?,
         }
@@ -285,6 +290,7 @@ mod tests {
             file.read_exact_at(&mut found, 0).unwrap();
             assert!(found == expected);
             assert!(file.read_vec_at(found.len() - 7, 7).unwrap() == expected[7..]);
+            assert!(file.read_uncached_at(found.len() - 7, 7).unwrap() == expected[7..]);
         }
         let file = RealDisk.open(&path).unwrap();
         let beyond = file.read_vec_at(expected.len(), 1).unwrap_err();

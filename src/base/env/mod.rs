@@ -14,6 +14,8 @@
 //! | [`Traffic`] | bytes sent and received |
 //! | [`write_buffer`] | combines a connection's writes from one poll into one system call |
 //! | [`disk`] [`disk_real`] | the file system operations that the Raft log needs |
+//! | `disk_errors` | what the kernel's error codes mean |
+//! | [`disk_quota`] | the free space under a quota that the file system doesn't report |
 //! | `disk_direct` [`AlignedBuffer`] | direct I/O, and aligned memory for it |
 //! | [`clock`] [`process`] | wall-clock time and randomness; the process's resource usage |
 //! | [`cgroup`] [`allocator`] | the process's memory limit; returns freed memory near it |
@@ -41,8 +43,10 @@ mod connection_limit;
 pub mod directory;
 pub mod disk;
 mod disk_direct;
+mod disk_errors;
 #[cfg(any(test, feature = "in-memory"))]
 pub mod disk_memory;
+pub mod disk_quota;
 pub mod disk_real;
 pub mod local_members;
 pub mod log_file;

@@ -31,8 +31,8 @@ impl DiskCheck {
         let snapshots = &self.compactor.snapshots;
         let budget = &self.compactor.disk_budget;
         let mut facts = DiskFacts {
-            capacity: self.disk.capacity_bytes(&self.data_dir)?,
-            free: self.disk.free_bytes(&self.data_dir)?,
+            capacity: budget.disk.capacity_bytes(&self.data_dir)?,
+            free: budget.disk.free_bytes(&self.data_dir)?,
             ballast: budget.ballast_bytes(),
             state: self.state(store)?,
             load,
@@ -55,8 +55,12 @@ impl DiskCheck {
                 self.compactor.hurry();
             }
         }
+        // A write that runs at the same moment could fail.
+        if plan.space.free < plan.space.wanted_for_recovery() && !facts.state.is_compacting {
+            budget.disk.look_for_more_room();
+        }
         // Files may have been removed meanwhile. That frees space, but makes no more of the disk usable.
-        facts.free = facts.free.max(self.disk.free_bytes(&self.data_dir)?);
+        facts.free = facts.free.max(budget.disk.free_bytes(&self.data_dir)?);
         facts.capacity = plan.space.usable;
         Ok(reserve(&facts).space)
     }

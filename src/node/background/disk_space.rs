@@ -226,7 +226,8 @@ impl DiskWatch {
     async fn recovers(&self, node: &Node, mut space: Space) {
         loop {
             sleep(INTERVAL).await;
-            let (disk, dir) = (self.reserve.disk.clone(), self.reserve.data_dir.clone());
+            let disk = node.compactor.disk_budget.disk.clone();
+            let dir = self.reserve.data_dir.clone();
             if let Ok(Ok(free)) = self.worker.run(move || disk.free_bytes(&dir)).await {
                 space.free = free;
             }
@@ -355,7 +356,7 @@ impl Others {
 
 impl Space {
     /// Recovery needs a quarter more space, so that the missed entries don't fill the disk again immediately.
-    fn wanted_for_recovery(self) -> u64 {
+    pub(super) fn wanted_for_recovery(self) -> u64 {
         self.wanted.saturating_add(self.wanted / 4)
     }
 

@@ -5,6 +5,7 @@
 //! also shrinks to make room for a flush, for missed entries that the quorum needs, or for undo history.
 
 use quorate_base::env::Disk;
+use quorate_base::env::disk::is_full;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,7 +43,11 @@ impl Ballast {
             false => self.disk.create(&self.path)?,
         };
         match file.len()? {
-            held if held < bytes => file.allocate(bytes),
+            held if held < bytes => match file.allocate(bytes) {
+                // On ext4, a refused allocation keeps everything up to the quota.
+                Err(error) if is_full(&error) => file.set_len(held).and(Err(error)),
+                grown => grown,
+            },
             held if held > 4 * bytes => file.set_len(bytes),
             _ => Ok(()),
         }
@@ -57,12 +62,15 @@ impl Ballast {
         file.set_len(file.len()?.saturating_sub(bytes))
     }
 
-    pub(super) fn release_if_full(&self) {
+    /// Whether the file system reports so little free space that the next start will remove the file.
+    pub(super) fn looks_full(&self) -> io::Result<bool> {
+        let dir = self.path.parent().unwrap_or(&self.path);
+        Ok(self.disk.free_bytes(dir)? < self.bytes().max(BYTES_MAX / 2))
+    }
+
+    pub(super) fn release_if(&self, is_full: impl Fn(&Self) -> io::Result<bool>) {
         let release = || {
-            if self.disk.exists(&self.path)?
-                && self.disk.free_bytes(&self.path)?
-                    < self.disk.open(&self.path)?.len()?.max(BYTES_MAX / 2)
-            {
+            if self.disk.exists(&self.path)? && is_full(self)? {
                 self.disk.remove_file(&self.path)?;
                 tracing::warn!("the disk is full; removed the ballast file to make room");
             }

@@ -4,7 +4,7 @@
 use super::ballast::Ballast;
 use super::disk_reserve::{BallastStep, DiskFacts, Reserve};
 use parking_lot::Mutex;
-use quorate_base::env::Disk;
+use quorate_base::env::{Disk, disk_quota};
 use quorate_base::types::Revision;
 use quorate_store::mvcc::Store;
 use std::io;
@@ -17,7 +17,8 @@ use std::sync::atomic::AtomicU64;
 const GAIN_PER_BYTE_MAX: u64 = 4;
 
 pub(crate) struct DiskBudget {
-    pub(super) disk: Arc<dyn Disk>,
+    /// Its free space respects a quota that the member has met.
+    pub(crate) disk: Arc<dyn Disk>,
     ballast: Ballast,
     /// The bytes that deletes in flight are going to write.
     pub(super) claimed: AtomicU64,
@@ -43,7 +44,18 @@ impl DiskBudget {
     /// Releases the ballast if the disk is full. Call this before work that must succeed even on a full disk: starting
     /// up, compacting, or saving deleted files.
     pub(crate) fn make_room(&self) {
-        self.ballast.release_if_full();
+        self.ballast.release_if(Ballast::looks_full);
+    }
+
+    /// Call this when a write has found no room, and the member exits. If the file system still reports free space, a
+    /// quota was in the way, and the next start wouldn't notice that by itself.
+    pub(crate) fn prepare_start_after_full_disk(&self, data_dir: &Path) {
+        if self.ballast.looks_full().is_ok_and(|it| !it) {
+            self.ballast.release_if(|_| Ok(true));
+            if let Err(error) = disk_quota::mark(&*self.disk, &data_dir.join("member")) {
+                tracing::warn!(%error, "cannot record that the file system's quota is used up");
+            }
+        }
     }
 
     /// Frees `missing` bytes by shrinking the ballast instead of dropping undo history, because only the ballast can be

@@ -32,6 +32,15 @@ pub(super) fn behind(error: &anyhow::Error) -> Option<Failure> {
     }
 }
 
+pub(super) fn is_full_disk(error: &anyhow::Error) -> bool {
+    let of_io = || {
+        Some(Failure::of_io(
+            error.chain().find_map(|it| it.downcast_ref())?,
+        ))
+    };
+    behind(error).or_else(of_io) == Some(Failure::FullDisk)
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct History {
     total: u64,

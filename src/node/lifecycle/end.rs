@@ -99,10 +99,12 @@ impl End {
             Self::Duplicate(reason) => {
                 anyhow::bail!("this member had to stop: {reason}")
             }
-            Self::Fatal(reason) if reason.failure == Some(Failure::FullDisk) => anyhow::bail!(
-                "the disk is full; start this member again, then add space, or delete keys and compact \
-                 (consensus had to stop: {reason})"
-            ),
+            Self::Fatal(reason) if reason.failure == Some(Failure::FullDisk) => {
+                Err(anyhow::Error::new(reason).context(
+                    "the disk is full; start this member again, then add space, or delete keys and compact; \
+                     consensus had to stop",
+                ))
+            }
             Self::Fatal(reason) => Err(anyhow::Error::new(reason).context("consensus had to stop")),
             Self::Superseded => Ok(Ended::StartAgain("its data was superseded".to_owned())),
             Self::Asked | Self::Removed => closed.map(|()| Ended::Stopped),

@@ -4,6 +4,7 @@
 use super::data_dir::IDENTITY;
 use anyhow::Context;
 use quorate_base::env::Disk;
+use quorate_base::env::disk::is_full;
 use std::io;
 use std::path::Path;
 
@@ -62,6 +63,5 @@ pub(super) fn has_hard_links(disk: &dyn Disk, member_dir: &Path) -> bool {
 }
 
 fn is_inconclusive(error: &io::Error) -> bool {
-    use io::ErrorKind::{AlreadyExists, QuotaExceeded, StorageFull};
-    matches!(error.kind(), AlreadyExists | QuotaExceeded | StorageFull)
+    error.kind() == io::ErrorKind::AlreadyExists || is_full(error)
 }

@@ -151,6 +151,7 @@ impl Repair<'_> {
                     }
                     // Its own files have changed since the survey.
                     if is_damage(&error) || error.kind() == ErrorKind::NotFound {
+                        tracing::warn!(%error, "cannot read this member's own files, so the repair starts over");
                         self.progress.count_repair();
                         return Ok(());
                     }

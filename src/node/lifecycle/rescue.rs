@@ -2,14 +2,13 @@
 //!
 //! It runs whatever the reason for stopping, because a failed read or a signal can come before the next check.
 
-use super::damage::{self, Damaged};
+use super::damage::{Damaged, is_full_disk};
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
 use crate::disk_budget::DiskBudget;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
 use quorate_base::mark::reached;
-use quorate_store::storage::Failure;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -57,11 +56,6 @@ pub(super) async fn run(
         }
     }
     Err(Damaged(lost.to_string()).into())
-}
-
-fn is_full_disk(error: &anyhow::Error) -> bool {
-    let failure = damage::behind(error).or_else(|| error.downcast_ref().map(Failure::of_io));
-    failure == Some(Failure::FullDisk)
 }
 
 fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {

@@ -94,6 +94,24 @@ pub async fn run(
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<Ended> {
+    let (disk, data_dir) = (env.disk.clone(), config.data_dir.clone());
+    let member = run_member(config, env, startup, listeners, progress, running, stop);
+    let ended = Box::pin(member).await;
+    if ended.as_ref().is_err_and(damage::is_full_disk) {
+        DiskBudget::new(disk, &data_dir).prepare_start_after_full_disk(&data_dir);
+    }
+    ended
+}
+
+async fn run_member(
+    config: Config,
+    mut env: Env,
+    startup: Startup,
+    listeners: Vec<Box<dyn Listener>>,
+    progress: Progress,
+    running: oneshot::Sender<Running>,
+    stop: watch::Receiver<bool>,
+) -> anyhow::Result<Ended> {
     progress.set_stage("opening the data directory");
     let (mut data_dir, peers) = open_directory(&config, &env, &startup.mode)?;
     let journal = Journal::new(&env, &data_dir);
@@ -112,6 +130,7 @@ pub async fn run(
         };
         return Box::pin(repair.run(listeners, stop)).await;
     }
+    respect_quota(&config, &mut env, &data_dir);
     let recovery = Recovery {
         journal,
         env: env.clone(),
@@ -162,6 +181,18 @@ pub async fn run(
         .context("cannot close the Raft log")?;
     released.context(STATE_IN_USE)?;
     Ok(Ended::Stopped)
+}
+
+fn respect_quota(config: &Config, env: &mut Env, data_dir: &DataDir) {
+    if let Some(disk) = quorate_base::env::disk_quota::respecting(&env.disk, &data_dir.member_dir) {
+        let free = disk.free_bytes(&data_dir.member_dir).ok();
+        tracing::warn!(
+            free,
+            "a quota of the file system limits this member's disk space"
+        );
+        DiskBudget::new(disk.clone(), &config.data_dir).make_room();
+        env.disk = disk;
+    }
 }
 
 fn open_directory(

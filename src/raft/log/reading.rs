@@ -6,6 +6,7 @@ use super::index::Place;
 use super::record::{self, HEADER_BYTES, Record};
 use super::segment::{Segment, Sequence};
 use bytes::Bytes;
+use quorate_base::env::DiskFile;
 use quorate_base::types::Position;
 use std::io;
 use std::path::PathBuf;
@@ -42,8 +43,10 @@ impl Run {
             && next.offset - first.offset <= READ_BYTES
     }
 
+    /// `read` takes a length and an offset, like [`DiskFile::read_vec_at`].
     pub(super) fn read(
         &self,
+        read: impl Fn(&dyn DiskFile, usize, u64) -> io::Result<Vec<u8>>,
         path: impl Fn(Sequence) -> PathBuf,
         entries: &mut Vec<LogEntry>,
     ) -> io::Result<()> {
@@ -53,11 +56,7 @@ impl Run {
         };
         let length =
             (last.offset - first.offset) as usize + HEADER_BYTES + last.payload_bytes as usize;
-        let mut buffer = vec![0; length];
-        self.segment
-            .file
-            .read_exact_at(&mut buffer, first.offset.into())?;
-        let buffer = Bytes::from(buffer);
+        let buffer = Bytes::from(read(&*self.segment.file, length, first.offset.into())?);
         for (position, place) in &self.entries {
             let bytes = buffer.slice((place.offset - first.offset) as usize..);
             let payload = self.check(*position, &bytes).ok_or_else(|| {

@@ -322,7 +322,9 @@ impl SalvagedLog {
             }
         }
         let mut entries = Vec::new();
-        run.read(|_| path.clone(), &mut entries)?;
+        // Read as the scan did. Through the page cache, a bad sector would fail the intact entries around it.
+        let read = |file: &dyn DiskFile, bytes, at| file.read_uncached_at(bytes, at);
+        run.read(read, |_| path.clone(), &mut entries)?;
         Ok(entries)
     }
 }

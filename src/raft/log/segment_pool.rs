@@ -345,7 +345,7 @@ impl SegmentPool {
     /// active segment, but a failure to rename or remove a file does.
     fn can_do_without(&self, error: &LogError) -> bool {
         matches!(error, LogError::Io { action: "create" | "fill", source, .. }
-            if source.kind() == std::io::ErrorKind::StorageFull)
+            if quorate_base::env::disk::is_full(source))
     }
 
     /// Creates a file and durably fills it with zeros. It is shorter than `bytes` if `next_piece`

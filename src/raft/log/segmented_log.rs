@@ -14,7 +14,7 @@ use super::writer::{Op, Writer};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::threads::Joiner;
-use quorate_base::env::{Disk, Threads};
+use quorate_base::env::{Disk, DiskFile, Threads};
 use quorate_base::telemetry::metrics::{Durations, Latencies};
 use quorate_base::types::Position;
 use std::collections::VecDeque;
@@ -410,7 +410,8 @@ impl SegmentedLog {
         }
         let mut from_disk = Vec::new();
         for run in runs {
-            run.read(|it| self.shared.pool.path(it), &mut from_disk)?;
+            let read = |file: &dyn DiskFile, bytes, at| file.read_vec_at(bytes, at);
+            run.read(read, |it| self.shared.pool.path(it), &mut from_disk)?;
         }
         from_disk.append(&mut entries);
         Ok(from_disk)

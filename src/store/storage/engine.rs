@@ -356,6 +356,18 @@ impl Engine {
             .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
     }
 
+    /// Makes compactions end a table after every block, and fill several levels with little data.
+    #[cfg(test)]
+    pub(crate) fn use_tiny_tables(&self) {
+        let options = [
+            ("target_file_size_base", "1"),
+            ("max_bytes_for_level_base", "2000"),
+        ];
+        for family in Family::ALL {
+            self.set_options(family, &options).unwrap();
+        }
+    }
+
     /// Estimates the number of rows in a family.
     pub fn estimated_rows(&self, family: Family) -> Result<u64, Error> {
         self.property(family, properties::ESTIMATE_NUM_KEYS)

@@ -1,8 +1,8 @@
 //! The kinds of storage failure. Each is classified once, where the disk, the log or RocksDB reports it.
 
 use super::Error;
+use quorate_base::env::disk::{is_full, names_damage, names_full};
 use rocksdb::ErrorKind;
-use rustix::io::Errno;
 use std::io;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,6 +11,7 @@ pub enum Failure {
     Unreadable,
     /// Rows contradict each other, so any response could be wrong.
     Inconsistent,
+    /// The file system has no room, or a quota in it has none.
     FullDisk,
     /// Only a check of the files can show whether they are damaged.
     Unexplained,
@@ -23,9 +24,9 @@ impl Failure {
 
     /// For an error that isn't known to come from a read.
     pub fn of_io(error: &io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::StorageFull => Self::FullDisk,
-            _ => Self::Unexplained,
+        match is_full(error) {
+            true => Self::FullDisk,
+            false => Self::Unexplained,
         }
     }
 
@@ -34,17 +35,9 @@ impl Failure {
         let is_read = ["While pread", "While reading"]
             .iter()
             .any(|it| text.contains(it));
-        let names = |errno: Errno| {
-            let described = io::Error::from(errno).to_string();
-            text.contains(described.split(" (os error").next().unwrap_or(&described))
-        };
-        if names(Errno::NOSPC) {
+        if names_full(text) {
             Self::FullDisk
-        } else if is_read
-            && [Errno::IO, Errno::BADMSG, Errno::UCLEAN]
-                .into_iter()
-                .any(names)
-        {
+        } else if is_read && names_damage(text) {
             Self::Unreadable
         } else {
             Self::Unexplained
@@ -82,6 +75,7 @@ impl Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustix::io::Errno;
 
     #[test]
     fn only_a_failed_read_counts_as_a_bad_sector() {
@@ -92,6 +86,8 @@ mod tests {
         let (read, write) = ("While pread offset 8 len 4096", "While appending to file");
         assert_eq!(of(read, Errno::IO), Failure::Unreadable);
         assert_eq!(of(read, Errno::BADMSG), Failure::Unreadable);
+        assert_eq!(of(read, Errno::NODATA), Failure::Unreadable);
+        assert_eq!(of(write, Errno::DQUOT), Failure::FullDisk);
         assert_eq!(of(read, Errno::MFILE), Failure::Unexplained);
         assert_eq!(of(write, Errno::IO), Failure::Unexplained);
         assert_eq!(of(write, Errno::NOSPC), Failure::FullDisk);

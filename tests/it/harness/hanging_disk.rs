@@ -29,6 +29,8 @@ pub struct Gate {
     capacity: Arc<AtomicU64>,
     /// Replaces the reported size, but not the free space.
     stated_size: Arc<OnceLock<u64>>,
+    /// The room under a quota, which the free space doesn't show. Only 0 makes writes fail.
+    quota: Arc<Mutex<Option<u64>>>,
     /// Opening a file hangs while its path contains this text.
     held: Arc<(Mutex<Option<&'static str>>, Condvar)>,
     /// The files that were opened before this last rose can't be synced.
@@ -61,6 +63,10 @@ impl Gate {
     /// Simulates an empty disk with a size of `bytes`.
     pub fn shrink(&self, bytes: u64) {
         self.capacity.store(bytes, Ordering::SeqCst);
+    }
+
+    pub fn set_quota(&self, room: Option<u64>) {
+        *self.quota.lock().unwrap() = room;
     }
 
     /// Scales down the limits that depend on the disk's size, without making the disk full.
@@ -228,7 +234,18 @@ impl DiskFile for HangingFile {
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if *self.gate.quota.lock().unwrap() == Some(0) {
+            return Err(rustix::io::Errno::DQUOT.into());
+        }
         self.file.write_all_at(bytes, offset)
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        match *self.gate.quota.lock().unwrap() {
+            Some(room) if len > room => Err(rustix::io::Errno::DQUOT.into()),
+            Some(_) => Ok(()),
+            None => Err(io::ErrorKind::Unsupported.into()),
+        }
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -119,6 +119,13 @@ impl SimDisk {
         let (at, bit) = spot(&bytes, random);
         match damage {
             Damage::Flip => memory.flip(&path, at, 1 << bit)?,
+            // Both forms destroy the same bytes.
+            Damage::ZeroBlock if part == Part::Log && self.faults().takes_other_form() => {
+                memory.spoil_block(&path, at)?;
+                return Ok(Some(
+                    damage.describe(&name, at, bit) + ", and made it unreadable",
+                ));
+            }
             Damage::ZeroBlock => {
                 for at in block(at, bytes.len() as u64) {
                     memory.flip(

@@ -17,6 +17,21 @@ pub type Now = Arc<AtomicU64>;
 /// Linux error numbers.
 pub const EIO: i32 = 5;
 pub const ENOSPC: i32 = 28;
+const ENODATA: i32 = 61;
+pub const EDQUOT: i32 = 122;
+
+/// Separates the choices among a fault's forms from all others.
+const FORMS: u64 = 0x666f_726d;
+
+/// The first sector of a table is unreadable.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BadSector {
+    /// Tables keep their inode across boots.
+    pub(super) inode: u64,
+    /// Reads fail if they start below this offset, because the page cache reads whole folios.
+    pub(super) end: i64,
+    pub(super) errno: i32,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
@@ -55,18 +70,21 @@ pub struct DiskFaults {
 #[derive(Debug)]
 struct State {
     random: StdRng,
+    /// Chooses the form that a fault takes. It has its own stream, so that a new form changes no other choice of a seed.
+    forms: StdRng,
     failing: BTreeMap<(Caller, Operation), Failing>,
     /// RocksDB's call count for each file name. Counting per file keeps faults deterministic: calls on one file are
     /// sequential, but threads reach different files in any order.
     calls: BTreeMap<String, u64>,
     /// How many more bytes the engine can write. `None` means no limit.
     engine_space: Option<u64>,
+    /// Whether that limit is a quota.
+    is_quota: bool,
     base: Duration,
     jitter: Duration,
     hangs: bool,
     lacks_hard_links: bool,
-    /// The inode of a table whose first sector is unreadable. Tables keep theirs across boots.
-    bad_sector: Option<u64>,
+    bad_sector: Option<BadSector>,
 }
 
 impl DiskFaults {
@@ -76,9 +94,11 @@ impl DiskFaults {
             seed,
             state: Mutex::new(State {
                 random: StdRng::seed_from_u64(seed),
+                forms: StdRng::seed_from_u64(seed ^ FORMS),
                 failing: BTreeMap::new(),
                 calls: BTreeMap::new(),
                 engine_space: None,
+                is_quota: false,
                 base: Duration::ZERO,
                 jitter: Duration::ZERO,
                 hangs: false,
@@ -111,11 +131,17 @@ impl DiskFaults {
         failing.chance = chance.clamp(0.0, 1.0);
     }
 
-    /// Sets how many more bytes the engine can write before it gets `ENOSPC`. Removing files frees no space. Only
+    /// Sets how many more bytes the engine can write before it gets `ENOSPC` or `EDQUOT`. Removing files frees no space. Only
     /// another call to this method does.
-    pub(super) fn set_engine_space(&self, bytes: Option<u64>) {
+    pub(super) fn set_engine_space(&self, bytes: Option<u64>, is_quota: bool) {
         super::syncs::arm();
-        self.lock().engine_space = bytes;
+        let mut state = self.lock();
+        (state.engine_space, state.is_quota) = (bytes, is_quota);
+    }
+
+    /// Whether a fault takes the rarer of its two forms.
+    pub(super) fn takes_other_form(&self) -> bool {
+        self.lock().forms.random_ratio(1, 3)
     }
 
     /// Uses up `bytes` of the free space for real files.
@@ -124,8 +150,10 @@ impl DiskFaults {
         spent.map_err(io::Error::from_raw_os_error)
     }
 
+    /// The engine's space as the file system reports it, which leaves out a quota.
     pub(super) fn engine_space(&self) -> Option<u64> {
-        self.lock().engine_space
+        let state = self.lock();
+        state.engine_space.filter(|_| !state.is_quota)
     }
 
     /// From now on every job takes `base` and up to `jitter` more.
@@ -145,10 +173,20 @@ impl DiskFaults {
     /// It stays unreadable for as long as the file exists.
     pub(super) fn set_bad_sector(&self, inode: u64) {
         super::syncs::arm();
-        self.lock().bad_sector = Some(inode);
+        let end = if self.takes_other_form() {
+            16 << 10
+        } else {
+            512
+        };
+        let errno = if self.takes_other_form() {
+            ENODATA
+        } else {
+            EIO
+        };
+        self.lock().bad_sector = Some(BadSector { inode, end, errno });
     }
 
-    pub(super) fn bad_sector(&self) -> Option<u64> {
+    pub(super) fn bad_sector(&self) -> Option<BadSector> {
         self.lock().bad_sector
     }
 
@@ -223,7 +261,8 @@ impl DiskFaults {
 impl State {
     fn spend(&mut self, bytes: u64) -> Result<(), i32> {
         if let Some(space) = &mut self.engine_space {
-            *space = space.checked_sub(bytes).ok_or(ENOSPC)?;
+            let errno = if self.is_quota { EDQUOT } else { ENOSPC };
+            *space = space.checked_sub(bytes).ok_or(errno)?;
         }
         Ok(())
     }

@@ -66,6 +66,14 @@ impl DiskFile for SimFile {
         }
     }
 
+    fn read_uncached_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let Side::Memory(file) = &self.side else {
+            return self.read_vec_at(bytes, offset);
+        };
+        self.disk.admit(Operation::Read)?;
+        file.read_uncached_at(bytes, offset)
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.admit(Operation::Write)?;
         match &self.side {
@@ -105,7 +113,14 @@ impl DiskFile for SimFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.set_len(len.max(self.len()?))
+        let len = len.max(self.len()?);
+        let Side::Memory(file) = &self.side else {
+            return self.set_len(len);
+        };
+        self.disk.admit(Operation::Write)?;
+        file.allocate(len)?;
+        self.disk.trace(SET_LEN ^ len, &[]);
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

@@ -54,7 +54,7 @@ pub mod syncs;
 mod tests;
 
 pub use damage::{Damage, Part};
-pub use faults::{Caller, DiskFaults, EIO, ENOSPC, Now, Operation};
+pub use faults::{Caller, DiskFaults, EDQUOT, EIO, ENOSPC, Now, Operation};
 pub use image::DiskImage;
 
 use super::trace::Trace;
@@ -159,13 +159,27 @@ impl SimDisk {
     pub fn set_free_space(&self, bytes: Option<u64>) {
         let memory = &self.inner.memory;
         memory.set_capacity(bytes.map(|bytes| memory.used().saturating_add(bytes)));
-        self.inner.faults.set_engine_space(bytes);
+        self.inner.faults.set_engine_space(bytes, false);
+    }
+
+    /// Leaves no room. Sometimes a quota is the cause, and the disk still reports ample space.
+    pub fn fill(&self) {
+        match self.faults().takes_other_form() {
+            true => self.use_up_quota(),
+            false => self.set_free_space(Some(0)),
+        }
+    }
+
+    fn use_up_quota(&self) {
+        self.inner.memory.set_quota(Some(self.inner.memory.used()));
+        self.inner.faults.set_engine_space(Some(0), true);
     }
 
     /// Clears errors, space limits and hangs. The latency is unchanged.
     pub fn heal(&self) {
         self.inner.faults.end();
         self.inner.memory.set_capacity(None);
+        self.inner.memory.set_quota(None);
     }
 
     /// Simulates the end of the process by a kill, a panic or a clean exit. Returns the next boot's disk, whose data

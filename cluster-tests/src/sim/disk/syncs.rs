@@ -4,7 +4,7 @@
 //! They run on any thread, including RocksDB's, so they never panic and use no randomness, not even a hash map's. While
 //! no disk is watched, they cost one atomic load.
 
-use super::faults::{DiskFaults, EIO, Operation};
+use super::faults::{DiskFaults, Operation};
 use super::shadow::Shadow;
 use parking_lot::{Mutex, RwLock};
 use std::cell::Cell;
@@ -13,8 +13,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-
-const SECTOR_BYTES: i64 = 512;
 
 /// The number of watched disks.
 static WATCHED: AtomicUsize = AtomicUsize::new(0);
@@ -110,12 +108,12 @@ pub fn sync(fd: i32) -> Result<(), i32> {
 
 /// Handles a read of `fd`. The result is as for [`sync`].
 pub fn read(fd: i32, offset: i64) -> Result<(), i32> {
-    if offset < SECTOR_BYTES
-        && ARMED.load(Ordering::Acquire)
-        && let Some(inode) = watched(fd).and_then(|(disk, _)| disk.faults.bad_sector())
-        && fs::metadata(proc_path(fd)).is_ok_and(|it| it.ino() == inode)
+    if ARMED.load(Ordering::Acquire)
+        && let Some(bad) = watched(fd).and_then(|(disk, _)| disk.faults.bad_sector())
+        && offset < bad.end
+        && fs::metadata(proc_path(fd)).is_ok_and(|it| it.ino() == bad.inode)
     {
-        return Err(EIO);
+        return Err(bad.errno);
     }
     access(Operation::Read, fd, 0)
 }

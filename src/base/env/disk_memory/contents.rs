@@ -10,6 +10,10 @@ const SECTOR: u64 = 512;
 /// A page of zeros. Its length is the unit of allocation.
 static ZEROS: [u8; 4096] = [0; 4096];
 const PAGE: u64 = ZEROS.len() as u64;
+/// The unit in which a disk goes bad.
+pub(super) const BLOCK_BYTES: u64 = PAGE;
+/// The unit in which the page cache reads.
+pub(super) const FOLIO_BYTES: u64 = 4 * PAGE;
 
 /// Sparse file contents. Pages that have only held zeros aren't stored, because the Raft log prefills megabytes of
 /// them.
@@ -104,6 +108,11 @@ fn pieces(offset: u64, length: usize, unit: u64) -> impl Iterator<Item = (u64, R
     })
 }
 
+/// Whether the `length` bytes at `offset` share a `unit` with the byte `at`.
+fn touches(offset: u64, length: usize, unit: u64, at: u64) -> bool {
+    pieces(offset, length, unit).any(|it| it.0 / unit == at / unit)
+}
+
 /// The range within a page for `length` bytes at the file offset `at`.
 fn within(at: u64, length: usize) -> Range<usize> {
     let from = usize::try_from(at % PAGE).unwrap_or(0);
@@ -124,12 +133,31 @@ pub(super) struct File {
     pending: Vec<Change>,
     /// The number of open handles.
     pub(super) open: u64,
+    /// The offsets of the unreadable blocks.
+    bad: Vec<u64>,
 }
 
 impl File {
     pub(super) fn change(&mut self, change: Change) {
+        // A disk replaces a bad block when it is written.
+        self.bad.retain(|at| match &change {
+            Change::Write(offset, bytes) => !touches(*offset, bytes.len(), BLOCK_BYTES, *at),
+            Change::SetLen(length) => at < length,
+        });
         self.now.apply(&change);
         self.pending.push(change);
+    }
+
+    pub(super) fn spoil(&mut self, at: u64) {
+        let start = at - at % BLOCK_BYTES;
+        self.now.pages.remove(&(start / PAGE));
+        self.durable.pages.remove(&(start / PAGE));
+        self.bad.push(start);
+    }
+
+    /// Whether a read of these bytes, extended to whole `unit`s, meets a bad block.
+    pub(super) fn is_bad(&self, offset: u64, length: usize, unit: u64) -> bool {
+        self.bad.iter().any(|at| touches(offset, length, unit, *at))
     }
 
     /// Makes all pending changes durable.
@@ -166,6 +194,7 @@ impl File {
         Self {
             now: bytes.clone(),
             durable: bytes,
+            bad: self.bad.clone(),
             ..Self::default()
         }
     }

@@ -8,6 +8,8 @@
 //! A failed sync behaves as on Linux: the dirty data stays readable but never reaches the disk unless it is rewritten,
 //! and the next sync succeeds.
 //!
+//! So does a bad block: it fails a direct read with `ENODATA`, and a cached read of any block in its folio with `EIO`.
+//!
 //! * [`contents`]: a file's visible and durable data.
 //! * [`names`]: the directory tree and changes to it.
 //! * [`state`]: both together.
@@ -17,11 +19,12 @@ mod names;
 mod state;
 
 use super::{Disk, DiskFile};
-use contents::Change;
+use contents::{BLOCK_BYTES, Change, FOLIO_BYTES};
 use names::{NameChange, Node, drop_orphans, is_root};
 use parking_lot::{Mutex, MutexGuard};
 use rand::Rng;
 use rand::rngs::StdRng;
+use rustix::io::Errno;
 use state::{State, no_power};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -74,6 +77,17 @@ impl MemoryDisk {
         self.state().capacity = bytes;
     }
 
+    /// Like [`Self::set_capacity`], but the error is `EDQUOT`, and the reported free space doesn't show the limit.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.state().quota = bytes;
+    }
+
+    /// Makes the block that holds byte `at` unreadable until it is written again. The rest of it is then zeros.
+    pub fn spoil_block(&self, path: &Path, at: u64) -> io::Result<()> {
+        self.state().file_mut(path)?.spoil(at);
+        Ok(())
+    }
+
     /// The disk as it is found after a power cut.
     pub fn after_cut(&self, random: &mut StdRng) -> Self {
         let state = self.state();
@@ -101,6 +115,7 @@ impl MemoryDisk {
             names,
             created: state.created,
             capacity: state.capacity,
+            quota: state.quota,
             ..State::default()
         };
         after.forget_files();
@@ -120,6 +135,7 @@ impl MemoryDisk {
             pending_names: old.pending_names,
             created: old.created,
             capacity: old.capacity,
+            quota: old.quota,
             ..State::default()
         };
         after.files.values_mut().for_each(|file| file.open = 0);
@@ -351,17 +367,41 @@ impl Handle {
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
+        if let Change::Write(..) = change {
+            state.check_quota(grown)?;
+        }
         let is_cut = state.change()?;
         state.opened(self.number)?.change(change);
         if is_cut { Err(no_power()) } else { Ok(()) }
+    }
+
+    /// The kernel reads whole `unit`s, and fails with `error` if one of them has a bad block.
+    fn read(&self, buffer: &mut [u8], offset: u64, unit: u64, error: Errno) -> io::Result<()> {
+        let mut state = self.disk.state();
+        let file = state.opened(self.number)?;
+        if file.is_bad(offset, buffer.len(), unit) {
+            return Err(error.into());
+        }
+        let read = file.now.read(buffer, offset);
+        read.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 }
 
 impl DiskFile for Handle {
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let mut state = self.disk.state();
-        let read = state.opened(self.number)?.now.read(buffer, offset);
-        read.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+        self.read(buffer, offset, FOLIO_BYTES, Errno::IO)
+    }
+
+    fn read_uncached_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let mut buffer = vec![0; bytes];
+        self.read(&mut buffer, offset, BLOCK_BYTES, Errno::NODATA)?;
+        Ok(buffer)
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let before = self.len()?;
+        self.disk.state().check_quota(len.saturating_sub(before))?;
+        self.set_len(len.max(before))
     }
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

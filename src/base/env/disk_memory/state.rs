@@ -25,6 +25,8 @@ pub(super) struct State {
     pub(super) syncs: u64,
     /// The limit for the total size of all files. `None` means unlimited.
     pub(super) capacity: Option<u64>,
+    /// Like `capacity`, but it gives `EDQUOT`, and the reported free space ignores it.
+    pub(super) quota: Option<u64>,
     /// `take_over` has moved the contents to another disk.
     pub(super) is_gone: bool,
 }
@@ -73,6 +75,16 @@ impl State {
             Node::Dir => None,
         });
         files.map(|file| file.now.len()).sum()
+    }
+
+    /// Fails if the files can't grow by `bytes` under the quota.
+    pub(super) fn check_quota(&self, bytes: u64) -> io::Result<()> {
+        match self.quota {
+            Some(quota) if bytes > 0 && self.used().saturating_add(bytes) > quota => {
+                Err(rustix::io::Errno::DQUOT.into())
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn node(&self, path: &Path) -> io::Result<Node> {

@@ -39,6 +39,31 @@ fn salvage(disk: &MemoryDisk) -> SalvagedLog {
 }
 
 #[test]
+fn bad_sector_costs_only_the_entries_in_its_own_block() {
+    let salvaged = |damage: &dyn Fn(&MemoryDisk, &Path)| {
+        let (disk, _log) = written();
+        damage(&disk, &segment(&disk, 0));
+        let left = salvage(&disk);
+        assert!(left.damage.is_some());
+        let spans = left
+            .fragments()
+            .concat()
+            .into_iter()
+            .filter(|it| it.is_intact);
+        Vec::from_iter(spans.flat_map(|it| left.entries(it.start(), it.last).unwrap()))
+    };
+    let zeroed = salvaged(&|disk, path| {
+        let file = disk.open(path).unwrap();
+        file.write_all_at(&[0; 4096], 8192).unwrap();
+    });
+    assert_eq!(zeroed[0], entry(1, 0, 300));
+    assert_eq!(
+        salvaged(&|disk, path| disk.spoil_block(path, 8192).unwrap()),
+        zeroed
+    );
+}
+
+#[test]
 fn random_damage_never_gives_a_wrong_vote_end_or_entry() {
     for seed in 0..600 {
         let ((disk, log), mut random) = (written(), StdRng::seed_from_u64(seed));

@@ -17,6 +17,7 @@ use crate::peer::survey::{Rejection, Seen};
 use crate::type_config::Membership;
 use crate::wire::{decode_membership, position_from_proto};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::env::disk::is_full;
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_store::storage::StateFile;
@@ -95,10 +96,7 @@ impl Mender {
                     ));
                 }
                 Step::TakeState(node) => match self.take_state(node).await {
-                    Err(error)
-                        if error.kind() == io::ErrorKind::StorageFull
-                            && self.can_carry_on().await? =>
-                    {
+                    Err(error) if is_full(&error) && self.can_carry_on().await? => {
                         return Ok(RepairOutcome::NoBetterState);
                     }
                     taken => taken?,

@@ -13,7 +13,7 @@ const BUSY_CODES: [&str; 5] = [
     "XAmzContentSHA256Mismatch",
 ];
 /// Parts of error messages that point to a wrong setting or a wrong permission.
-const LASTING_PHRASES: [&str; 15] = [
+const LASTING_PHRASES: [&str; 16] = [
     "failed to verify certificate",
     "valid TLS server name",
     "the endpoint is not encrypted",
@@ -29,6 +29,7 @@ const LASTING_PHRASES: [&str; 15] = [
     "Read-only file system",
     "Not a directory",
     "No space left on device",
+    "Disk quota exceeded",
 ];
 
 pub(super) type Result<T> = std::result::Result<T, BucketError>;

@@ -32,6 +32,11 @@ impl Store {
         Ok(self.engine.pause_compactions(pause)?)
     }
 
+    #[cfg(test)]
+    pub(crate) fn use_tiny_tables(&self) {
+        self.engine.use_tiny_tables();
+    }
+
     /// Rewrites the files that are worth it, and returns whether there were any. A rewrite whose output might exceed
     /// `room` bytes is left for a later call. Blocks, so never call it on the apply thread.
     pub fn reclaim(&self, mut room: u64) -> Result<bool, Error> {

@@ -8,10 +8,11 @@ use crate::state_machine::command::{
     Command, Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn,
 };
 use crate::state_machine::{BatchBuilder, Entry, EntryBody, StateMachine, StateOptions};
-use crate::storage::StateFile;
+use crate::storage::{BackgroundWork, StateFile};
 use bytes::Bytes;
 use quorate_base::env::Disk;
 use quorate_base::env::disk::read_file;
+use quorate_base::env::disk_memory::MemoryDisk;
 use quorate_base::env::disk_real::RealDisk;
 use quorate_base::types::{KeyRange, KeyValue, Position, RangeQuery};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,7 @@ impl World {
             ..StateOptions::default()
         };
         options.engine.starts_paused = true;
+        options.engine.background = BackgroundWork::Awaited;
         let truth = StateMachine::open(&dir.path().join("truth"), &options).unwrap();
         let mut world = Self {
             truth,
@@ -370,6 +372,90 @@ fn every_key_is_current_or_listed_as_lost() {
 fn every_key_is_current_or_listed_as_lost_in_many_states() {
     let results = Vec::from_iter((0..48).flat_map(damage_each_table));
     assert_eq!(BTreeSet::from_iter(&results).len(), 5);
+}
+
+/// Mixes writes with views that stay open and with both kinds of compaction, so that the versions of a key end up in
+/// neighboring tables and in several levels. Then damages a few tables.
+fn rescue_random_history(seed: u64) -> Vec<&'static str> {
+    let mut world = World::new(seed);
+    let (store, mut views) = (world.truth.store(), Vec::new());
+    store.use_tiny_tables();
+    for _ in 0..6 {
+        match world.below(4) {
+            0 => drop(views.pop()),
+            _ => views.push(store.view().unwrap()),
+        }
+        let first = world.below(KEYS - 40);
+        for number in first..first + 40 {
+            let put = world.put(key(number));
+            world.run(&Command::Put(put));
+        }
+        world.work(20);
+        if world.below(3) == 0 {
+            world.compact();
+        }
+        store.flush().unwrap();
+        match world.below(3) {
+            0 => store.merge().unwrap(),
+            1 => [false, true]
+                .iter()
+                .for_each(|it| assert!(store.pause_compactions(*it).unwrap())),
+            _ => {}
+        }
+    }
+    let tables = world.checkpoint(false);
+    world.work(10);
+    let results = (0..3).map(|count| {
+        let damaged = BTreeMap::from_iter((0..2 * count).map(|_| {
+            let table = &tables[world.below(tables.len())];
+            world.damage(table)
+        }));
+        eprintln!("seed {seed}: {:?}", damaged.keys());
+        let salvaged = world.salvage(&damaged);
+        world.check(&salvaged)
+    });
+    results.collect()
+}
+
+#[test]
+fn keys_outside_the_holes_equal_the_model_after_open_views_and_compactions() {
+    let results = Vec::from_iter((0..4).flat_map(rescue_random_history));
+    assert!(results.contains(&"lost keys"), "{results:?}");
+}
+
+#[test]
+#[ignore = "takes a minute"]
+fn keys_outside_the_holes_equal_the_model_in_many_histories() {
+    (4..64).for_each(|seed| drop(rescue_random_history(seed)));
+}
+
+#[test]
+fn bad_sector_costs_no_more_keys_than_a_zeroed_one() {
+    let mut world = World::new(0);
+    world.compact();
+    let tables = world.checkpoint(false);
+    let (path, mut bytes) = tables.iter().max_by_key(|it| it.1.len()).unwrap().clone();
+    let (disk, dir) = (MemoryDisk::default(), path.parent().unwrap());
+    disk.create_dir_all(dir).unwrap();
+    for file in StateFile::list(dir).unwrap() {
+        let bytes = read_file(&RealDisk, &file.path).unwrap().unwrap();
+        disk.create(&file.path)
+            .unwrap()
+            .write_all_at(&bytes, 0)
+            .unwrap();
+    }
+    disk.spoil_block(&path, 0).unwrap();
+    let work = world.dir.path().join("work");
+    let unreadable = Salvaged::read(&disk, dir, world.label, &work)
+        .unwrap()
+        .unwrap();
+    bytes[..4096].fill(0);
+    let zeroed = world.salvage(&[(path, bytes)].into());
+    assert_eq!(world.check(&unreadable), "lost keys");
+    assert_eq!(
+        pairs(&unreadable.machine).len(),
+        pairs(&zeroed.machine).len()
+    );
 }
 
 /// Flips one bit in the largest table, which belongs to the `current` family. `percent` says how far into the file.

@@ -51,7 +51,7 @@ impl Engine {
             return Ok(None);
         };
         let mut live = Vec::from_iter(&listed.live);
-        live.sort_by_key(|(_, it)| (Reverse(it.level), *it.sequences.end()));
+        live.sort_by_key(|(_, it)| age(it));
         let mut holes = <[Holes; 5]>::default();
         for (name, table) in live {
             let named = listed.families.get(&table.family).map(Vec::as_slice);
@@ -127,6 +127,13 @@ impl Engine {
     }
 }
 
+/// Sorts tables so that a key's newer version comes later. Sequence numbers do that only in level 0. In the other
+/// levels, RocksDB can end a table between two versions of a key, and the table with the lower keys has the newer one.
+fn age(table: &Table) -> impl Ord + use<'_> {
+    let keys = (table.level > 0).then(|| (table.keys.start(), table.keys.end()));
+    (Reverse((table.level, keys)), *table.sequences.end())
+}
+
 fn unless_lost<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if is_damage(&error) || error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -142,7 +149,12 @@ fn read_around_bad_sectors(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> 
         .chunks_mut(SECTOR_BYTES)
         .zip((0..).step_by(SECTOR_BYTES))
     {
-        unless_lost(file.read_exact_at(sector, at))?;
+        // The page cache may still have a sector that has gone bad. If it doesn't, it fails the neighbors too.
+        if unless_lost(file.read_exact_at(sector, at))?.is_none()
+            && let Some(read) = unless_lost(file.read_uncached_at(sector.len(), at))?
+        {
+            sector.copy_from_slice(&read);
+        }
     }
     Ok(bytes)
 }

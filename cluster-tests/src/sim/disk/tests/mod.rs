@@ -347,6 +347,22 @@ fn disk_simulates_latency_and_hangs() {
 }
 
 #[test]
+fn quota_fails_writes_while_the_disk_reports_ample_space() {
+    let lab = Lab::new();
+    lab.state();
+    let log = lab.disk.create(&lab.at("member/log/1.log")).unwrap();
+    let table = lab.engine_append("member/state-000001/MANIFEST-1", b"");
+    lab.disk.use_up_quota();
+    assert_eq!(lab.disk.free_bytes(&lab.at("")).unwrap(), AMPLE);
+    for refused in [log.write_all_at(b"1", 0), log.allocate(1)] {
+        assert_eq!(refused.unwrap_err().raw_os_error(), Some(EDQUOT));
+    }
+    assert_eq!(syncs::write(table.as_raw_fd(), 8), Err(EDQUOT));
+    lab.disk.heal();
+    log.write_all_at(b"1", 0).unwrap();
+}
+
+#[test]
 fn damage_report_names_the_file_that_was_corrupted() {
     let lab = Lab::new();
     let mut random = StdRng::seed_from_u64(1);
