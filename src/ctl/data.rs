@@ -125,6 +125,9 @@ struct RestoreOptions {
     /// Continue even if etcd's data directory has v2 API keys. They are not restored.
     #[arg(long)]
     leave_v2_keys: bool,
+    /// Confirm that the cluster had no authentication, if the backup comes from a rescue that couldn't tell.
+    #[arg(long)]
+    without_auth: bool,
     #[command(flatten)]
     archive: RestoreFlags,
 }
@@ -356,6 +359,7 @@ fn restore_file(
         backup: options.file,
         skip_hash_check: options.skip_hash_check,
         bump_revision: asked.bump,
+        is_without_auth: options.without_auth,
     };
     let (archive, mut chosen) = (&options.archive, Chosen::default());
     let made = if let Some(url) = &options.archive_url {

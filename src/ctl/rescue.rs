@@ -5,7 +5,7 @@ use super::outcome::{Done, Failure};
 use clap::Args;
 use quorate_base::env::Env;
 use quorate_base::types::{KeyRange, RangeEnd};
-use quorate_server::start::rescue::rescue;
+use quorate_server::start::rescue::{Choices, rescue};
 use std::path::PathBuf;
 
 const PARTIAL: u8 = 6;
@@ -25,11 +25,21 @@ pub(super) struct RescueOptions {
     /// Write the backup even if damage has destroyed some keys, users, leases or history.
     #[arg(long)]
     allow_holes: bool,
+    /// Turn authentication on in the backup. If the user root is missing, its new password is written next to the backup.
+    #[arg(long)]
+    enable_auth: bool,
+    /// Confirm that the cluster had no authentication, so that a restore of a partial backup doesn't ask.
+    #[arg(long, conflicts_with = "enable_auth")]
+    without_auth: bool,
 }
 
 impl RescueOptions {
     pub(super) fn run(&self, env: &Env) -> Result<Done, Failure> {
-        let rescued = rescue(&self.data_dirs, &self.file, self.allow_holes, env);
+        let choices = Choices {
+            allows_holes: self.allow_holes,
+            had_auth: (self.enable_auth || self.without_auth).then_some(self.enable_auth),
+        };
+        let rescued = rescue(&self.data_dirs, &self.file, choices, env);
         let rescued = rescued.map_err(|error| Failure::error(format!("{error:#}")))?;
         let mut lines = rescued.damage;
         if let Some(lost) = &rescued.lost {

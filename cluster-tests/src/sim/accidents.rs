@@ -308,6 +308,7 @@ impl Story {
                     backup: backup.to_owned(),
                     config: config.clone(),
                     skip_hash_check: false,
+                    is_without_auth: false,
                     bump_revision: 0,
                 };
                 restore(&plan, &env, &mut |_| Ok(())).map(drop)

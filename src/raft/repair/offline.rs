@@ -20,6 +20,8 @@ pub struct Rescued {
     /// The newest entry that any directory mentions.
     pub newest: Option<Position>,
     pub voters: usize,
+    /// The voters and learners that the rescued state knows.
+    pub members: Vec<NodeId>,
     /// How many voters' logs are known to end within the rescued state.
     pub covered: usize,
     /// Whether a CORRUPT alarm names the member whose state was used.
@@ -27,9 +29,10 @@ pub struct Rescued {
 }
 
 impl Rescued {
-    /// Every acknowledged write is in the logs of a majority, so half of the voters are enough to have seen them all.
+    /// Every acknowledged write is in the logs of a majority, and so in at least one log of any other majority. Half of
+    /// the voters are not enough, because the other half can remove one of them, and then go on alone.
     pub fn is_complete(&self) -> bool {
-        2 * self.covered >= self.voters.max(1) && !self.is_suspect
+        2 * self.covered > self.voters && !self.is_suspect
     }
 
     fn is_better_than(&self, other: &Self) -> bool {
@@ -167,13 +170,11 @@ fn catch_up(
         .max_by_key(|it| it.0);
     // Prefer the state's own membership row. If it is lost, use the newest membership found in any member's files.
     let surveyed = surveyed.filter(|_| machine.membership().is_none());
-    let halves = surveyed
-        .map_or(stored.membership(), |it| &it.1)
-        .get_joint_config()
-        .iter();
+    let membership = surveyed.map_or(stored.membership(), |it| &it.1);
+    let halves = membership.get_joint_config().iter();
     let counts = halves.map(|voters| (voters.iter().filter(is_covered).count(), voters.len()));
     let (covered, voters) = counts
-        .min_by_key(|(covered, voters)| 2 * covered >= *voters)
+        .min_by_key(|(covered, voters)| 2 * covered > *voters)
         .unwrap_or_default();
     Ok(Rescued {
         newest: copies
@@ -183,6 +184,7 @@ fn catch_up(
             .max(),
         covered,
         voters,
+        members: membership.nodes().map(|it| *it.0).collect(),
         is_suspect,
         state,
     })

@@ -19,8 +19,17 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const NO_USERS: &str = "authentication is off; if a missing write turned it on, turn it on again before clients connect";
+const NO_USERS: &str = "authentication is off, but a missing write may have turned it on; if the cluster had no users, restore \
+    with --without-auth, and otherwise repeat the rescue with --enable-auth";
 const CHECK_USERS: &str = "authentication is on; check the users and roles, because a missing write may have taken rights away";
+
+/// What the operator has decided.
+#[derive(Clone, Copy, Default)]
+pub struct Choices {
+    pub allows_holes: bool,
+    /// Whether the cluster had authentication on. It never turns authentication off in a state that has it.
+    pub had_auth: Option<bool>,
+}
 
 pub struct Rescue {
     /// The backup's revision. `None` if no backup was written, because data was destroyed and `allows_holes` is false.
@@ -39,14 +48,11 @@ pub struct Rescue {
 pub fn rescue(
     data_dirs: &[PathBuf],
     backup: &Path,
-    allows_holes: bool,
+    choices: Choices,
     env: &Env,
 ) -> anyhow::Result<Rescue> {
-    let (disk, shown) = (&env.disk, backup.display());
-    ensure!(
-        !disk.exists(backup)?,
-        "{shown} already exists; name the new backup first, and then the data directories"
-    );
+    let (disk, shown, allows_holes) = (&env.disk, backup.display(), choices.allows_holes);
+    ensure_new(&**disk, backup)?;
     let (members, accounts) = survey(data_dirs, disk)?;
     let doubt = check_histories(data_dirs, &accounts)?;
     let mixed = data_dirs.iter().find_map(|it| mixed(&**disk, it));
@@ -57,47 +63,41 @@ pub fn rescue(
     ));
     let build = || {
         let failed = || format!("cannot build the state next to {shown}");
-        let intact =
-            quorate_raft::rescue(&members, &**disk, &work.join("state")).with_context(failed)?;
-        let salvaged = quorate_raft::salvage(&members, intact.as_ref(), &**disk, &work);
-        let (mut rescued, hint) = match (salvaged, intact) {
-            (Err(error), Some(intact)) if !allows_holes => (
-                intact,
-                format!("; a damaged state may have more, but reading it failed: {error}"),
-            ),
-            (Err(error), _) => return Err(error).with_context(failed),
-            (Ok(Some(it)), Some(mut intact)) if it.state.losses.is_some() && !allows_holes => {
-                intact.state.has_later_auth |= it.state.has_auth();
-                let hint = "; --allow-holes saves a newer state that has lost some rows";
-                (intact, hint.to_owned())
-            }
-            (Ok(Some(it)), _) | (Ok(None), Some(it)) => (it, String::new()),
-            (Ok(None), None) => bail!(
+        let best = best_state(&members, &**disk, &work, allows_holes).with_context(failed)?;
+        let Some((mut rescued, hint)) = best else {
+            bail!(
                 "no directory has a readable state, or a log that reaches back to the cluster's start ({}); add another \
                  member's directory, or restore a backup or the archive",
                 damage.join("; ")
-            ),
+            );
         };
+        let removed = data_dirs
+            .iter()
+            .find_map(|it| removed(&**disk, it, &rescued));
+        let lacking = mixed.or(removed).or(missing(&rescued));
         let mut result = Rescue {
             revision: None,
             about_users: Vec::new(),
             damage,
-            missing: mixed.or(missing(&rescued)).or(doubt).map(|it| it + &hint),
+            missing: lacking.or(doubt).map(|it| it + &hint),
             lost: rescued.state.losses.as_ref().map(Lost::of),
         };
         if result.lost.is_some() && !allows_holes {
             return Ok(result);
         }
+        rescued.state.has_later_auth |= choices.had_auth == Some(true);
+        let mut is_auth_unknown = false;
         if result.missing.is_some() {
             rescued.state.note_missing_writes();
-            result.about_users.push(
-                if rescued.state.has_auth() {
-                    CHECK_USERS
-                } else {
-                    NO_USERS
-                }
-                .to_owned(),
-            );
+            let has_auth = rescued.state.has_auth();
+            is_auth_unknown = !has_auth && choices.had_auth.is_none();
+            let notes = [
+                has_auth.then_some(CHECK_USERS),
+                is_auth_unknown.then_some(NO_USERS),
+            ];
+            result
+                .about_users
+                .extend(notes.into_iter().flatten().map(str::to_owned));
         }
         let mut root = None;
         if rescued.state.needs_root() {
@@ -108,7 +108,8 @@ pub fn rescue(
             result.about_users.push(note);
         }
         rescued.state.finish(root).with_context(failed)?;
-        export(&rescued, disk, &work, backup).with_context(|| format!("cannot write {shown}"))?;
+        export(&rescued, is_auth_unknown, disk, &work, backup)
+            .with_context(|| format!("cannot write {shown}"))?;
         result.revision = Some(rescued.state.machine.store().revision());
         Ok(result)
     };
@@ -116,6 +117,38 @@ pub fn rescue(
     // It may not have been created.
     disk.remove_dir_all(&work).ok();
     built
+}
+
+/// The newest state that the operator accepts, and a hint if there may be a newer one.
+fn best_state(
+    members: &[(NodeId, Survey)],
+    disk: &dyn Disk,
+    work: &Path,
+    allows_holes: bool,
+) -> std::io::Result<Option<(Rescued, String)>> {
+    let intact = quorate_raft::rescue(members, disk, &work.join("state"))?;
+    let salvaged = quorate_raft::salvage(members, intact.as_ref(), disk, work);
+    Ok(match (salvaged, intact) {
+        (Err(error), Some(intact)) if !allows_holes => {
+            let hint = format!("; a damaged state may have more, but reading it failed: {error}");
+            Some((intact, hint))
+        }
+        (Ok(Some(it)), Some(mut intact)) if it.state.losses.is_some() && !allows_holes => {
+            intact.state.has_later_auth |= it.state.has_auth();
+            let hint = "; --allow-holes saves a newer state that has lost some rows";
+            Some((intact, hint.to_owned()))
+        }
+        (salvaged, intact) => salvaged?.or(intact).map(|it| (it, String::new())),
+    })
+}
+
+fn ensure_new(disk: &dyn Disk, backup: &Path) -> anyhow::Result<()> {
+    ensure!(
+        !disk.exists(backup)?,
+        "{} already exists; name the new backup first, and then the data directories",
+        backup.display()
+    );
+    Ok(())
 }
 
 /// For each directory, its member and its files. Then for each its history, and whether a description of that is left.
@@ -178,6 +211,17 @@ fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
     ))
 }
 
+/// A member rarely receives its own removal. A state that still lists it is older than what the cluster has committed.
+fn removed(disk: &dyn Disk, data_dir: &Path, rescued: &Rescued) -> Option<String> {
+    let identity = read_identity(disk, &data_dir.join("member")).ok()??;
+    (identity.removed && rescued.members.contains(&identity.node)).then(|| {
+        format!(
+            "the member of {} was removed, and the cluster went on without it; add the directories of the members that stayed",
+            data_dir.display()
+        )
+    })
+}
+
 const DIFFERENT: &str = "these directories belong to different clusters";
 
 /// Fails if two directories have different histories. Returns a doubt if nothing proves that they have the same.
@@ -231,6 +275,7 @@ fn check_histories(
 
 fn export(
     rescued: &Rescued,
+    is_auth_unknown: bool,
     disk: &Arc<dyn Disk>,
     work: &Path,
     backup: &Path,
@@ -239,12 +284,13 @@ fn export(
         HeldView::of(rescued.state.machine.store())?,
         Waiting::default(),
     );
-    let export = Export::begin(
+    let export = Export::begin_marked(
         view,
         disk.clone(),
         &work.join("sorted"),
         Budget { limit: None },
         &waiting.abandoned(),
+        is_auth_unknown,
     )?;
     let mut export = export.context("the export was canceled")?;
     let (file, mut at) = (disk.create(&work.join("backup"))?, 0);
@@ -253,6 +299,8 @@ fn export(
         at += piece.bytes.len() as u64;
     }
     file.sync()?;
+    // A rescue can take long, and the name may have been taken meanwhile.
+    ensure_new(&**disk, backup)?;
     disk.rename(&work.join("backup"), backup)?;
     Ok(sync_parent(&**disk, backup)?)
 }
@@ -274,7 +322,7 @@ fn missing(rescued: &Rescued) -> Option<String> {
             "later writes may be missing: the end of the log is certain for {} of {} voting members, and only {} would rule that out",
             rescued.covered,
             rescued.voters,
-            rescued.voters.div_ceil(2)
+            rescued.voters / 2 + 1
         ),
     })
 }

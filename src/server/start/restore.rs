@@ -31,6 +31,30 @@ pub struct Restore {
     pub skip_hash_check: bool,
     /// The amount to add to the revision. If it is above 0, all older revisions count as compacted.
     pub bump_revision: Revision,
+    /// Accepts a rescued backup that may have missed `auth enable`.
+    pub is_without_auth: bool,
+}
+
+impl Restore {
+    fn check_auth(&self, disk: &dyn Disk) -> anyhow::Result<()> {
+        match self.is_without_auth {
+            true => Ok(()),
+            false => check_auth(disk, &self.backup, "restore it"),
+        }
+    }
+}
+
+/// Fails if the backup could expose data that needed a login. `repeat` is the step that takes `--without-auth`.
+fn check_auth(disk: &dyn Disk, backup: &Path, repeat: &str) -> anyhow::Result<()> {
+    // The restore itself reports a file that can't be read.
+    let file = disk.open_to_read(backup);
+    ensure!(
+        !file.is_ok_and(|it| etcd::contents::is_auth_unknown(&*it).unwrap_or(false)),
+        "{} has authentication off, but comes from a rescue that may have missed `auth enable`; if the cluster had no \
+         users, {repeat} with --without-auth, and otherwise repeat the rescue with --enable-auth",
+        backup.display()
+    );
+    Ok(())
 }
 
 /// The result of restoring a file. For a backup in etcd's format, it also describes the imported data.
@@ -38,6 +62,7 @@ pub type Restored = Made<Option<Imported>>;
 
 /// `quorate snapshot restore FILE`. Blocking. If the backup is unusable, the data directory is left as it was.
 pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<Restored> {
+    plan.check_auth(env.disk.as_ref())?;
     make(&plan.config, plan.bump_revision, env, |state| {
         fill(
             env.disk.as_ref(),
@@ -59,6 +84,7 @@ pub fn restore_with_bump(
     report: Report<'_>,
 ) -> anyhow::Result<Restored> {
     let (disk, members) = (env.disk.as_ref(), plan.config.initial_cluster.len());
+    plan.check_auth(disk)?;
     let revision: Cell<Revision> = Cell::new(0);
     let read = |state: &Path| {
         let filled = fill(
@@ -89,6 +115,7 @@ pub(super) async fn at_start(
         "cannot restore the snapshot: {} exists",
         member_dir.display()
     );
+    check_auth(disk.as_ref(), backup, "repeat the rescue")?;
     let staging = Staging::open(data_dir, start.env)?;
     let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
     let members = new_cluster.members.len();
@@ -149,8 +176,8 @@ pub fn make_with_bump<T>(
     let made = staging.build(&new_cluster, bump, None, fill);
     match made {
         Ok(_) => staging.install()?,
-        // Ignore errors, because a leftover empty directory is harmless.
-        Err(_) if is_new => disk.remove_dir_all(data_dir).unwrap_or_default(),
+        // The staging directory is gone. Anything else was put here by another program while the restore ran.
+        Err(_) if is_new => disk.remove_dir(data_dir).unwrap_or_default(),
         Err(_) => {}
     }
     made

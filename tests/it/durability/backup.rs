@@ -8,7 +8,7 @@ use quorate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest, PutRequest,
     RangeRequest, SnapshotRequest,
 };
-use quorate_server::start::restore::{Restore, Restored, inspect, restore};
+use quorate_server::start::restore::{Restore, Restored, inspect, make, restore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,6 +61,7 @@ fn plan(backup: &Path, config: Config) -> Restore {
         backup: backup.to_owned(),
         config,
         skip_hash_check: false,
+        is_without_auth: false,
         bump_revision: 0,
     }
 }
@@ -72,6 +73,29 @@ pub fn restored(cluster: &Cluster, number: usize, backup: &Path) -> Restored {
         &mut |_| Ok(()),
     )
     .unwrap()
+}
+
+#[test]
+fn failed_restore_removes_only_what_it_made() {
+    for is_shared in [false, true] {
+        let (cluster, dir) = (
+            Cluster::with_initial_members(1, 1),
+            tempfile::tempdir().unwrap(),
+        );
+        let config = Config {
+            data_dir: dir.path().join("new"),
+            ..cluster.config(0)
+        };
+        let other = config.data_dir.join("other");
+        let failed = make::<()>(&config, 0, &Env::real(), |_| {
+            if is_shared {
+                std::fs::write(&other, "kept")?;
+            }
+            anyhow::bail!("the backup is damaged")
+        });
+        assert_eq!(failed.unwrap_err().to_string(), "the backup is damaged");
+        assert_eq!([config.data_dir.exists(), other.exists()], [is_shared; 2]);
+    }
 }
 
 /// A history with overwritten, deleted and compacted versions.

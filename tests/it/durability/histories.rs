@@ -43,7 +43,7 @@ fn rescued(cluster: &Cluster, numbers: &[usize]) -> anyhow::Result<Rescue> {
     rescue(
         &Vec::from_iter(dirs),
         &dir.path().join("rescued"),
-        false,
+        Default::default(),
         &Env::real(),
     )
 }

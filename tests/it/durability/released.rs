@@ -371,6 +371,7 @@ fn restored(backup: &Path) -> Cluster {
         backup: backup.to_owned(),
         config: cluster.config(0),
         skip_hash_check: false,
+        is_without_auth: false,
         bump_revision: 0,
     };
     restore(&plan, &Env::real(), &mut |_| Ok(())).unwrap();

@@ -2,8 +2,10 @@
 
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, serve};
+use quorate_base::env::disk_real::RealDisk;
 use quorate_base::types::Position;
 use quorate_fault_injection::damage::{Damage, Part};
+use quorate_node::data_dir::{read_identity, write_identity};
 use quorate_raft::log::{LogEntry, LogOptions, SegmentedLog};
 use quorate_store::state_machine::BatchBuilder;
 use quorate_store::state_machine::command::{Command, Put};
@@ -125,7 +127,7 @@ fn rescue(members: &[Server]) -> (i32, String, usize) {
     // This abbreviation is older than `rescue`.
     let mut restore = client();
     restore
-        .args(["snapshot", "res"])
+        .args(["snapshot", "res", "--without-auth"])
         .arg(&file)
         .arg("--data-dir")
         .arg(&place.data_dir);
@@ -251,6 +253,49 @@ fn rescue_is_partial_if_the_seal_is_missing_or_behind() {
         let (code, text, rescued) = rescue(&members);
         assert_eq!((code, rescued), (6, KEYS), "{text}");
     }
+}
+
+#[tokio::test]
+async fn rescue_of_removed_members_is_partial_without_one_that_stayed() {
+    let (mut members, _) = Server::three(serve);
+    let remove = |members: &[Server], name: &str| {
+        let list = members[0].text(&["member", "list"]);
+        let line = list.lines().find(|it| it.contains(name)).unwrap();
+        // A member that was not heard from for a moment blocks the removal.
+        let id = line.split(',').next().unwrap();
+        members[0]
+            .client()
+            .args(["member", "remove", id])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    eventually("the first removal", async || {
+        remove(&members, ", n2,").then_some(())
+    })
+    .await;
+    members[2].child.wait().unwrap();
+    eventually("the second removal", async || {
+        remove(&members, ", n1,").then_some(())
+    })
+    .await;
+    members[1].child.wait().unwrap();
+    fill(&members[0]);
+    stop(&mut members[0]);
+    let (code, text, rescued) = rescue(&members[1..2]);
+    assert_eq!((code, rescued), (6, 0), "{text}");
+    assert!(text.contains("was removed"), "{text}");
+    let (code, text, rescued) = rescue(&members);
+    assert_eq!((code, rescued), (0, KEYS), "{text}");
+    // A member that is down never learns of its removal.
+    let mut identity = read_identity(&RealDisk, &dir(&members[1]))
+        .unwrap()
+        .unwrap();
+    identity.removed = false;
+    write_identity(&RealDisk, &dir(&members[1]), &identity).unwrap();
+    let (code, text, _) = rescue(&members[1..2]);
+    assert_eq!(code, 6, "{text}");
 }
 
 fn listing(dir: &Path) -> Vec<u8> {
@@ -610,7 +655,8 @@ fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged(
                 Damage::Flip.apply(&path, offset as u64, 1).unwrap();
                 let backup = out.path().join("backup");
                 let env = quorate::env::Env::real();
-                let rescued = quorate_server::start::rescue::rescue(&dirs, &backup, false, &env);
+                let rescued =
+                    quorate_server::start::rescue::rescue(&dirs, &backup, Default::default(), &env);
                 let kept = rescued.as_ref().map_or(0, |it| it.revision.unwrap() - 1);
                 let place = format!("kind {} at {offset}: {kept} puts", record[20]);
                 assert!(

@@ -5,6 +5,7 @@ use quorate_fault_injection::damage::{Damage, Part};
 use rustix::process::Signal;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Output;
 
 const FLAGS: [&str; 1] = ["--bcrypt-cost=4"];
 
@@ -78,14 +79,20 @@ fn rescue(member: &Server, flags: &[&str], code: i32) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn restored(member: &Server) -> Server {
-    let (place, mut command) = (Place::new(), member.client());
+fn restore(member: &Server, place: &Place, flags: &[&str]) -> Output {
+    let mut command = member.client();
     command
         .args(["snapshot", "restore"])
+        .args(flags)
         .arg(backup(member))
         .arg("--data-dir")
         .arg(&place.data_dir);
-    let output = command.output().unwrap();
+    command.output().unwrap()
+}
+
+fn restored(member: &Server) -> Server {
+    let place = Place::new();
+    let output = restore(member, &place, &[]);
     assert!(output.status.success(), "{output:?}");
     let restored = Server::spawn(serve(), place, &[]);
     restored.becomes_ready();
@@ -197,4 +204,41 @@ fn missing_write_may_have_turned_authentication_on_once_root_exists() {
         restored.text(&["get", "secret", "--user=root:old"]),
         "secret\nx\n"
     );
+}
+
+#[test]
+fn backup_that_may_have_missed_auth_enable_is_restored_only_after_a_choice() {
+    let mut member = Server::started(&FLAGS);
+    member.gets_all_features();
+    member.text(&["put", "secret", "x"]);
+    member.kill();
+    // Without the seal, nothing shows where the log ended.
+    fs::write(member.place.data_dir.join("member/seal"), "").unwrap();
+    rescue(&member, &[], 6);
+    let place = Place::new();
+    let refusal = restore(&member, &place, &[]);
+    let text = String::from_utf8(refusal.stderr).unwrap();
+    assert!(
+        !refusal.status.success() && text.contains("--without-auth"),
+        "{text}"
+    );
+    assert!(!place.data_dir.join("member").exists());
+    assert!(
+        restore(&member, &place, &["--without-auth"])
+            .status
+            .success()
+    );
+
+    rescue(&member, &["--without-auth"], 6);
+    assert_eq!(restored(&member).text(&["get", "secret"]), "secret\nx\n");
+
+    rescue(&member, &["--enable-auth"], 6);
+    let password =
+        fs::read_to_string(backup(&member).with_added_extension("root-password")).unwrap();
+    let (restored, user) = (
+        restored(&member),
+        format!("--user=root:{}", password.trim()),
+    );
+    restored.fails(&["get", "secret"]);
+    assert_eq!(restored.text(&["get", "secret", &user]), "secret\nx\n");
 }

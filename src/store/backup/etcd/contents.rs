@@ -7,10 +7,13 @@ use crate::bbolt::{Database, Error, Rows};
 use crate::mvcc::hash::etcd_record::REVISION_MAX;
 use crate::mvcc::{Alarm, AlarmKind, Lineage, Parent};
 use prost::Message;
+use quorate_base::env::DiskFile;
 use quorate_base::types::{Lease, Revision};
 
-/// Quorate's only row in the `meta` bucket. etcd ignores it. It sorts after the compaction markers.
+/// Quorate's rows in the `meta` bucket. etcd ignores them. They sort after the compaction markers.
 pub(super) const LINEAGE_KEY: &[u8] = b"sourceHistory";
+pub(super) const UNKNOWN_AUTH_KEY: &[u8] = b"unknownAuth";
+const APPLIED_KEY: &[u8] = b"consistent_index";
 
 /// `leasepb.Lease`.
 #[derive(Clone, PartialEq, Message)]
@@ -76,7 +79,7 @@ impl Contents {
                     contents.compacted = contents.compacted.max(revision);
                 }
                 LINEAGE_KEY => contents.parent = Lineage::decode(value).and_then(|it| it.parent),
-                b"consistent_index" => contents.applied = number(rows)?,
+                APPLIED_KEY => contents.applied = number(rows)?,
                 b"storageVersion" => contents.version = String::from_utf8_lossy(value).into_owned(),
                 _ => {}
             }
@@ -110,6 +113,18 @@ impl Contents {
         })?;
         Ok(contents)
     }
+}
+
+/// Whether a rescue has marked this file, because it may have missed `auth enable`. An etcd that was restored from it
+/// keeps the mark in its own backups, where it means nothing.
+pub fn is_auth_unknown(file: &dyn DiskFile) -> Result<bool, EtcdError> {
+    let (mut is_marked, mut is_from_etcd) = (false, false);
+    each(&super::open(file)?, b"meta", |rows| {
+        is_marked |= rows.key() == UNKNOWN_AUTH_KEY;
+        is_from_etcd |= rows.key() == APPLIED_KEY;
+        Ok(())
+    })?;
+    Ok(is_marked && !is_from_etcd)
 }
 
 /// Visits a bucket's rows. A missing bucket counts as empty, because older versions of etcd have fewer buckets.

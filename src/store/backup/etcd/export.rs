@@ -11,8 +11,7 @@
 //! Members, alarms and cluster versions are omitted, because etcd would misread them or mistake them for those of the
 //! restored cluster.
 
-use super::contents::LINEAGE_KEY;
-use super::contents::LeaseRow;
+use super::contents::{LINEAGE_KEY, LeaseRow, UNKNOWN_AUTH_KEY};
 use super::row::{BUCKET, Place};
 use super::sort::{Entry, Merge, Sorted, Sorter};
 use crate::auth::{Password, Role, User};
@@ -59,11 +58,23 @@ impl Export {
         budget: Budget,
         abandoned: &Abandoned,
     ) -> io::Result<Option<Self>> {
+        Self::begin_marked(view, disk, path, budget, abandoned, false)
+    }
+
+    /// Like [`Self::begin`], but can add the mark for [`is_auth_unknown`](super::contents::is_auth_unknown).
+    pub fn begin_marked(
+        view: HeldView,
+        disk: Arc<dyn Disk>,
+        path: &Path,
+        budget: Budget,
+        abandoned: &Abandoned,
+        is_auth_unknown: bool,
+    ) -> io::Result<Option<Self>> {
         let state = view.view();
         let kept = sorted(state, Sorter::new(disk, path, budget), abandoned)?;
         let leases: Arc<[Lease]> = state.leases().map_err(failed)?.into();
         let mut measure = Layout::measure();
-        let mut walk = Walk::new(&kept, &leases)?;
+        let mut walk = Walk::new(&kept, &leases, is_auth_unknown)?;
         while !abandoned.is_set() && walk.step(state, &mut Target::Measure(&mut measure))? {}
         if abandoned.is_set() {
             return Ok(None);
@@ -75,7 +86,7 @@ impl Export {
             Ok(())
         })?;
         Ok(Some(Self {
-            walk: Walk::new(&kept, &leases)?,
+            walk: Walk::new(&kept, &leases, is_auth_unknown)?,
             view,
             writer: Some(writer),
             ready,
@@ -219,16 +230,18 @@ struct Walk {
     stage: Stage,
     kept: Merge,
     leases: Arc<[Lease]>,
+    is_auth_unknown: bool,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl Walk {
-    fn new(kept: &Sorted, leases: &Arc<[Lease]>) -> io::Result<Self> {
+    fn new(kept: &Sorted, leases: &Arc<[Lease]>, is_auth_unknown: bool) -> io::Result<Self> {
         Ok(Self {
             stage: Stage::Auth,
             kept: kept.merge()?,
             leases: Arc::clone(leases),
+            is_auth_unknown,
             key: Vec::new(),
             value: Vec::new(),
         })
@@ -276,6 +289,9 @@ impl Walk {
             }
             Stage::Marks => {
                 marks(state, target)?;
+                if self.is_auth_unknown {
+                    target.row(UNKNOWN_AUTH_KEY, &[1])?;
+                }
                 return Ok(false);
             }
         };
