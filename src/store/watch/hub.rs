@@ -213,6 +213,7 @@ impl Hub {
         &self,
         stream: u64,
         ask: &Ask,
+        is_reserved: impl Fn(WatchId) -> bool,
         revision: impl FnOnce() -> Revision,
     ) -> Result<Created, Refused> {
         let mut registry = self.registry.lock();
@@ -223,7 +224,7 @@ impl Hub {
             // Batches aren't published while there are no watchers, so bring `published` up to the store's revision.
             registry.published = current;
         }
-        let created = registry.create(stream, ask, current);
+        let created = registry.create(stream, ask, is_reserved, current);
         if created.is_err() {
             self.watchers.fetch_sub(1, Ordering::SeqCst);
         }

@@ -135,6 +135,7 @@ impl Registry {
         &mut self,
         stream: u64,
         ask: &Ask,
+        is_reserved: impl Fn(WatchId) -> bool,
         current: Revision,
     ) -> Result<Created, Refused> {
         if let RangeEnd::Before(end) = &ask.interest.range.end
@@ -143,15 +144,16 @@ impl Registry {
             return Err(Refused::EmptyRange);
         }
         let queue = self.streams.get_mut(&stream).ok_or(Refused::Closed)?;
+        let is_taken = |id| queue.watchers.contains_key(&id) || is_reserved(id);
         let id = match ask.id {
             0 => {
-                while queue.watchers.contains_key(&queue.next_id) {
+                while is_taken(queue.next_id) {
                     queue.next_id += 1;
                 }
                 queue.next_id += 1;
                 queue.next_id - 1
             }
-            taken if queue.watchers.contains_key(&taken) => return Err(Refused::DuplicateId),
+            taken if is_taken(taken) => return Err(Refused::DuplicateId),
             id => id,
         };
         let next = match ask.start {

@@ -83,10 +83,8 @@ impl Stream {
     ) -> Result<Created, Refused> {
         // Don't reuse an ID whose cancellation hasn't been delivered yet. The client would think that the new watcher
         // was cancelled.
-        if ask.id != 0 && self.ends_untold(ask.id) {
-            return Err(Refused::DuplicateId);
-        }
-        self.hub.create(self.number, ask, revision)
+        let is_reserved = |id| self.ends_untold(id);
+        self.hub.create(self.number, ask, is_reserved, revision)
     }
 
     /// Cancels a watcher and drops its pending notices. Returns whether the watcher existed from the client's point

@@ -177,6 +177,34 @@ fn previous_key_values_count_toward_the_catch_up_step_size() {
 }
 
 #[test]
+fn assigned_watch_id_is_not_one_with_an_undelivered_cancellation() {
+    let mut world = World::new(TINY);
+    for _ in 0..9 {
+        world.write(&[(1, Some(1))], true);
+    }
+    world.compact(0);
+    let mut stream = world.hub.open();
+    let create = |stream: &Stream, id, start| {
+        let ask = Ask {
+            id,
+            interest: all_of(0, RangeEnd::Unbounded),
+            start,
+            with_previous: false,
+        };
+        stream.create(&ask, || 10).unwrap().id
+    };
+    assert_eq!([create(&stream, 0, 0), create(&stream, 1, 2)], [0, 1]);
+    let mut context = Context::from_waker(Waker::noop());
+    let Poll::Ready(Next::Behind(plan)) = stream.poll_next(&mut context) else {
+        panic!("a watcher that starts in the past should catch up");
+    };
+    let caught = catch_up::read(&world.writer.store().view().unwrap(), &plan).unwrap();
+    stream.caught_up(plan, caught);
+    assert_eq!(world.hub.counts().watchers, 1);
+    assert_eq!(create(&stream, 0, 0), 2);
+}
+
+#[test]
 fn watch_id_stays_reserved_until_its_cancellation_is_delivered() {
     let mut world = World::new(TINY);
     for _ in 0..9 {
