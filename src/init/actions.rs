@@ -205,6 +205,7 @@ impl Cluster {
         Ok(steps::added_member(
             &self.dir,
             member,
+            &self.members,
             source,
             self.expiry(),
         ))
@@ -214,7 +215,13 @@ impl Cluster {
         check_name(name)?;
         let path = self.unused_path("clients", name)?;
         self.client_folder(name, is_user)?.create(&path)?;
-        Ok(steps::added_client(&self.dir, name, is_user, self.expiry()))
+        Ok(steps::added_client(
+            &self.dir,
+            name,
+            &self.members,
+            is_user,
+            self.expiry(),
+        ))
     }
 
     /// Keeps the keys, so that each certificate matches its key at every moment, even if this is interrupted.

@@ -6,7 +6,7 @@
 //! | [`options`] [`member`] | the command line; names and addresses |
 //! | [`actions`] [`steps`] | creates a cluster's folder, adds to it and renews it; the instructions that are printed |
 //! | [`authority`] | the two CAs, and what each certificate contains |
-//! | [`settings`] [`quote`] | a member's settings and scripts, and a client's variables; quoting for both |
+//! | [`settings`] | a member's settings and scripts, and a client's variables |
 //! | [`folder`] | writes a folder completely or not at all |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 #![allow(
@@ -19,7 +19,6 @@ mod authority;
 mod folder;
 mod member;
 mod options;
-mod quote;
 mod settings;
 mod steps;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! The text of a member's settings and of a client's variables.
 
 use crate::member::Member;
-use crate::quote::{setting, word};
 use anyhow::{Result, ensure};
+use quorate_base::shell::{setting, word};
 
 pub(crate) const INSTALL_SCRIPT: &str = include_str!("install.sh");
 pub(crate) const SERVE_SCRIPT: &str = include_str!("serve.sh");

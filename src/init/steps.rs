@@ -1,9 +1,9 @@
 //! The instructions that each action prints. As in the manual, `n1$` is a root shell on that machine.
 
 use crate::member::Member;
-use crate::quote::word;
 use crate::settings::Archive;
 use chrono::NaiveDate;
+use quorate_base::shell::{Target, command, word};
 
 /// A path in the cluster's folder, quoted for a shell.
 fn path(dir: &str, below: &str) -> String {
@@ -27,7 +27,14 @@ fn load_root(dir: &str) -> String {
     format!("\n     $ . {}", path(dir, "clients/root/env"))
 }
 
-const DOCTOR: &str = "\n     $ quorate doctor    # repeat until healthy";
+fn cluster(members: &[Member]) -> Target {
+    Target::endpoints(members.iter().map(Member::client_url))
+}
+
+fn doctor(members: &[Member]) -> String {
+    let doctor = command(&cluster(members), ["doctor"]);
+    format!("\n     $ {doctor}    # repeat until healthy")
+}
 
 pub(crate) fn created(
     dir: &str,
@@ -51,13 +58,17 @@ pub(crate) fn created(
         install_commands(members)
     ));
     steps.push(format!(
-        "Connect as the administrator:{}{DOCTOR}",
-        load_root(dir)
+        "Connect as the administrator:{}{}",
+        load_root(dir),
+        doctor(members)
     ));
+    let first = Target::endpoints(members.first().map(Member::client_url));
     steps.push(format!(
         "Turn on users. Until then, every client with a certificate has full access:\n     \
-         $ quorate user add root --interactive=false < {} && quorate auth enable",
-        path(dir, "clients/root/password")
+         $ {} < {} && {}",
+        command(&first, ["user", "add", "root", "--interactive=false"]),
+        path(dir, "clients/root/password"),
+        command(&first, ["auth", "enable"])
     ));
     let warning = match members.len() {
         1 | 2 => "With fewer than three members, the cluster stops when any one of them fails.\n"
@@ -72,20 +83,29 @@ pub(crate) fn created(
     };
     format!(
         "Wrote {dir}. Keep it private and back it up, because it has the keys of the cluster's CAs.\n{warning}{}\n\
-         The certificates expire on {expiry}. Before then, run: quorate init --renew --dir {}\n",
+         The certificates expire on {expiry}. Before then, run: {}\n",
         numbered(&steps),
-        word(dir)
+        command(&Target::NONE, ["init", "--renew", "--dir", dir])
     )
 }
 
-pub(crate) fn added_member(dir: &str, member: &Member, source: &str, expiry: NaiveDate) -> String {
+pub(crate) fn added_member(
+    dir: &str,
+    member: &Member,
+    others: &[Member],
+    source: &str,
+    expiry: NaiveDate,
+) -> String {
     let name = &member.name;
     let steps = [
         format!(
             "Add it to the cluster. If it replaces a member, remove that one first:{}\n     \
-             $ quorate member add {name} --peer-urls {} | grep '^ETCD_' >> {}    # repeat until accepted",
+             $ {} | grep '^ETCD_' >> {}    # repeat until accepted",
             load_root(dir),
-            word(&member.peer_url()),
+            command(
+                &cluster(others),
+                ["member", "add", name, "--peer-urls", &member.peer_url()]
+            ),
             path(dir, &format!("members/{name}/settings"))
         ),
         format!(
@@ -93,8 +113,9 @@ pub(crate) fn added_member(dir: &str, member: &Member, source: &str, expiry: Nai
             install_commands(std::slice::from_ref(member))
         ),
         format!(
-            "Add {} to your clients' endpoints, and check the cluster:{DOCTOR}",
-            member.client_url()
+            "Add {} to your clients' endpoints, and check the cluster:{}",
+            member.client_url(),
+            doctor(others)
         ),
     ];
     format!(
@@ -103,13 +124,34 @@ pub(crate) fn added_member(dir: &str, member: &Member, source: &str, expiry: Nai
     )
 }
 
-pub(crate) fn added_client(dir: &str, name: &str, is_user: bool, expiry: NaiveDate) -> String {
+pub(crate) fn added_client(
+    dir: &str,
+    name: &str,
+    members: &[Member],
+    is_user: bool,
+    expiry: NaiveDate,
+) -> String {
     let mut steps = Vec::new();
     if is_user && name != "root" {
+        let (cluster, keys) = (cluster(members), format!("{name}/"));
+        let commands = [
+            &["user", "add", name, "--no-password"][..],
+            &["role", "add", name],
+            &["user", "grant-role", name, name],
+            &[
+                "role",
+                "grant-permission",
+                name,
+                "--prefix=true",
+                "readwrite",
+                &keys,
+            ],
+        ];
+        let commands = commands
+            .map(|words| format!("\n     $ {}", command(&cluster, words)))
+            .concat();
         steps.push(format!(
-            "Create the user, and choose the keys that it can use:{}\n     \
-             $ quorate user add {name} --no-password && quorate role add {name} && quorate user grant-role {name} {name}\n     \
-             $ quorate role grant-permission {name} --prefix=true readwrite {name}/",
+            "Create the user, and choose the keys that it can use:{}{commands}",
             load_root(dir)
         ));
     }
@@ -133,7 +175,7 @@ pub(crate) fn renewed(dir: &str, members: &[Member], expiry: NaiveDate) -> Strin
             install_commands(members)
         ),
         format!("Give each client the new client.crt from its folder in {dir}/clients."),
-        format!("Check the cluster:{}{DOCTOR}", load_root(dir)),
+        format!("Check the cluster:{}{}", load_root(dir), doctor(members)),
     ];
     format!(
         "Renewed the certificates in {dir}. They expire on {expiry}.\n{}",
