@@ -4,6 +4,7 @@
 //! of another cluster, so every command names its own. The web page follows the same rules.
 
 use crate::env::local_members::ADMIN_SOCKET;
+use crate::types::{HexId, NodeId};
 use std::path::Path;
 
 /// The flags that lead a command to its cluster.
@@ -42,6 +43,11 @@ impl Target {
             .extend(words.into_iter().map(|it| it.as_ref().to_owned()));
         self
     }
+
+    /// The flags and their values, unquoted.
+    pub fn words(&self) -> &[String] {
+        &self.0
+    }
 }
 
 /// A command line of `quorate`, such as `quorate del 'a b' --endpoints http://10.0.0.1:2379`. Each of `words` is one
@@ -51,6 +57,12 @@ pub fn command(target: &Target, words: impl IntoIterator<Item: AsRef<str>>) -> S
     let flags = target.0.iter().map(|it| word(it));
     let all = ["quorate".to_owned()].into_iter().chain(words).chain(flags);
     Vec::from_iter(all).join(" ")
+}
+
+/// The command that registers a member's new peer URLs.
+pub fn member_update(target: &Target, id: NodeId, peer_urls: &[String]) -> String {
+    let urls = format!("--peer-urls={}", peer_urls.join(","));
+    command(target, ["member", "update", &HexId(id).to_string(), &urls])
 }
 
 /// zsh expands a word that starts with `=`.

@@ -19,6 +19,9 @@ pub const DISK_FULL: &str = "etcdserver: no space left on the disk of this membe
 /// for a member that is starting.
 #[doc(hidden)]
 pub const HAS_ALTERNATIVES: &str = "quorate-has-alternatives";
+/// The metadata key with which a client asks for the status `Aborted` if a defragmentation is incomplete.
+#[doc(hidden)]
+pub const REPORTS_PARTIAL: &str = "quorate-reports-partial";
 
 /// A member's identity inside Raft. The API calls it the *member ID*.
 pub type NodeId = u64;

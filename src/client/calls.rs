@@ -2,6 +2,7 @@
 
 use super::error::ClientError;
 use super::retry::{Client, Repeat};
+use quorate_base::types::REPORTS_PARTIAL;
 use quorate_proto::adoption::adoption_client::AdoptionClient;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -14,8 +15,9 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quorate::insight_client::InsightClient;
 use quorate_proto::quorate::{TimesRequest, TimesResponse};
 use quorate_proto::{adoption, quorate};
-use tonic::Response;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
+use tonic::{Code, Response};
 
 /// Defines a function that creates a service's gRPC client, and a method of [`Client`] for each of its calls.
 macro_rules! calls {
@@ -143,6 +145,28 @@ impl Client {
             }
             Ok(Response::new(whole))
         })
+        .await
+    }
+
+    /// Like [`Self::defragment`], but returns the reason if the member has done only a part of the work.
+    #[doc(hidden)]
+    pub async fn defragment_fully(&self) -> Result<Option<String>, ClientError> {
+        let request = etcdserverpb::DefragmentRequest {};
+        self.call(
+            Repeat::UnlessSent,
+            request,
+            |channel, mut request| async move {
+                request
+                    .metadata_mut()
+                    .insert(REPORTS_PARTIAL, MetadataValue::from_static("true"));
+                match maintenance(channel).defragment(request).await {
+                    Err(status) if status.code() == Code::Aborted => {
+                        Ok(Response::new(Some(status.message().to_owned())))
+                    }
+                    outcome => outcome.map(|_| Response::new(None)),
+                }
+            },
+        )
         .await
     }
 

@@ -1,15 +1,15 @@
 //! `check`: puts a write load on the cluster. `perf` measures its speed for one minute, and `datascale` its memory use.
 
-use super::go;
 use super::options::CheckCommand;
 use super::outcome::{Done, Failure, write_out, write_unescaped};
 use super::session::{Session, metrics};
+use super::{go, maintenance};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::types::Revision;
 use quorate_client::{Client, prefix_end};
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest,
 };
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
@@ -20,6 +20,8 @@ use tokio::time::Instant;
 /// The sizes of a key and of a value.
 const PERF_BYTES: (usize, usize) = (256, 1024);
 const DATASCALE_BYTES: (usize, usize) = (512, 512);
+/// The name of a run's folder is part of the key's size.
+const FOLDER_BYTES: usize = 17;
 const SECONDS: u32 = 60;
 /// The timeout of each cleanup request after the load.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,6 +76,9 @@ pub(super) async fn run(session: &Session, command: &CheckCommand) -> Result<Don
         .ok_or_else(|| Failure::bad_feature(format!("unknown load option {load}")))?;
     let prefix = Bytes::copy_from_slice(prefix.as_bytes());
     must_be_empty(session, &prefix).await?;
+    // Others can write under the prefix meanwhile, so this run writes and deletes only in a folder of its own.
+    let folder = format!("{:016x}/", session.env.randomness.next_u64());
+    let prefix = Bytes::from([&prefix, folder.as_bytes()].concat());
     let clients = (0..load.clients).map(|_| session.client_of_all(&session.global.endpoints));
     let clients: Vec<Client> = clients.collect::<Result<_, _>>()?;
     let outcome = match command {
@@ -109,9 +114,12 @@ async fn must_be_empty(session: &Session, prefix: &Bytes) -> Result<(), Failure>
     if session.client().await?.range(request).await?.kvs.is_empty() {
         return Ok(());
     }
-    let (quoted, plain) = (go::quote(prefix), String::from_utf8_lossy(prefix));
+    let (quoted, delete) = (
+        go::quote(prefix),
+        session.global.command_for_key(&["del", "--prefix"], prefix),
+    );
     Err(Failure::invalid_input(format!(
-        "prefix {quoted} has keys. Delete with etcdctl del --prefix {plain} first"
+        "prefix {quoted} has keys. Choose another with --prefix, or delete them first: {delete}"
     )))
 }
 
@@ -196,7 +204,7 @@ async fn write_one(
 ) {
     let mut key = prefix.to_vec();
     key.extend_from_slice(&session.env.randomness.next_u64().to_be_bytes());
-    key.resize(prefix.len() + key_bytes, 0);
+    key.resize(prefix.len() - FOLDER_BYTES + key_bytes, 0);
     let request = PutRequest {
         key: key.into(),
         value: vec![0; value_bytes].into(),
@@ -262,9 +270,11 @@ async fn defragment(session: &Session) -> Result<(), Failure> {
     for endpoint in &session.global.endpoints {
         let quoted = go::quote(endpoint.as_bytes());
         write_out(format!("Defragmenting {quoted}\n").as_bytes())?;
-        let client =
-            session.client_with_timeout(std::slice::from_ref(endpoint), CLEANUP_TIMEOUT)?;
-        client.defragment(DefragmentRequest {}).await?;
+        if let Some(why) = maintenance::defragment(session, endpoint).await? {
+            return Err(Failure::partial(format!(
+                "{quoted} is not fully defragmented: {why}"
+            )));
+        }
         write_out(format!("Defragmented {quoted}\n").as_bytes())?;
     }
     Ok(())

@@ -1,13 +1,12 @@
-//! `get`, `put`, `del`, `compaction`: from options to requests.
+//! `get`, `put` and `compaction`, and the requests that options turn into.
 
 use super::options::{Compaction, Del, Get, Put};
-use super::outcome::{Done, Failure, complain, write_out};
+use super::outcome::{Done, Failure, complain};
 use super::print::{Answer, Format};
-use super::session::password::read_word;
 use super::session::{Session, input};
 use super::{go, terminal};
 use bytes::Bytes;
-use quorate_client::{Client, ClientError, prefix_end};
+use quorate_client::{ClientError, prefix_end};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -77,61 +76,6 @@ pub(super) async fn put(session: &Session, options: &Put) -> Result<Done, Failur
 /// Whether a put certainly had no effect. Otherwise, revoking its lease could delete the key.
 fn is_rejection(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied))
-}
-
-pub(super) async fn del(session: &Session, options: &Del) -> Result<Done, Failure> {
-    let (request, client) = (delete_request(options)?, session.client().await?);
-    if looks_like_two_keys(options) {
-        explain_range(client, &request).await?;
-    }
-    session.print(&Answer::Delete(client.delete_range(request).await?))
-}
-
-/// In other stores, `del a b` deletes two keys.
-pub(super) fn looks_like_two_keys(options: &Del) -> bool {
-    !options.range && options.arguments.get(1).is_some_and(|end| !end.is_empty())
-}
-
-/// Warns that `request` deletes a whole range of keys. In an interactive `quorate shell`, asks for confirmation
-/// instead.
-pub(super) async fn explain_range(
-    client: &Client,
-    request: &DeleteRangeRequest,
-) -> Result<(), Failure> {
-    let (key, end) = (
-        terminal::word(&request.key),
-        terminal::word(&request.range_end),
-    );
-    let range = format!("the range from {key} up to, but not including, {end}");
-    if !input::is_shell() || !std::io::stdin().is_terminal() {
-        complain(&format!(
-            "Warning: deleting {range}. Add --range to hide this warning."
-        ));
-        return Ok(());
-    }
-    let question = RangeRequest {
-        key: request.key.clone(),
-        range_end: request.range_end.clone(),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    // A user may be allowed to delete keys, but not to read them.
-    let count = client.range(question).await.map(|it| it.count);
-    let keys = match count {
-        Ok(0) => return Ok(()),
-        Ok(1) => "1 key".to_owned(),
-        Ok(count) => format!("{count} keys"),
-        Err(_) => "all keys".to_owned(),
-    };
-    // The next line of pasted text is a command, and not the answer.
-    input::discard();
-    write_out(format!("This deletes {keys} in {range}. Continue? [y/N] ").as_bytes())?;
-    match read_word()?.as_str() {
-        "y" | "Y" | "yes" => Ok(()),
-        _ => Err(Failure::interrupted(
-            "canceled, nothing was deleted (--range skips the question)",
-        )),
-    }
 }
 
 pub(super) async fn compaction(session: &Session, options: &Compaction) -> Result<Done, Failure> {

@@ -11,7 +11,7 @@
 //! | [`mod@print`] [`go`] | the output formats; Go's quoting and parsing |
 //! | [`terminal`] [`roster`] | escaping and columns for a terminal; members by name |
 //! | [`repl`] | `quorate shell` |
-//! | [`shell`] | quoting for the commands that we suggest |
+//! | [`suggestion`] | the commands that we suggest, with the flags that lead to this cluster |
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
 //! | [`partial_file`] | the temporary file of an unfinished download |
@@ -29,7 +29,6 @@ pub mod outcome;
 pub mod past;
 pub mod print;
 pub mod session;
-pub mod shell;
 pub mod usage;
 
 mod adopt;
@@ -40,6 +39,7 @@ mod archive_list;
 mod archive_progress;
 mod check;
 mod data;
+mod deletion;
 mod doctor;
 mod elect;
 mod endpoint;
@@ -61,6 +61,7 @@ mod roster;
 mod run;
 mod signal;
 mod snapshot;
+mod suggestion;
 mod terminal;
 mod txn;
 mod users;

@@ -8,9 +8,12 @@ use super::roster;
 use super::session::Session;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{
-    DefragmentRequest, DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse,
-    StatusRequest,
+    DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
 };
+use std::time::Duration;
+
+/// The default timeout. A large member needs minutes.
+const DEFRAG_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Defragments one endpoint at a time, because an etcd member blocks while it defragments.
 pub(super) async fn defrag(session: &Session, options: &Defrag) -> Result<Done, Failure> {
@@ -21,26 +24,51 @@ pub(super) async fn defrag(session: &Session, options: &Defrag) -> Result<Done, 
         ));
     }
     session.client().await?;
-    let mut has_failed = false;
+    let mut failure = None;
     for endpoint in endpoints(session, options.cluster).await? {
-        let client = session.client_of(&endpoint)?;
-        match client.defragment(DefragmentRequest {}).await {
-            Ok(_) => {
+        match defragment(session, &endpoint).await {
+            Ok(None) => {
                 let line = format!("Finished defragmenting etcd member[{endpoint}]\n");
                 write_out(line.as_bytes())?;
             }
-            Err(error) => {
-                has_failed = true;
+            Ok(Some(why)) => {
+                failure.get_or_insert(Failure::partial(""));
                 complain(&format!(
-                    "Failed to defragment etcd member[{endpoint}] ({error})"
+                    "Did not finish defragmenting etcd member[{endpoint}] ({why})"
+                ));
+            }
+            Err(Failure { text, .. }) => {
+                failure = Some(Failure::silent());
+                complain(&format!(
+                    "Failed to defragment etcd member[{endpoint}] ({text})"
                 ));
             }
         }
     }
     Ok(Done {
-        failure: has_failed.then(Failure::silent),
+        failure,
         ..Done::default()
     })
+}
+
+/// Defragments one member. If that is incomplete, returns why.
+pub(super) async fn defragment(
+    session: &Session,
+    endpoint: &str,
+) -> Result<Option<String>, Failure> {
+    let timeout = match session.global.command_timeout {
+        Some(timeout) => timeout,
+        None => {
+            // Only a member that responds gets the long timeout.
+            session
+                .client_of(endpoint)?
+                .status(StatusRequest {})
+                .await?;
+            DEFRAG_TIMEOUT
+        }
+    };
+    let client = session.client_with_timeout(&[endpoint.to_owned()], timeout)?;
+    Ok(client.defragment_fully().await?)
 }
 
 /// Transfers leadership. The current leader must be one of the endpoints.

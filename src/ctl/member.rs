@@ -4,7 +4,9 @@ use super::options::MemberCommand;
 use super::outcome::{Done, Failure};
 use super::print::{Answer, Format};
 use super::session::Session;
-use super::{go, kv, roster};
+use super::{kv, roster, terminal};
+use quorate_base::config::has_possible_host;
+use quorate_base::shell;
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
@@ -73,7 +75,7 @@ async fn add(
             let mut text = "too many arguments".to_owned();
             for url in arguments {
                 if url.to_lowercase().starts_with("http") {
-                    text.push_str(&format!(", did you mean --peer-urls={url}"));
+                    text.push_str(&format!(", did you mean --peer-urls={}", shell::word(url)));
                 }
             }
             return Err(Failure::bad_arguments(text));
@@ -108,7 +110,8 @@ fn variables(name: &str, peer_urls: &str, id: u64, members: &[Member]) -> String
             .collect::<Vec<_>>()
     };
     let cluster: Vec<String> = members.iter().flat_map(of).collect();
-    let quote = |text: &str| go::quote(text.as_bytes());
+    // People filter these lines with grep, and a shell then reads them.
+    let quote = |text: &str| shell::double_quoted(&terminal::one_line(text.as_bytes()));
     format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
@@ -147,6 +150,9 @@ fn urls(text: &str) -> Result<Vec<String>, Failure> {
         if scheme.starts_with("http") && !has_port(host) {
             let expected = "URL address does not have the form \"host:port\"";
             return Err(Failure::error(format!("{expected}: {url}")));
+        }
+        if !has_possible_host(url) {
+            return Err(Failure::error(format!("URL has an invalid host: {url:?}")));
         }
         if !path.is_empty() || rest.ends_with('/') {
             return Err(Failure::error(format!(

@@ -37,6 +37,11 @@ impl Failure {
         Self::new(text, 5)
     }
 
+    /// The command did only a part of its job.
+    pub(super) fn partial(text: impl Into<String>) -> Self {
+        Self::new(text, 6)
+    }
+
     /// A failure without a message, for a command that has already reported the problem or cannot report it.
     pub(super) fn silent() -> Self {
         Self::error("")

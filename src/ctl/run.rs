@@ -8,8 +8,8 @@ use super::session::Session;
 use super::terminal::own_name;
 use super::usage::{self, elsewhere};
 use super::{
-    adopt, alarm, check, doctor, elect, endpoint, kv, lease, lock, ls, maintenance, manual, member,
-    mirror, past, repl, shell, snapshot, txn, users, watch,
+    adopt, alarm, check, deletion, doctor, elect, endpoint, kv, lease, lock, ls, maintenance,
+    manual, member, mirror, past, repl, snapshot, txn, users, watch,
 };
 use clap::CommandFactory;
 use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
@@ -40,13 +40,14 @@ pub fn run(arguments: &[OsString], others: &[OtherCommand], env: &Env) -> ExitCo
     if hex_keys && let Err(why) = command.decode_hex_keys() {
         return Done::failed(Failure::bad_arguments(why)).finish();
     }
-    let flags = shell::connection_flags(arguments);
+    let has_endpoints_flag = options::is_explicit(arguments, "endpoints");
     let work = async |session: &Session| {
         if matches!(command, Command::Shell) {
-            // Commands that are suggested in the shell are run there, so they need no connection flags.
-            session.doctor.get_or_init(|| "quorate doctor".to_owned());
+            session
+                .doctor
+                .get_or_init(|| session.global.command(["doctor"]));
             let execute = async |session: &Session, command| {
-                Box::pin(execute(session, command, "", others)).await
+                Box::pin(execute(session, command, false, others)).await
             };
             return Box::pin(repl::run(session, execute)).await;
         }
@@ -56,9 +57,9 @@ pub fn run(arguments: &[OsString], others: &[OtherCommand], env: &Env) -> ExitCo
         } else {
             session
                 .doctor
-                .get_or_init(|| format!("quorate doctor{flags}"));
+                .get_or_init(|| session.global.command(["doctor"]));
         }
-        Box::pin(execute(session, command, &flags, others)).await
+        Box::pin(execute(session, command, has_endpoints_flag, others)).await
     };
     in_session(env, global, ends_in_separator, "", work)
 }
@@ -84,17 +85,16 @@ pub fn with_command_first(arguments: &[OsString]) -> Option<Vec<OsString>> {
     Some(words)
 }
 
-/// `flags` are appended to the command that `revert` suggests.
 async fn execute(
     session: &Session,
     command: Command,
-    flags: &str,
+    has_endpoints_flag: bool,
     others: &[OtherCommand],
 ) -> Result<Done, Failure> {
     match command {
         Command::Get(options) => kv::get(session, &options).await,
         Command::Put(options) => kv::put(session, &options).await,
-        Command::Del(options) => kv::del(session, &options).await,
+        Command::Del(options) => deletion::run(session, &options).await,
         Command::Ls(options) => ls::run(session, &options).await,
         Command::Shell => Err(Failure::bad_arguments("the shell is already running")),
         Command::Compaction(options) => kv::compaction(session, &options).await,
@@ -109,7 +109,9 @@ async fn execute(
             EndpointCommand::Health { .. } => endpoint::health(session, &cluster).await,
             EndpointCommand::Hashkv { rev, .. } => endpoint::hash_kv(session, &cluster, rev).await,
         },
-        Command::Doctor(options) => Box::pin(doctor::run(session, &options, flags)).await,
+        Command::Doctor(options) => {
+            Box::pin(doctor::run(session, &options, has_endpoints_flag)).await
+        }
         Command::Member { command } => member::run(session, &command).await,
         Command::Auth { command } => users::auth::run(session, &command).await,
         Command::User { command } => users::user::run(session, &command).await,
@@ -121,7 +123,7 @@ async fn execute(
         Command::Snapshot { command } => snapshot::run(session, &command).await,
         Command::History(options) => past::history(session, &options).await,
         Command::Diff(options) => past::diff(session, &options).await,
-        Command::Revert(options) => past::revert(session, &options, flags).await,
+        Command::Revert(options) => past::revert(session, &options).await,
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
         Command::MakeMirror(options) => Box::pin(mirror::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,

@@ -14,7 +14,11 @@ pub(super) fn own_name() -> String {
 
 /// Under etcd's names the output never changes, because many runbooks parse `kubectl exec -it POD etcdctl …`.
 fn has_reader(stream: &impl IsTerminal) -> bool {
-    stream.is_terminal() && !matches!(own_name().as_str(), "etcdctl" | "etcdutl")
+    stream.is_terminal() && !has_etcds_name()
+}
+
+pub(super) fn has_etcds_name() -> bool {
+    matches!(own_name().as_str(), "etcdctl" | "etcdutl")
 }
 
 /// Whether stdout is formatted for a person.
@@ -49,6 +53,11 @@ pub(super) fn escaped(bytes: &[u8]) -> String {
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
     }
     text
+}
+
+/// Like [`escaped`], but also escapes line breaks.
+pub(super) fn one_line(bytes: &[u8]) -> String {
+    escaped(bytes).replace('\n', "\\n")
 }
 
 /// A key or a name as one word, quoted if needed. `quorate shell` reads it back.

@@ -11,14 +11,14 @@
 //!
 //! ```
 
-use super::options::{self, Command, Operation, Txn};
+use super::options::{self, Command, Del, Operation, Txn};
 use super::outcome::{Done, Failure};
 use super::print::Answer;
 use super::session::{Session, input};
-use super::{go, kv};
+use super::{deletion, go, kv};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{Compare, DeleteRangeRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use std::io::{BufRead, IsTerminal, Write};
 
 /// The error for input that ends before the transaction is complete. Such input may have been truncated, so it isn't
@@ -41,37 +41,35 @@ pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failur
                 .unwrap_or_default();
         }
     };
-    let (request, doubtful) = match input::is_shell() {
+    let (request, deletions) = match input::is_shell() {
         true => read(&mut input::unbuffered(), prompt)?,
         false => read(&mut std::io::stdin().lock(), prompt)?,
     };
-    let client = session.client().await?;
-    for deletion in &doubtful {
-        kv::explain_range(client, deletion).await?;
+    for options in &deletions {
+        deletion::check(session, options).await?;
     }
-    let response = client.txn(request).await?;
+    let response = session.client().await?.txn(request).await?;
     session.print(&Answer::Txn(response))
 }
 
-/// Reads a transaction from `input`. Also returns any deletes written as `del a b`. These delete a whole range, but the
-/// user may have meant just two keys.
+/// Reads a transaction from `input`. Also returns its `del` commands, which may need a confirmation.
 fn read(
     input: &mut impl BufRead,
     prompt: impl Fn(&str),
-) -> Result<(TxnRequest, Vec<DeleteRangeRequest>), Failure> {
-    let mut doubtful = Vec::new();
+) -> Result<(TxnRequest, Vec<Del>), Failure> {
+    let mut deletions = Vec::new();
     prompt("compares:\n");
     let compare = section(input, parse_compare)?;
     prompt("success requests (get, put, del):\n");
-    let success = section(input, |line| parse_operation(line, &mut doubtful))?;
+    let success = section(input, |line| parse_operation(line, &mut deletions))?;
     prompt("failure requests (get, put, del):\n");
-    let failure = section(input, |line| parse_operation(line, &mut doubtful))?;
+    let failure = section(input, |line| parse_operation(line, &mut deletions))?;
     let request = TxnRequest {
         compare,
         success,
         failure,
     };
-    Ok((request, doubtful))
+    Ok((request, deletions))
 }
 
 /// Parses lines up to an empty one, which is required.
@@ -170,10 +168,7 @@ fn parse_parts(text: &str) -> Result<Parts, (Vec<u8>, String)> {
 }
 
 /// `get`, `put` or `del` with their flags.
-fn parse_operation(
-    line: &str,
-    doubtful: &mut Vec<DeleteRangeRequest>,
-) -> Result<RequestOp, Failure> {
+fn parse_operation(line: &str, deletions: &mut Vec<Del>) -> Result<RequestOp, Failure> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {line}"));
     // Scripts keep etcdctl's splitting, in which `del "a/"b` deletes a range.
     let words = match input::is_shell() {
@@ -209,9 +204,7 @@ fn parse_operation(
         }
         Operation::Del(options) => {
             let request = kv::delete_request(&options)?;
-            if kv::looks_like_two_keys(&options) {
-                doubtful.push(request.clone());
-            }
+            deletions.push(options);
             Request::RequestDeleteRange(request)
         }
     };

@@ -6,8 +6,8 @@ use crate::kubernetes::jsonpath::Template;
 use crate::kubernetes::labels::Selector;
 use clap::error::ContextKind;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
+use quorate_base::shell::word;
 use quorate_ctl::options::{Global, Moment, guide, with_environment};
-use quorate_ctl::shell::repeated_flags;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -48,6 +48,11 @@ const ACCESS_FLAGS: [&str; 7] = [
     "--etcd-prefix",
     "--encryption-provider-config",
     "--host-root",
+];
+const SWITCHES: [&str; 3] = [
+    "--insecure-transport",
+    "--insecure-skip-tls-verify",
+    "--insecure-discovery",
 ];
 
 #[derive(Args)]
@@ -284,5 +289,24 @@ pub(super) fn typo(name: &str, error: &clap::Error) -> Option<String> {
 
 /// The command's name with the flags that lead to this cluster. A suggested command without them could read another one.
 pub(super) fn name_with_access(name: &str, arguments: &[OsString]) -> String {
-    name.to_owned() + &repeated_flags(arguments, &ACCESS_FLAGS)
+    name.to_owned() + &repeated_flags(arguments)
+}
+
+/// Each of [`ACCESS_FLAGS`] that is among `arguments`, with its value and after a space. [`SWITCHES`] are repeated too.
+fn repeated_flags(arguments: &[OsString]) -> String {
+    let words = arguments.iter().map(|it| it.to_string_lossy());
+    let mut words = words.take_while(|it| it != "--");
+    let mut text = String::new();
+    while let Some(argument) = words.next() {
+        let (flag, value) = argument.split_once('=').unzip();
+        let flag = flag.unwrap_or(&argument);
+        if ACCESS_FLAGS.contains(&flag) {
+            let value = value.map(Into::into).or_else(|| words.next());
+            text += &format!(" {flag} {}", word(&value.unwrap_or_default()));
+        } else if SWITCHES.contains(&flag) {
+            let value = value.map(|it| format!("={}", word(it)));
+            text += &format!(" {flag}{}", value.unwrap_or_default());
+        }
+    }
+    text
 }

@@ -1,8 +1,8 @@
 //! Text for a terminal. Anyone who can write to the cluster chooses what objects contain, so nothing is printed unescaped.
 
 use crate::kubernetes::{Location, resource, yaml};
+pub(super) use quorate_base::shell::word as shell_word;
 use quorate_ctl::outcome::complain;
-pub(super) use quorate_ctl::shell::word as shell_word;
 use serde_json::Value;
 
 /// Values with more characters than this are truncated in tables.

@@ -1,5 +1,6 @@
 //! Tells the operator of two histories, and how to keep either one.
 
+use quorate_base::shell::{Target, command};
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer::HistoryConflict;
 use quorate_raft::{Conflict, Member};
@@ -46,9 +47,10 @@ fn keep(kept: &[&Member], is_majority: bool, given_up: &[&Member]) -> String {
             names(&kept[..kept.len().min(1)])
         );
     }
-    let commands = given_up
-        .iter()
-        .map(|it| format!("`quorate member remove {}`", HexId(it.id)));
+    // Both sides know these IDs, so only the endpoints decide which history is kept.
+    let side = Target::endpoints(kept.iter().flat_map(|it| &it.client_urls));
+    let remove = |id| command(&side, ["member", "remove", &HexId(id).to_string()]);
+    let commands = given_up.iter().map(|it| format!("`{}`", remove(it.id)));
     format!(
         "run {} on that side, and add {} again with an empty data directory",
         Vec::from_iter(commands).join(" and "),

@@ -10,7 +10,6 @@ use anyhow::Context;
 use futures_util::future::OptionFuture;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
-use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_base::types::{HexId, NodeId};
 use quorate_node::{
@@ -207,8 +206,7 @@ impl<'a> ApiSide<'a> {
         peer_url::register_if_alone(self.config, node).await;
         if let Some(password) = password {
             first_user::ensure(node, password, progress).await?;
-            let admin_socket = self.config.data_dir.join(ADMIN_SOCKET);
-            first_user::warn_if_different(node, password, &admin_socket).await;
+            first_user::warn_if_different(node, password, &self.config.data_dir).await;
         }
         Ok(())
     }

@@ -26,13 +26,7 @@ fn client_output_matches_etcdctl() {
         String::from_utf8(output.stdout).unwrap(),
         "SUCCESS\n\nOK\n\nc\n3\n"
     );
-    let deleted = server.client().args(["del", "a", "c"]).output().unwrap();
-    assert_eq!(
-        (deleted.status.code(), &deleted.stdout[..]),
-        (Some(0), &b"2\n"[..])
-    );
-    let warning = String::from_utf8(deleted.stderr).unwrap();
-    assert!(warning.contains("range from a up to"), "{warning}");
+    assert_eq!(server.text(&["del", "--range", "a", "c"]), "2\n");
     assert_eq!(server.text(&["compaction", "4"]), "compacted revision 4\n");
     assert_eq!(
         server.fails(&["get", "a", "--rev=3"]),

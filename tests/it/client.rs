@@ -3,8 +3,11 @@
 use crate::harness::eventually;
 use crate::harness::process::{BINARY, Server, cached, command, etcd, free_port, serve};
 use crate::harness::terminal::Terminal;
+use rustix::process::{Pid, Signal, kill_process};
+use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
+use std::process::Stdio;
 
 const PROMPT: &str = "quorate> ";
 
@@ -203,7 +206,11 @@ async fn without_a_quorum_the_hints_name_commands_that_work() {
         "endpoint status --user root:pw --command-timeout 3s",
         2,
     );
-    for expected in ["quorum", "`quorate doctor`", "/member/admin.sock"] {
+    for expected in [
+        "quorum",
+        "`quorate doctor --endpoints ",
+        "/member/admin.sock",
+    ] {
         has(&said, expected);
     }
     assert!(!said.contains("endpoint status"), "{said}");
@@ -215,6 +222,80 @@ async fn without_a_quorum_the_hints_name_commands_that_work() {
         &out(&server, &format!("member list --consistency s {socket}")),
         "n1",
     );
+    // The variables of an operator's shell are for the client port.
+    let backup = server.place.data_dir.with_file_name("survivor.db");
+    for user in ["root:pw", "root"] {
+        let mut save = server.client();
+        save.env("ETCDCTL_USER", user)
+            .env("ETCDCTL_DISCOVERY_SRV", "invalid");
+        for name in ["ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"] {
+            save.env(name, backup.with_file_name("missing.pem"));
+        }
+        let output = save
+            .args(socket.split(' '))
+            .args(["snapshot", "save"])
+            .arg(&backup)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    // The client can't tell what this link leads to, so it logs in, as etcd's clients do.
+    let link = backup.with_file_name("link");
+    symlink(server.place.data_dir.join("member/admin.sock"), &link).unwrap();
+    out(
+        &server,
+        &format!(
+            "status --user root:pw --endpoints unix://{}",
+            link.display()
+        ),
+    );
+}
+
+#[test]
+fn names_neither_run_as_code_nor_forge_lines() {
+    let server = Server::started(&[]);
+    let dir = server.place.data_dir.parent().unwrap();
+    let name = "$(>ran)`>ran`\"\n\nETCD_A=;>ran;";
+    let url = format!("http://127.0.0.1:{}", free_port());
+    let printed = server.text(&["member", "add", name, "--learner", "--peer-urls", &url]);
+    let lines = Vec::from_iter(printed.lines().filter(|it| it.starts_with("ETCD_")));
+    let sh = |script: &str| {
+        let mut shell = command(Path::new("sh"));
+        let output = shell
+            .current_dir(dir)
+            .env("Q", BINARY)
+            .args(["-c", script])
+            .output()
+            .unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let script = format!("{}\nprintf %s \"$ETCD_NAME\"", lines.join("\n"));
+    assert_eq!(sh(&script), name.replace('\n', "\\n"));
+
+    out(&server, "put $(>ran)/k v");
+    let said = err(&server, "check perf --prefix $(>ran)/", 3);
+    let (_, advice) = said.split_once("first: quorate").unwrap();
+    assert_eq!(sh(&format!("$Q --command-timeout 30s {advice}")), "1\n");
+    assert!(!dir.join("ran").exists());
+
+    has(
+        &err(
+            &server,
+            "member add m --learner --peer-urls http://$(id):1",
+            1,
+        ),
+        "invalid host",
+    );
+    for kind in ["user", "role"] {
+        out(
+            &server,
+            &format!(
+                "{kind} add a\nroot{}",
+                if kind == "user" { ":pw" } else { "" }
+            ),
+        );
+        assert_eq!(out(&server, &format!("{kind} list")), "a\\nroot\n");
+    }
 }
 
 #[test]
@@ -228,6 +309,7 @@ fn shell_completes_survives_ctrl_c_and_keeps_a_private_history() {
     for (keys, expected, is_interrupted) in [
         ("ge\tm\t\t\r", "blue", false),
         ("user add alice:hunter2\r", "created", false),
+        ("put db postgres://u:hunter2@h\r", "OK", false),
         ("set k v\r", "Did you mean", false),
         ("txn\r", "compares:", true),
         ("watch --prefix m --rev 1\r", "blue", true),
@@ -415,13 +497,58 @@ async fn make_mirror_copies_a_prefix_and_follows_it() {
 }
 
 #[test]
-fn check_datascale_reports_memory_and_removes_its_keys() {
+fn check_datascale_reports_memory_and_removes_only_its_keys() {
     let server = Server::started(&[]);
+    let mut check = server.client();
+    check.args(["check", "datascale", "--prefix", "app/"]);
+    let mut check = check.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(check.stdout.take().unwrap()).lines();
+    let signal = |signal| kill_process(Pid::from_child(&check), signal).unwrap();
+    has(&lines.next().unwrap().unwrap(), "Start data scale check");
+    signal(Signal::STOP);
+    out(&server, "put app/mine v");
+    signal(Signal::CONT);
     has(
-        &out(&server, "check datascale"),
+        &lines.next().unwrap().unwrap(),
         "PASS: Approximate system memory",
     );
-    assert_eq!(out(&server, "ls"), "");
+    assert!(check.wait().unwrap().success());
+    assert_eq!(out(&server, "ls app/"), "app/mine\n");
+}
+
+#[test]
+fn defrag_succeeds_only_when_the_member_has_finished() {
+    let server = Server::started(&[]);
+    for key in 0..20 {
+        let value = String::from_iter((0..500_000).map(|_| rand::random_range('a'..='z')));
+        assert!(
+            server
+                .txn(&format!("\nput {key} {value}\n\n\n"))
+                .status
+                .success()
+        );
+    }
+    // Which of these timeouts is too short depends on the machine.
+    for timeout in ["20ms", "60ms", "200ms", "600ms"] {
+        let output = server
+            .client()
+            .args(["defrag", "--command-timeout", timeout])
+            .output()
+            .unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        match output.status.code().unwrap() {
+            0 => has(&server.page("/metrics"), "\netcd_disk_defrag_inflight 0"),
+            6 => has(&said, "continues in the background"),
+            _ => has(&said, "Failed to defragment"),
+        }
+    }
+    let mut patient = server.client();
+    let output = patient
+        .env_remove("ETCDCTL_COMMAND_TIMEOUT")
+        .arg("defrag")
+        .output()
+        .unwrap();
+    assert!(output.stdout.starts_with(b"Finished"), "{output:?}");
 }
 
 #[test]
@@ -445,11 +572,46 @@ fn first_mistakes_get_hints_and_units_are_understood() {
 }
 
 #[test]
-fn deleting_a_range_warns_in_a_script_and_asks_in_the_shell() {
+fn deleting_a_range_or_everything_needs_a_confirmation() {
     let server = Server::started(&[]);
-    let warning = |text| String::from_utf8(server.txn(text).stderr).unwrap();
-    has(&warning("\n\ndel a c\n\n"), "Warning: deleting the range");
-    assert_eq!(warning("\ndel --range a c\ndel a\n\n\n"), "");
+    symlink(BINARY, server.place.data_dir.with_file_name("etcdctl")).unwrap();
+    let fill = || assert!(server.txn("\nput a 1\nput b 1\n\n\n").status.success());
+    for words in ["a c", "--prefix ''", "--from-key ''"] {
+        fill();
+        let script = Terminal::screen(
+            &server,
+            &format!("$Q del {words} < /dev/null; echo exit $?"),
+        );
+        has(&script, "Add --range to confirm\nexit 128");
+        assert_eq!(
+            server.txn(&format!("\n\ndel {words}\n\n")).status.code(),
+            Some(128)
+        );
+        for (answer, code, left) in [("\r", 5, "a\nb\n"), ("y\r", 0, "")] {
+            let mut terminal =
+                Terminal::run(&server, &format!("$Q del {words}; echo exit $?; read line"));
+            let question = terminal.expect("[y/N]");
+            has(&question, "This deletes 2 keys");
+            has(&question, &server.place.endpoint);
+            terminal.press(answer);
+            terminal.expect(&format!("exit {code}"));
+            assert_eq!(out(&server, "ls"), left, "{words}");
+        }
+        fill();
+        assert_eq!(
+            Terminal::screen(&server, &format!("$Q del {words} --range")),
+            "2\n"
+        );
+        fill();
+        let screen = Terminal::screen(&server, &format!("~/etcdctl del {words}"));
+        assert!(screen.ends_with("2\n"), "{screen}");
+        assert_eq!(screen.starts_with("Warning: Keys between"), words == "a c");
+    }
+}
+
+#[test]
+fn deleting_a_range_asks_in_the_shell() {
+    let server = Server::started(&[]);
     let mut shell = Terminal::run(&server, "$Q shell");
     shell.expect(PROMPT);
     for text in ["del a c", "txn\n\ndel a c\n\n\n"] {
@@ -491,7 +653,6 @@ fn a_backup_streams_into_pipes_and_descriptors() {
 
 #[tokio::test]
 async fn a_canceled_backup_leaves_nothing_behind() {
-    use rustix::process::{Pid, Signal, kill_process};
     let server = Server::started(&[]);
     server.signal(Signal::STOP);
     let dir = tempfile::tempdir().unwrap();

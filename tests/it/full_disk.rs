@@ -172,9 +172,23 @@ fn delete_and_compact(server: &Server, prefix: &str) {
     server.run(&["compaction", &deleted["header"]["revision"].to_string()]);
 }
 
+fn defragment_as_room_allows(server: &Server) {
+    let output = server
+        .client()
+        .args(["defrag", "--command-timeout=120s"])
+        .output()
+        .unwrap();
+    let lacks_room = String::from_utf8_lossy(&output.stderr).contains("no room");
+    assert_eq!(
+        output.status.code(),
+        Some(if lacks_room { 6 } else { 0 }),
+        "{output:?}"
+    );
+}
+
 /// Also waits until old snapshots are gone, so that the free space stays as it is.
 async fn defragment(server: &Server) {
-    server.run(&["defrag", "--command-timeout=120s"]);
+    defragment_as_room_allows(server);
     let snapshots = server.place.data_dir.join("member/snapshot");
     eventually("old snapshots to be removed", async || {
         (snapshots.read_dir().ok()?.count() <= 1).then_some(())
@@ -203,7 +217,7 @@ async fn full_of_compacted_values(
 
 async fn recovers_after_deleting(server: &Server) {
     delete_and_compact(server, "k/");
-    server.run(&["defrag"]);
+    defragment_as_room_allows(server);
     eventually("the alarm to clear", async || {
         server.text(&["alarm", "list"]).is_empty().then_some(())
     })
@@ -220,7 +234,8 @@ async fn bulk_load_ends_with_an_alarm_before_the_disk_is_full() {
         ["etcdserver: mvcc: database space exceeded"; 12]
     );
     // There is no room for a second copy of the data.
-    server.run(&["defrag"]);
+    let (said, code) = server.fails(&["defrag"]);
+    assert!(code == 6 && said.contains("no room"), "{said}");
     recovers_after_deleting(&server).await;
 }
 
@@ -432,7 +447,7 @@ async fn member_on_a_large_disk_with_250_mb_free_keeps_accepting_puts() {
     for _ in 0..22 {
         assert_eq!(load(&server, 1).await, [""; 0]);
         delete_and_compact(&server, "k/");
-        server.run(&["defrag"]);
+        defragment_as_room_allows(&server);
     }
 }
 

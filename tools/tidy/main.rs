@@ -5,6 +5,7 @@
     reason = "these tests read the source tree"
 )]
 
+mod commands;
 mod cycles;
 mod docs;
 mod error_texts;

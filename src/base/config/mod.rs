@@ -70,7 +70,7 @@ pub use settings_file::{variable_of_field, variables_of_file};
 pub use tls::{Allowed, CertificateFiles, TlsProtocol, TlsSettings, TlsVersions};
 #[doc(hidden)]
 pub use units::parse_size;
-pub use urls::check_peer_urls;
+pub use urls::{check_peer_urls, has_possible_host};
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -125,10 +125,24 @@ pub(super) fn listen_list(flag: &str, text: &str) -> Result<Vec<CheckedUrl>, Con
 
 /// Checks a new member's peer URLs as etcd does, and returns them sorted. There must be at least one, and all must be valid.
 pub fn check_peer_urls(peer_urls: &[String]) -> Option<Vec<String>> {
+    if !peer_urls.iter().all(|url| has_possible_host(url.trim())) {
+        return None;
+    }
     let parsed: Result<Vec<_>, _> = peer_urls.iter().map(|url| parse(url.trim())).collect();
     let mut urls: Vec<String> = parsed.ok()?.iter().map(CheckedUrl::text).collect();
     urls.sort();
     (!urls.is_empty()).then_some(urls)
+}
+
+/// Whether a URL has only characters that a host name, an IP address or a socket's path can have. Flags aren't checked,
+/// because a member that has always had such a URL must still start.
+pub fn has_possible_host(url: &str) -> bool {
+    let is_path = url.to_ascii_lowercase().starts_with("unix");
+    let is_possible = |it: char| match is_path {
+        true => !it.is_control(),
+        false => it.is_alphanumeric() || "-._:/[]%".contains(it),
+    };
+    url.chars().all(is_possible)
 }
 
 pub(super) fn parse(url: &str) -> Result<CheckedUrl, String> {

@@ -13,7 +13,7 @@ use crate::options::Doctor;
 use crate::outcome::{Done, Failure};
 use crate::print::Format;
 use crate::session::Session;
-use crate::shell::word;
+use quorate_base::shell::{Target, word};
 use quorate_base::tls::NOT_VALID_YET;
 use quorate_client::{ClientError, NOT_SERVING, Reason};
 use quorate_server::diagnosis::offline;
@@ -31,14 +31,17 @@ const DOWN: u8 = 3;
 const EXPIRED: &str = "x509: certificate has expired";
 const READ_REASON: &str = "Each waiting member gives its reason above. Follow its instructions, or start the members that it needs.";
 
-/// `flags` are the connection flags that the user gave.
-pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Result<Done, Failure> {
+pub(super) async fn run(
+    session: &Session,
+    options: &Doctor,
+    has_endpoints_flag: bool,
+) -> Result<Done, Failure> {
     if matches!(session.format, Format::Fields | Format::Protobuf) {
         return Err(Failure::bad_feature(
             "doctor prints only -w simple, table or json",
         ));
     }
-    if options.data_dir.is_some() && flags.contains(" --endpoints ") {
+    if options.data_dir.is_some() && has_endpoints_flag {
         return Err(Failure::bad_arguments(
             "use either --data-dir or --endpoints",
         ));
@@ -47,7 +50,7 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
     let is_in_shell = session.doctor.get().is_some();
     let has_endpoints = is_in_shell
         || !session.global.has_default_endpoint()
-        || flags.contains(" --endpoints ")
+        || has_endpoints_flag
         || std::env::var_os("ETCDCTL_ENDPOINTS").is_some_and(|it| !it.is_empty());
     let mut sources = match &options.data_dir {
         Some(dir) => match sources::consult_dir(session, dir).await? {
@@ -97,9 +100,10 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
     let mut done = Done::text(match session.format {
         Format::Json => format!("{document}\n"),
         _ => {
-            let flags = best.map(|(source, _)| flags_for(session, source));
             let endpoint = best.map_or("", |(source, _)| &source.endpoint);
-            text::render(&report, endpoint, &notes, &flags.unwrap_or_default())
+            // Some of the suggested commands take only one endpoint.
+            let target = session.global.target(&[endpoint.to_owned()]);
+            text::render(&report, endpoint, &notes, &target)
         }
     });
     done.failure = failure_for(report.verdict.health);
@@ -129,7 +133,7 @@ fn examine_dir(session: &Session, dir: &Path, why: &str) -> Done {
     document["notes"] = json!([]);
     let mut done = Done::text(match session.format {
         Format::Json => format!("{document}\n"),
-        _ => text::render(&report, "", &[], ""),
+        _ => text::render(&report, "", &[], &Target::admin_socket(dir)),
     });
     done.failure = Some(Failure::error(format!(
         "cannot reach a member in {}: {why}",
@@ -310,35 +314,6 @@ fn unavailable(findings: Vec<Finding>) -> Report {
         verdict,
         ..Report::default()
     }
-}
-
-/// The flags with which a suggested command reaches this member. Some commands take only one endpoint.
-fn flags_for(session: &Session, source: &Source) -> String {
-    let global = &session.global;
-    let mut flags = format!(" --endpoints {}", word(&source.endpoint));
-    let user = global.user.split(':').next().filter(|it| !it.is_empty());
-    if source.data_dir().is_some() {
-        // This overrides ETCDCTL_USER, whose login would need a quorum.
-        return flags + user.map_or("", |_| " --user ''");
-    }
-    let values = [
-        ("cacert", global.cacert.as_deref()),
-        ("cert", global.cert.as_deref()),
-        ("key", global.key.as_deref()),
-        ("user", user),
-    ];
-    flags.extend(
-        values
-            .into_iter()
-            .filter_map(|(flag, value)| Some(format!(" --{flag} {}", word(value?)))),
-    );
-    if global.insecure_skip_tls_verify {
-        flags += " --insecure-skip-tls-verify";
-    }
-    if !global.insecure_transport {
-        flags += " --insecure-transport=false";
-    }
-    flags
 }
 
 #[cfg(test)]

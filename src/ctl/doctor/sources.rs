@@ -130,18 +130,8 @@ fn as_endpoints(sockets: &[PathBuf]) -> Vec<String> {
 }
 
 async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Failure> {
-    let global = &session.global;
     let asking = endpoints.iter().map(|endpoint| async move {
-        let client = match data_dir_of(endpoint) {
-            // The socket needs no login, and a login would need a quorum.
-            Some(_) => Client::new(
-                &session.env.network,
-                std::slice::from_ref(endpoint),
-                global.dial_timeout,
-                global.timeout(),
-            ),
-            None => session.client_of(endpoint)?,
-        };
+        let client = session.client_of(endpoint)?;
         let response = client.diagnose(DiagnoseRequest {}).await;
         let is_saturated = response.as_ref().is_ok_and(|it| it.is_saturated);
         let report = response.and_then(|response| {

@@ -1,12 +1,13 @@
 //! A diagnosis as text for people.
 
-use crate::terminal::{columns, escaped};
+use crate::terminal::{columns, one_line};
+use quorate_base::shell::{Target, command};
 use quorate_server::diagnosis::advice::PEER_PROXY;
 use quorate_server::diagnosis::report::{MemberRow, Report};
 use quorate_server::diagnosis::text::{bytes_text, latency_text};
 
-/// `flags` are appended to the suggested commands.
-pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &str) -> String {
+/// The suggested commands go to `target`.
+pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: &Target) -> String {
     let verdict = &report.verdict;
     let mut lines = vec![format!("{}. {}", verdict.status, verdict.headline)];
     if !verdict.detail.is_empty() {
@@ -26,7 +27,7 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &
             finding
                 .commands
                 .iter()
-                .map(|it| format!("  $ quorate {it}{flags}")),
+                .map(|it| format!("  $ {}", command(target, it.split(' ')))),
         );
     }
     if !report.members.is_empty() {
@@ -86,5 +87,5 @@ fn row(member: &MemberRow) -> [String; 9] {
 
 /// Names, paths and errors can contain line breaks and terminal escape codes.
 pub(super) fn printable(text: &str) -> String {
-    escaped(text.as_bytes()).replace('\n', "\\n")
+    one_line(text.as_bytes())
 }

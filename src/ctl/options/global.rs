@@ -154,13 +154,10 @@ pub fn with_environment(
     arguments: &[OsString],
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Vec<OsString> {
-    let is_explicit = |flag: &str| {
-        let flag = format!("--{flag}");
-        let words = arguments.iter().take_while(|word| *word != "--");
-        words.filter_map(|word| word.to_str()).any(|word| {
-            word.strip_prefix(&flag)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('='))
-        })
+    // Discovery would replace the endpoints that the command names.
+    let is_overridden = |flag: &str| {
+        is_explicit(arguments, flag)
+            || (flag == "discovery-srv" && is_explicit(arguments, "endpoints"))
     };
     let mut all = vec![OsString::from("quorate")];
     for flag in VARIABLES {
@@ -169,7 +166,7 @@ pub fn with_environment(
         let value = value.filter(|value| !value.is_empty());
         // Skip the variable if the flag is given, because the values of a repeatable flag would accumulate.
         if let Some(value) = value
-            && !is_explicit(flag)
+            && !is_overridden(flag)
         {
             let mut word = OsString::from(format!("--{flag}="));
             word.push(OsStr::new(&value));
@@ -178,6 +175,16 @@ pub fn with_environment(
     }
     all.extend(arguments.iter().cloned());
     all
+}
+
+/// Whether `--flag` is on the command line.
+pub(crate) fn is_explicit(arguments: &[OsString], flag: &str) -> bool {
+    let flag = format!("--{flag}");
+    let words = arguments.iter().take_while(|word| *word != "--");
+    words.filter_map(|word| word.to_str()).any(|word| {
+        word.strip_prefix(&flag)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('='))
+    })
 }
 
 /// Accepts what people write in an env file: quotes around a value, and seconds without a unit.

@@ -116,7 +116,7 @@ pub(crate) struct Del {
     /// Delete keys that are greater than or equal to the given key using byte compare
     #[arg(long)]
     pub(crate) from_key: bool,
-    /// Delete a range of keys without a warning or a question
+    /// Confirm that you mean a whole range, or all keys. Without it, a terminal asks and a script fails
     #[arg(long)]
     pub(crate) range: bool,
     /// Return deleted key-value pairs

@@ -26,6 +26,7 @@ pub(super) use adopt::Adopt;
 pub(super) use auth::{AuthCommand, Permission, Prompt, RoleCommand, UserAdd, UserCommand};
 pub(super) use cluster::{Cluster, EndpointCommand, MemberCommand};
 pub(super) use doctor::Doctor;
+pub(crate) use global::is_explicit;
 pub use global::{Global, with_environment};
 pub(super) use kv::{Compaction, Del, Get, Ls, Operation, Put, Txn};
 pub(super) use lease::{Elect, Holding, LeaseCommand, Lock, Watch, WatchLine};
@@ -125,6 +126,9 @@ pub(super) enum Command {
         command: AlarmCommand,
     },
     /// Defragments the storage of the etcd members with given endpoints
+    #[command(
+        after_help = "Exits with 6 if a member has not finished in time, or lacks the disk space to rewrite all files."
+    )]
     Defrag(Defrag),
     /// Downgrade related commands
     Downgrade {
@@ -146,6 +150,9 @@ pub(super) enum Command {
     /// Compares a key or prefix at two revisions
     Diff(Diff),
     /// Restores a key or prefix to an earlier revision by writing new changes
+    #[command(
+        after_help = "Exits with 6 if it skipped any keys, such as possible locks or keys whose lease is gone."
+    )]
     Revert(Revert),
     /// Follows another etcd or Quorate cluster until its clients move over
     Adopt(Adopt),

@@ -62,7 +62,7 @@ pub(crate) struct Revert {
     /// Also restore keys whose lease is gone. They never expire
     #[arg(long)]
     pub(crate) without_lease: bool,
-    /// Also revert locks, elections and new keys with a lease. A lock can get two holders
+    /// Also revert locks, elections, and leased keys that are new or were deleted singly. A lock can get two holders
     #[arg(long)]
     pub(crate) include_locks: bool,
     /// Don't ask for confirmation

@@ -5,11 +5,11 @@
 
 use super::times::Times;
 use super::{counted, is_unimplemented, json, shown, warn_unless_text, watched};
-use crate::options::History;
+use crate::options::{Global, History};
 use crate::outcome::{Done, Failure};
 use crate::print::Format;
 use crate::session::Session;
-use crate::{go, shell, terminal};
+use crate::{go, terminal};
 use quorate_base::telemetry::time_text;
 use quorate_base::types::Revision;
 use quorate_client::Client;
@@ -52,7 +52,7 @@ pub(crate) async fn history(session: &Session, options: &History) -> Result<Done
         as_json(client, options, &times, request, from).await?
     } else {
         warn_unless_text(session, "history");
-        as_text(client, options, times, request, (from, to)).await?
+        as_text(session, options, times, request, (from, to)).await?
     };
     done.stderr.insert_str(0, &caveat);
     Ok(done)
@@ -87,12 +87,13 @@ async fn as_json(
 }
 
 async fn as_text(
-    client: &Client,
+    session: &Session,
     options: &History,
     times: Times,
     mut request: ChangesRequest,
     (from, to): (Revision, Revision),
 ) -> Result<Done, Failure> {
+    let client = session.client().await?;
     let search = DeletionsRequest {
         key: request.key.clone(),
         range_end: request.range_end.clone(),
@@ -111,6 +112,7 @@ async fn as_text(
     request.keys_only = !terminal::is_stdout();
     let mut listing = Listing {
         options,
+        global: &session.global,
         times,
         folds_deletions: stdout().is_terminal(),
         oldest: 0,
@@ -204,6 +206,7 @@ async fn changes(
 
 struct Listing<'a> {
     options: &'a History,
+    global: &'a Global,
     times: Times,
     /// Whether a mass deletion takes one line.
     folds_deletions: bool,
@@ -323,7 +326,7 @@ impl Listing<'_> {
         };
         let before = deletion.revision - 1;
         let undo = match before >= self.oldest {
-            true => format!("To undo: {}", shell::restore_command(prefix, before)),
+            true => format!("To undo: {}", self.global.restore_command(prefix, before)),
             false => "The old values have been compacted.".to_owned(),
         };
         format!(

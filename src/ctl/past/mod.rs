@@ -29,7 +29,7 @@ use super::session::Session;
 use bytes::Bytes;
 use quorate_base::types::Revision;
 use quorate_client::{Client, ClientError};
-use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use tonic::Code;
 
 impl PastRange {
@@ -51,13 +51,16 @@ pub fn is_unimplemented(error: &ClientError) -> bool {
 
 /// The cluster's revision, read through a key that the user is allowed to read.
 async fn current_revision(client: &Client, key: &Bytes) -> Result<Revision, ClientError> {
+    Ok(current_header(client, key).await?.revision)
+}
+
+async fn current_header(client: &Client, key: &Bytes) -> Result<ResponseHeader, ClientError> {
     let request = RangeRequest {
         key: key.clone(),
         count_only: true,
         ..RangeRequest::default()
     };
-    let header = client.range(request).await?.header;
-    Ok(header.map_or(0, |header| header.revision))
+    Ok(client.range(request).await?.header.unwrap_or_default())
 }
 
 /// Warns that a command prints text instead of the requested format. It doesn't fail, because scripts that set

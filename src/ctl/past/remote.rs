@@ -6,7 +6,10 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use quorate_client::{Client, ClientError};
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
-use quorate_proto::quorate::{DeletionsRequest, DeletionsResponse, DiffRequest, Difference};
+use quorate_proto::quorate::{
+    ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest, Difference,
+    PastRequest, PastResponse,
+};
 use quorate_server::undo::Cluster;
 
 pub(super) struct Remote<'c>(pub(super) &'c Client);
@@ -31,5 +34,18 @@ impl Cluster for Remote<'_> {
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
         let client = self.0;
         Box::pin(retry(move || client.deletions(request.clone())))
+    }
+
+    fn changes(
+        &self,
+        request: ChangesRequest,
+    ) -> BoxFuture<'_, Result<ChangesResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.changes(request.clone())))
+    }
+
+    fn past(&self, request: PastRequest) -> BoxFuture<'_, Result<PastResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.past(request.clone())))
     }
 }

@@ -2,30 +2,26 @@
 
 use super::remote::Remote;
 use super::times::Times;
-use super::{counted, current_revision, shown, warn_unless_text};
+use super::{counted, current_header, shown, warn_unless_text};
 use crate::options::Revert;
 use crate::outcome::{Done, Failure, complain, write_out};
 use crate::session::Session;
 use crate::session::password::read_word;
-use crate::shell;
 use quorate_server::undo::{Checked, Kind, Plan, Preview, Row, Written};
 use std::os::unix::ffi::OsStrExt;
 
 /// Keys listed before the confirmation prompt.
 const LINES: usize = 20;
 
-pub(crate) async fn revert(
-    session: &Session,
-    options: &Revert,
-    flags: &str,
-) -> Result<Done, Failure> {
+pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, Failure> {
     let (key, range_end) = options.range.of()?;
     warn_unless_text(session, "revert");
     let client = session.client().await?;
     let times = Times::of(client, [&options.to]).await?;
-    let plan = Plan {
+    let header = current_header(client, &key).await?;
+    let mut plan = Plan {
         target: times.at(&options.to)?,
-        seen: current_revision(client, &key).await?,
+        seen: header.revision,
         key,
         range_end,
         missing_only: options.missing,
@@ -38,6 +34,7 @@ pub(crate) async fn revert(
         return Err(Failure::bad_arguments(text));
     }
     let cluster = Remote(client);
+    plan.find_swept(&cluster).await?;
     let preview = plan.preview(&cluster, LINES).await?;
     let target = format!("revision {}{}", plan.target, times.remark(plan.target));
     write_out(preview_text(&plan, &preview, &target).as_bytes())?;
@@ -46,8 +43,12 @@ pub(crate) async fn revert(
         if plan.range_end.is_empty() && plan.key.ends_with(b"/") {
             complain("Hint: this compared a single key. Add --prefix for the keys under it.");
         }
-        return Ok(Done::default());
+        return Ok(Done {
+            failure: skipped_keys(plan.skipped(&preview)),
+            ..Done::default()
+        });
     }
+    write_out(format!("this changes {}\n", session.cluster_name(Some(&header))).as_bytes())?;
     if !options.yes {
         write_out(b"Continue? [y/N] ")?;
         if !matches!(read_word()?.as_str(), "y" | "Y" | "yes") {
@@ -67,7 +68,7 @@ pub(crate) async fn revert(
     let mut done = Done::text(written_text(&written, plan.seen));
     match plan.check(&cluster).await {
         Ok(checked) => {
-            let text = checked_text(&plan, &checked) + &earlier_text(options, &checked, flags);
+            let text = checked_text(&plan, &checked) + &earlier_text(session, options, &checked);
             let is_complete = checked.is_complete(announced, &written);
             // Unless a lease is gone, scripts expect the summary on the last line, whatever other clients have written.
             done.stdout = match is_complete && checked.lease_gone == 0 {
@@ -80,7 +81,9 @@ pub(crate) async fn revert(
                     keys => format!(", and {} not as announced", are(keys)),
                 };
                 let text = format!("revert is incomplete: it wrote {progress}{again}");
-                done.failure = Some(Failure::error(text));
+                done.failure = Some(Failure::partial(text));
+            } else {
+                done.failure = skipped_keys(plan.skipped(&preview));
             }
         }
         Err(error) => {
@@ -88,6 +91,14 @@ pub(crate) async fn revert(
         }
     }
     Ok(done)
+}
+
+fn skipped_keys(keys: u64) -> Option<Failure> {
+    let text = format!(
+        "revert is incomplete: it skipped {}, marked with ! in the preview",
+        counted(keys, "key")
+    );
+    (keys > 0).then(|| Failure::partial(text))
 }
 
 fn are(keys: u64) -> String {
@@ -212,14 +223,16 @@ fn checked_text(plan: &Plan, checked: &Checked) -> String {
     text + "\n"
 }
 
-fn earlier_text(options: &Revert, checked: &Checked, flags: &str) -> String {
+fn earlier_text(session: &Session, options: &Revert, checked: &Checked) -> String {
     let (Some(earlier), Some(prefix)) = (checked.earlier, options.range.arguments.first()) else {
         return String::new();
     };
     format!(
-        "{} still missing because of an earlier mass deletion. To undo: {}{flags}\n",
+        "{} still missing because of an earlier mass deletion. To undo: {}\n",
         are(earlier.keys),
-        shell::restore_command(prefix.as_bytes(), earlier.target)
+        session
+            .global
+            .restore_command(prefix.as_bytes(), earlier.target)
     )
 }
 

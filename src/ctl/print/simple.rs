@@ -83,7 +83,7 @@ pub(super) fn render(hex: bool, answer: &Answer) -> Vec<u8> {
         Answer::Roles(response) => response.roles.iter().for_each(|name| out.line(name)),
         Answer::Role(response, name) => out.role(response, name),
         Answer::Changed(_, sentence) => {
-            out.bytes.extend_from_slice(sentence);
+            out.part(sentence);
             out.line("");
         }
         Answer::EndpointStatus(all) => out.rows(all.iter().map(status_row)),
@@ -99,8 +99,18 @@ struct Simple {
 
 impl Simple {
     fn line(&mut self, text: &str) {
-        self.bytes.extend_from_slice(text.as_bytes());
+        self.part(text.as_bytes());
         self.bytes.push(b'\n');
+    }
+
+    /// Part of a line. Line breaks are escaped, because a name that has one would pass for two names.
+    fn part(&mut self, bytes: &[u8]) {
+        for byte in bytes {
+            match byte {
+                b'\n' | b'\r' => self.bytes.extend(byte.escape_ascii()),
+                _ => self.bytes.push(*byte),
+            }
+        }
     }
 
     fn rows<const COLUMNS: usize>(&mut self, rows: impl Iterator<Item = [String; COLUMNS]>) {
@@ -200,10 +210,9 @@ impl Simple {
             _ => &[b"[", key, b", ", end, b")"],
         };
         self.bytes.push(b'\t');
-        self.bytes.extend_from_slice(&parts.concat());
+        self.part(&parts.concat());
         if is_prefix {
-            self.bytes
-                .extend_from_slice(&[b" (prefix ", key, b")"].concat());
+            self.part(&[b" (prefix ", key, b")"].concat());
         }
         self.line("");
     }

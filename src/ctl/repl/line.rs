@@ -2,7 +2,7 @@
 
 use crate::options::{self, Command, Global, Options, SnapshotCommand, guide};
 use crate::outcome::{Done, Failure};
-use crate::{go, usage};
+use crate::{go, terminal, usage};
 use clap::CommandFactory;
 use clap::parser::ValueSource;
 use std::ffi::OsString;
@@ -30,18 +30,25 @@ pub(super) enum Line {
 }
 
 impl Line {
-    /// Whether the line can go into the history file. An invalid line can't, because it could be a mistyped `user add`
-    /// or a pasted password.
-    pub(super) fn can_be_saved(&self, text: &str) -> bool {
+    /// What the history file keeps of the line. It never keeps a value, or an invalid line, which could be a mistyped
+    /// `user add` or a pasted password.
+    pub(super) fn for_history(&self, text: &str) -> Option<String> {
         let Self::Run(options) = self else {
-            return false;
+            return None;
         };
-        let text = text.to_lowercase();
-        !matches!(options.command, Command::User { .. } | Command::Auth { .. })
-            && !text.starts_with(' ')
-            && !["passw", "secret", "token"]
-                .iter()
-                .any(|it| text.contains(it))
+        let lowercase = text.to_lowercase();
+        let is_secret = ["passw", "secret", "token"]
+            .iter()
+            .any(|it| lowercase.contains(it));
+        match &options.command {
+            _ if is_secret || text.starts_with(' ') => None,
+            Command::User { .. } | Command::Auth { .. } => None,
+            Command::Put(put) => {
+                let key = put.arguments.first()?.as_encoded_bytes();
+                Some(format!("put {} ", terminal::word(key)))
+            }
+            _ => Some(text.to_owned()),
+        }
     }
 }
 
@@ -60,15 +67,23 @@ fn try_parse(text: &str, global: &Global) -> Result<Line, Failure> {
     if text.trim_start().starts_with('#') {
         return Ok(Line::Answered(Done::default()));
     }
-    let words = go::unambiguous_words(text.trim()).ok_or_else(|| {
+    let mut words = go::unambiguous_words(text.trim()).ok_or_else(|| {
         Failure::invalid_input(
             "unclosed quote, invalid escape, partly quoted word, or unquoted carriage return or Unicode space",
         )
     })?;
-    // Examples and hints start with the program's name, and people paste them.
-    let words = words
-        .strip_prefix(&[OsString::from("quorate")])
-        .unwrap_or(&words);
+    // Examples and hints start with the program's name, and people paste them. Hints also have this shell's own flags.
+    if words.first().is_some_and(|it| it == "quorate") {
+        words.remove(0);
+        let target = global.target(&global.endpoints);
+        let own = target.words();
+        let is_own =
+            |part: &[OsString]| part.iter().zip(own).all(|(word, own)| word == own.as_str());
+        if let Some(at) = words.windows(own.len()).position(is_own) {
+            words.drain(at..at + own.len());
+        }
+    }
+    let words = words.as_slice();
     match words {
         [] => return Ok(Line::Answered(Done::default())),
         [only] if only == "exit" || only == "quit" => return Ok(Line::Exit),
@@ -157,9 +172,31 @@ mod tests {
             "# pw",
             "pw",
         ] {
-            assert!(!parsed(text).can_be_saved(text), "{text}");
+            assert_eq!(parsed(text).for_history(text), None);
         }
-        assert!(parsed("get user").can_be_saved("get user"));
+    }
+
+    #[test]
+    fn values_are_not_saved() {
+        for (text, saved) in [
+            ("get user", "get user"),
+            ("put db postgres://u:pw@h --ttl 1h", "put db "),
+            ("quorate -w json pu -- 'a b' -pw", "put \"a b\" "),
+        ] {
+            assert_eq!(parsed(text).for_history(text).unwrap(), saved);
+        }
+    }
+
+    #[test]
+    fn a_suggested_command_runs_only_in_the_shell_of_its_cluster() {
+        assert!(matches!(
+            parsed("quorate doctor --endpoints 127.0.0.1:2379"),
+            Line::Run(_)
+        ));
+        assert!(matches!(
+            parsed("quorate doctor --endpoints other:1"),
+            Line::Answered(_)
+        ));
     }
 
     #[test]

@@ -53,8 +53,8 @@ async fn interact(
         input::push_lines(&typed);
         while let Some(text) = input::pending_line() {
             let line = line::parse(&text, &session.global);
-            if line.can_be_saved(&text) {
-                editor.save(&text);
+            if let Some(kept) = line.for_history(&text) {
+                editor.save(&kept);
             }
             session.dial_log.begin_command();
             let mut interrupt = signal(SignalKind::interrupt())

@@ -12,6 +12,8 @@ mod reach;
 pub(super) mod retry;
 mod trouble;
 
+pub(super) use reach::are_admin_sockets;
+
 use crate::options::Global;
 use crate::outcome::{Done, Failure, write_out};
 use crate::print::{self, Answer, Format, Names};
@@ -19,7 +21,9 @@ use crate::terminal;
 use dial_log::{DialLog, LoggingNetwork};
 use quorate_base::env::Env;
 use quorate_base::tls;
+use quorate_base::types::HexId;
 use quorate_client::{Client, Credentials};
+use quorate_proto::etcdserverpb::ResponseHeader;
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -133,6 +137,10 @@ impl Session {
         let dial_log = self.dial_log.clone();
         let client =
             client.with_observer(move |address, reason| dial_log.record_reason(address, reason));
+        // A login needs a quorum, and the admin socket is for the times without one.
+        if are_admin_sockets(&endpoints) {
+            return Ok(client);
+        }
         Ok(match self.credentials()? {
             Some(credentials) => client.with_credentials(credentials),
             None => client,
@@ -160,6 +168,15 @@ impl Session {
         Ok(name.unwrap_or_default())
     }
 
+    /// Names the cluster for a preview. `header` is from one of its responses.
+    pub(super) fn cluster_name(&self, header: Option<&ResponseHeader>) -> String {
+        let endpoints = self.global.endpoints.join(",");
+        match header {
+            Some(header) => format!("cluster {} at {endpoints}", HexId(header.cluster_id)),
+            None => format!("the cluster at {endpoints}"),
+        }
+    }
+
     /// Adds a hint, which is printed after the command's output and its error.
     pub(super) fn advise(&self, hint: impl Into<String>) {
         self.hints.borrow_mut().push(hint.into());
@@ -174,12 +191,7 @@ impl Session {
         if let Some(hint) = self.hint(failure, said) {
             hints.push(hint);
         } else if let Some(doctor) = self.doctor.get().filter(|_| self.dial_log.is_connected()) {
-            let is_on_socket = self.global.user.is_empty()
-                && self
-                    .global
-                    .endpoints
-                    .iter()
-                    .any(|it| it.ends_with("admin.sock"));
+            let is_on_socket = are_admin_sockets(&self.global.endpoints);
             hints.extend(trouble::hints(
                 &format!("{} {said}", failure.text),
                 doctor,
@@ -265,8 +277,9 @@ fn hint(global: &Global, refusal: &str, member: &str) -> Option<String> {
         ))
     } else if is("etcdserver: permission denied") && !name.is_empty() && !has_token {
         Some(format!(
-            "{member} does not allow {name:?} to do this. Run `user get {name} --detail` to see \
-             the user's permissions."
+            "{member} does not allow {name:?} to do this. Run `{}` to see \
+             the user's permissions.",
+            global.command(["user", "get", name, "--detail"])
         ))
     } else if is("etcdserver: invalid auth token") && has_token {
         Some(format!(
@@ -279,7 +292,10 @@ fn hint(global: &Global, refusal: &str, member: &str) -> Option<String> {
              a new one with the revision that `auth status` shows."
         ))
     } else if is("etcdserver: root user does not exist") {
-        Some("create the root user first: `user add root`.".to_owned())
+        Some(format!(
+            "create the root user first: `{}`.",
+            global.command(["user", "add", "root"])
+        ))
     } else {
         None
     }

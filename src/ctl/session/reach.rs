@@ -3,6 +3,7 @@
 use crate::options::Global;
 use crate::outcome::{Failure, complain};
 use quorate_base::config::CertificateFiles;
+use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::env::network::without_security;
 use quorate_base::env::network_dns::{look_up_ahead, services};
 use quorate_base::env::{Env, Network, Stream};
@@ -80,7 +81,7 @@ pub(crate) fn secured(env: &Env, global: &Global) -> Result<Arc<dyn Network>, Fa
         settings,
         worker.map_err(|error| Failure::error(error.to_string()))?,
     );
-    if has_files {
+    if has_files && !are_admin_sockets(&global.endpoints) {
         // Check the files even if no endpoint needs them, because the user expects them to work.
         tls.check()
             .map_err(|error| Failure::bad_arguments(format!("{error:#}")))?;
@@ -108,6 +109,15 @@ pub(crate) fn with_scheme(global: &Global, endpoint: &str) -> String {
         || files.into_iter().any(Option::is_some)
         || is_name_checked(global);
     client::with_scheme(endpoint, is_secure)
+}
+
+/// Whether all endpoints are members' admin sockets, which use neither TLS nor logins.
+pub(crate) fn are_admin_sockets(endpoints: &[String]) -> bool {
+    endpoints.iter().all(|endpoint| {
+        let address = client::address(endpoint).unwrap_or_default();
+        let path = address.strip_prefix("unix:").map(std::path::absolute);
+        path.is_some_and(|path| path.is_ok_and(|it| it.ends_with(ADMIN_SOCKET)))
+    })
 }
 
 /// Whether discovered servers must present a certificate for the discovery domain.

@@ -3,7 +3,7 @@
 use super::dial_log::MAYBE_NO_QUORUM;
 
 const ADMIN_SOCKET: &str = "on a member's machine, its admin socket needs no quorum or login for status, backups and \
-                            reads with --consistency s. Use --endpoints unix://DATA_DIR/member/admin.sock, without --user.";
+                            reads with --consistency s. Use --endpoints unix://DATA_DIR/member/admin.sock.";
 
 /// `said` is everything that the failed command reports. `doctor` is the command line that diagnoses this cluster.
 pub(super) fn hints(said: &str, doctor: &str, is_on_admin_socket: bool) -> Vec<String> {

@@ -130,7 +130,10 @@ async fn get_with_roles(session: &Session, name: &str) -> Result<Done, Failure> 
         name: name.to_owned(),
     };
     let user = client.user_get(request).await?;
-    let mut done = Done::text(format!("User: {name}\n"));
+    let mut done = Done::text(format!(
+        "User: {}\n",
+        crate::terminal::one_line(name.as_bytes())
+    ));
     for role in user.roles {
         let response = client.role_get(AuthRoleGetRequest { role: role.clone() });
         let answer = Answer::Role(response.await?, role);

@@ -9,6 +9,7 @@ use super::progress::Progress;
 use crate::Deployment;
 use crate::membership::first_eight;
 use quorate_base::config::Config;
+use quorate_base::shell::{Target, member_update};
 use quorate_base::types::HexId;
 use quorate_raft::{Location, Locator, Membership};
 use sha1::{Digest, Sha1};
@@ -50,7 +51,11 @@ pub(super) async fn locate(
         Location::Alone { .. } if Deployment::of(config).registers_own_url() => {}
         Location::Alone { registered } => tracing::warn!(
             registered = registered.join(","),
-            command = format!("quorate member update {member} --peer-urls={advertised}"),
+            command = member_update(
+                &Target::admin_socket(&config.data_dir),
+                member.0,
+                &config.advertise_peer_urls
+            ),
             "this member is not at its registered peer URLs, so no new member could reach it; run this command before you add one"
         ),
         Location::Moved { registered }
@@ -99,10 +104,9 @@ impl Unannounced {
                 "this looks like a clone of the member at {}, because both its peer URL and --initial-cluster-token have \
                  changed. To make a separate cluster from this data, restore a backup of it, or stop the other clones, use \
                  --force-new-cluster, and then run `member update` there. If the member has only moved, put the old token back, or \
-                 run `quorate member update {} --peer-urls={}`",
+                 run `{}` with the endpoint of another member",
                 self.registered.join(","),
-                HexId(data_dir.identity.node),
-                advertised.join(",")
+                member_update(&Target::unknown(), data_dir.identity.node, advertised)
             ));
             sleep(RETRY).await;
         }

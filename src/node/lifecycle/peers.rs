@@ -4,6 +4,7 @@ use super::data_dir::DataDir;
 use super::peer_port;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener};
+use quorate_base::shell::Target;
 use quorate_base::types::NodeId;
 use quorate_raft::{
     AddressBook, FatalError, LinkTimes, Links, Locator, PeerService, Pins, SelfIdentity, Snapshots,
@@ -59,7 +60,8 @@ impl Peers {
         halt: mpsc::Sender<FatalError>,
     ) -> io::Result<Listening> {
         let listed = config.initial_cluster.iter().map(|(_, urls)| urls.clone());
-        let (locator, locating) = Locator::new(self.links.clone(), listed.collect());
+        let own = Target::admin_socket(&config.data_dir);
+        let (locator, locating) = Locator::new(self.links.clone(), listed.collect(), own);
         let service = PeerService::new(
             config.name.clone(),
             self.pins.clone(),

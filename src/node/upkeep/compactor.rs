@@ -43,6 +43,8 @@ struct Defragmentation {
     is_running: bool,
     /// Why the last one failed, if it did.
     error: Option<String>,
+    /// Whether the last one had room to rewrite every file.
+    is_complete: bool,
 }
 
 impl Compactor {
@@ -100,6 +102,7 @@ impl Compactor {
             }
             if is_due {
                 let outcome = self.reclaim(defragments, is_urgent).await;
+                let is_complete = matches!(outcome, Ok(true));
                 let error = outcome.err().map(|error| format!("{error:#}"));
                 if let Some(error) = &error {
                     tracing::warn!(error, "cannot reclaim disk space");
@@ -108,6 +111,7 @@ impl Compactor {
                     self.requests.defragmentation.send_replace(Defragmentation {
                         is_running: false,
                         error,
+                        is_complete,
                     });
                 }
                 reclaimed = Instant::now();
@@ -116,13 +120,14 @@ impl Compactor {
     }
 
     /// Rewrites mostly dead files. The Raft snapshot has hard links to the old ones, so it must be replaced too.
-    async fn reclaim(&self, defragments: bool, is_urgent: bool) -> anyhow::Result<()> {
+    /// Returns whether it has defragmented every file.
+    async fn reclaim(&self, defragments: bool, is_urgent: bool) -> anyhow::Result<bool> {
         let (store, snapshots) = (self.store.load_full(), self.snapshots.clone());
         let rewrite = move || {
             // The later steps matter even more if this one fails halfway.
             let defragmented = match defragments {
                 true => defragment(&store, room(&snapshots)?).context("failed to defragment"),
-                false => Ok(()),
+                false => Ok(false),
             };
             if store.reclaim(room(&snapshots)?)? {
                 tracing::info!("rewrote files to reclaim disk space");
@@ -145,18 +150,16 @@ impl Compactor {
     }
 
     /// Rewrites every file without its deleted rows, unless that is already running, and waits for the end. The work
-    /// blocks no request, and continues if this future is dropped.
-    pub async fn defragment(&self) -> Result<(), String> {
+    /// blocks no request, and continues if this future is dropped. Returns false if the disk has no room for it.
+    pub async fn defragment(&self) -> Result<bool, String> {
         let mut state = self.requests.defragmentation.subscribe();
         self.requests
             .defragmentation
             .send_modify(|it| it.is_running = true);
         self.requests.arrived.notify_one();
         let ended = state.wait_for(|it| !it.is_running).await;
-        ended
-            .ok()
-            .and_then(|it| it.error.clone())
-            .map_or(Ok(()), Err)
+        let ended = ended.map_err(|error| error.to_string())?;
+        ended.error.clone().map_or(Ok(ended.is_complete), Err)
     }
 
     pub fn is_defragmenting(&self) -> bool {
@@ -172,11 +175,12 @@ fn room(snapshots: &Snapshots) -> io::Result<u64> {
         .map(rewrite_room)
 }
 
-fn defragment(store: &Store, room: u64) -> anyhow::Result<()> {
+fn defragment(store: &Store, room: u64) -> anyhow::Result<bool> {
     tracing::info!("starting defragment");
     let sizes = store.sizes()?;
     // A recent small value is stored twice: under its key, and as an event.
-    if sizes.on_disk.min(2 * sizes.logical_in_use) <= room {
+    let has_room = sizes.on_disk.min(2 * sizes.logical_in_use) <= room;
+    if has_room {
         store.defragment()?;
         reached("defragment-finished");
         tracing::info!("finished defragment");
@@ -185,5 +189,5 @@ fn defragment(store: &Store, room: u64) -> anyhow::Result<()> {
             "not enough disk space to defragment all files; rewriting only mostly dead ones"
         );
     }
-    Ok(())
+    Ok(has_room)
 }

@@ -29,6 +29,7 @@ use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quorate_base::mark::reached;
+use quorate_base::shell::{Target, member_update};
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use quorate_store::history::rules;
@@ -75,6 +76,8 @@ pub struct Locator {
     links: Links,
     peers: Arc<Mutex<BTreeMap<NodeId, Peer>>>,
     checks: mpsc::Sender<Check>,
+    /// Where the commands in the log go.
+    target: Target,
 }
 
 #[derive(Default)]
@@ -106,12 +109,13 @@ struct Responder {
 impl Locator {
     /// Creates the locator and its background task, which runs until it is dropped. `listed` has the URLs from
     /// `--initial-cluster`.
-    pub fn new(links: Links, listed: Vec<Urls>) -> (Self, BoxFuture<'static, ()>) {
+    pub fn new(links: Links, listed: Vec<Urls>, target: Target) -> (Self, BoxFuture<'static, ()>) {
         let (checks, waiting) = mpsc::channel(CHECKS_MAX);
         let locator = Self {
             links,
             peers: Arc::default(),
             checks,
+            target,
         };
         let this = locator.clone();
         let task = async move {
@@ -432,7 +436,7 @@ impl Locator {
             _ if now == before => {}
             Some(urls) => tracing::warn!(
                 %peer,
-                command = format!("quorate member update {peer} --peer-urls={}", urls.join(",")),
+                command = member_update(&self.target, node, &urls),
                 "member has moved to a new address; run this command to register it"
             ),
             None => tracing::info!(%peer, "member is back at its registered peer URLs"),

@@ -42,7 +42,7 @@ pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<A
         (
             is_open(&clients) && !has_users,
             "no-users",
-            "Users are off, so every client that can connect has full access. Run `quorate user add root`, then `quorate auth enable`.",
+            "Users are off, so every client that can connect has full access. Create the user root with `user add`, then turn users on with `auth enable`.",
         ),
         (
             // Advise auto-compaction only if history has never been compacted. Some clients, such as Kubernetes, run

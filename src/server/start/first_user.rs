@@ -5,9 +5,9 @@
 //!
 //! The configured password never replaces an existing one, because a restart would then undo a rotation.
 
-use super::shell::shell_word;
 use anyhow::bail;
 use quorate_base::config::Secret;
+use quorate_base::shell::{Target, command};
 use quorate_node::{Node, NodeError, Progress};
 use quorate_store::auth::{Change, Password, ROOT};
 use quorate_store::state_machine::command::Command;
@@ -39,16 +39,15 @@ pub async fn ensure(node: &Node, password: &Secret, progress: &Progress) -> anyh
 }
 
 /// Warns if root has another password, as after a reinstall over old volumes or a restore.
-pub async fn warn_if_different(node: &Node, password: &Secret, admin_socket: &Path) {
+pub async fn warn_if_different(node: &Node, password: &Secret, data_dir: &Path) {
     if !node.replica.is_auth_enabled() {
         return;
     }
     match node.auth.has_password(ROOT, &password.0).await {
         Ok(true) => {}
         Ok(false) => {
-            let endpoint = shell_word(&format!("unix://{}", admin_socket.display()));
             tracing::warn!(
-                command = format!("etcdctl --endpoints {endpoint} user passwd root"),
+                command = command(&Target::admin_socket(data_dir), ["user", "passwd", "root"]),
                 "ETCD_ROOT_PASSWORD is not root's password, and logins with it will fail. The \
                  cluster keeps the password that is stored with its data. Set the variable to that \
                  password, or change root's by running this command in the member's container, \

@@ -1,8 +1,8 @@
 //! Finds a running cluster, and identifies this member in it by its peer URLs.
 
 use super::Start;
-use super::shell::shell_word;
 use anyhow::{Context, anyhow, bail};
+use quorate_base::shell::{Target, command, word};
 use quorate_base::types::HexId;
 use quorate_node::Deployment;
 use quorate_node::{InitialCluster, Joining, Member};
@@ -163,10 +163,13 @@ fn find_itself(
 fn advice(initial: &InitialCluster, members: &[Member]) -> String {
     let own = sorted(initial.own_urls().unwrap_or_default());
     if !members.iter().any(|it| sorted(&it.peer_urls) == own) {
-        return format!(
-            "the cluster has no member at {0}, so first run `quorate member add NAME --peer-urls={0}`",
-            own.join(",")
+        let own = own.join(",");
+        let cluster = Target::endpoints(members.iter().flat_map(|it| &it.client_urls));
+        let add = command(
+            &cluster,
+            ["member", "add", "NAME", &format!("--peer-urls={own}")],
         );
+        return format!("the cluster has no member at {own}, so first run `{add}`");
     }
     let entries = members.iter().flat_map(|member| {
         let name = match sorted(&member.peer_urls) == own {
@@ -180,7 +183,7 @@ fn advice(initial: &InitialCluster, members: &[Member]) -> String {
     });
     format!(
         "use --initial-cluster={}",
-        shell_word(&Vec::from_iter(entries).join(","))
+        word(&Vec::from_iter(entries).join(","))
     )
 }
 
@@ -272,7 +275,7 @@ mod tests {
         assert_eq!(
             reason(&["http://10.0.0.1:2380"]),
             "error validating peerURLs: member count is unequal; the cluster has no member at http://10.0.0.4:2380, so first \
-             run `quorate member add NAME --peer-urls=http://10.0.0.4:2380`"
+             run `quorate member add NAME --peer-urls=http://10.0.0.4:2380 --endpoints ENDPOINT`"
         );
         let moved = reason(&["http://10.0.0.9:2380", "http://10.0.0.4:2380"]);
         assert!(

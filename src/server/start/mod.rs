@@ -14,7 +14,6 @@
 //! | [`lost_directory`] | a lone member waits for its data directory to return |
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
-//! | [`shell`] | quotes the commands that a member suggests |
 
 mod auto_restore;
 mod context;
@@ -31,7 +30,6 @@ pub mod peer_url;
 pub mod rescue;
 mod rescue_losses;
 pub mod restore;
-mod shell;
 mod staging;
 pub mod stateful_set;
 

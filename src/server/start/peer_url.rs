@@ -3,9 +3,8 @@
 //! The other members follow it to a new address, but not to a scheme that they aren't configured for. A pod has only one
 //! peer port, so a StatefulSet changes its scheme by shrinking to one pod, which then registers its new URL itself.
 
-use super::shell::shell_word;
 use quorate_base::config::Config;
-use quorate_base::types::HexId;
+use quorate_base::shell::{Target, member_update};
 use quorate_node::Deployment;
 use quorate_node::{Node, Reconfiguration, has_outdated_urls};
 use tokio::time::Instant;
@@ -66,7 +65,7 @@ pub async fn register_if_alone(config: &Config, node: &Node) {
         Ok(_) => tracing::info!(old, new, "registered this pod's new peer URL"),
         Err(error) => tracing::warn!(
             %error,
-            command = format!("quorate member update {} --peer-urls={}", HexId(id), shell_word(&new)),
+            command = member_update(&Target::admin_socket(&config.data_dir), id, &config.advertise_peer_urls),
             "cannot register this pod's new peer URL; run this command before you add pods"
         ),
     }

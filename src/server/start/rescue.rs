@@ -2,10 +2,10 @@
 
 pub use super::rescue_losses::Lost;
 use super::rescue_losses::new_password;
-use super::shell::shell_word;
 use anyhow::{Context, bail, ensure};
 use quorate_base::env::{Disk, Env};
 use quorate_base::memory::Budget;
+use quorate_base::shell::{self, Target};
 use quorate_base::types::{NodeId, Revision};
 use quorate_node::data_dir::{LOCK, is_etcds, mixture, read_identity, sync_parent};
 use quorate_node::surveyed_history;
@@ -242,8 +242,9 @@ fn check_histories(
         let agreeing = all
             .iter()
             .filter(|(_, (it, _))| rules::conflict(side, it).is_none());
-        let dirs = Vec::from_iter(agreeing.map(|it| shell_word(&it.0)));
-        format!("`quorate snapshot rescue FILE {}`", dirs.join(" "))
+        let words = ["snapshot", "rescue", "FILE"].into_iter();
+        let words = words.chain(agreeing.map(|it| it.0.as_str()));
+        format!("`{}`", shell::command(&Target::NONE, words))
     };
     let mut doubt = None;
     for (at, (dir, (one, is_known))) in all.iter().enumerate() {

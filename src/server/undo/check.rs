@@ -97,11 +97,12 @@ impl Plan {
         let Some(deletion) = found.first() else {
             return Ok(None);
         };
-        let wider = Self {
+        let mut wider = Self {
             target: deletion.revision.saturating_sub(1),
             seen: 0,
             ..self.clone()
         };
+        wider.find_swept(cluster).await?;
         let keys = wider.preview(cluster, 0).await?.reverted.deleted;
         let target = wider.target;
         Ok((keys > 0).then_some(Earlier { keys, target }))

@@ -5,7 +5,11 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
-use quorate_proto::quorate::{DeletionsRequest, DeletionsResponse, DiffRequest, Difference};
+use quorate_proto::quorate::{
+    ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest, Difference,
+    PastRequest, PastResponse,
+};
+use tonic::Status;
 
 pub trait Cluster: Sync {
     /// All differences that `request` asks for, in key order, with `lease_ended` filled in.
@@ -19,6 +23,16 @@ pub trait Cluster: Sync {
         &self,
         request: DeletionsRequest,
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>>;
+
+    /// One page of a range's history. Without it, no deleted key gets its lease back.
+    fn changes(&self, _: ChangesRequest) -> BoxFuture<'_, Result<ChangesResponse, ClientError>> {
+        Box::pin(async { Err(Status::unimplemented("no history").into()) })
+    }
+
+    /// A range at an earlier revision. It is called only after [`Self::changes`] has succeeded.
+    fn past(&self, _: PastRequest) -> BoxFuture<'_, Result<PastResponse, ClientError>> {
+        Box::pin(async { Err(Status::unimplemented("no history").into()) })
+    }
 }
 
 pub fn key_of(difference: &Difference) -> &Bytes {

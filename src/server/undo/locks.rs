@@ -8,8 +8,17 @@ use quorate_proto::quorate::Difference;
 /// A shorter lease ID can end a key by chance, so it counts only as a whole word.
 const DISTINCT_DIGITS: usize = 8;
 
-/// Whether reverting this key to `target` could change who holds a lock.
-pub(super) fn may_be_lock(difference: &Difference, target: Revision) -> bool {
+/// Whether the key has been deleted since `target`, although its lease is still alive. That is how a lock is released.
+pub(super) fn lost_its_lease_by_deletion(difference: &Difference, target: Revision) -> bool {
+    let Difference { then, now, .. } = difference;
+    then.as_ref().is_some_and(|it| it.lease != 0)
+        && !difference.lease_ended
+        && now.as_ref().is_none_or(|it| it.create_revision > target)
+}
+
+/// Whether reverting this key to `target` could change who holds a lock. `was_swept` says whether it was deleted with its
+/// whole folder.
+pub(super) fn may_be_lock(difference: &Difference, target: Revision, was_swept: bool) -> bool {
     // This covers locks with a fixed name, such as Patroni's, even if another client held them at the target.
     let is_new_and_leased = |now: &KeyValue| now.lease != 0 && now.create_revision > target;
     let Difference { then, now, .. } = difference;
@@ -17,6 +26,7 @@ pub(super) fn may_be_lock(difference: &Difference, target: Revision) -> bool {
     let [before, after] = [then, now].map(|pair| pair.as_ref().map_or(0, |it| it.lease));
     let is_taken_over = before != 0 && after != 0 && before != after && !difference.same_value;
     is_taken_over
+        || (lost_its_lease_by_deletion(difference, target) && !was_swept)
         || now.iter().any(is_new_and_leased)
         || then.iter().chain(now).any(ends_in_own_lease)
 }
@@ -66,7 +76,17 @@ mod tests {
                 now: now.map(pair),
                 ..Difference::default()
             };
-            assert_eq!(may_be_lock(&difference, 5), expected, "{difference:?}");
+            assert_eq!(
+                may_be_lock(&difference, 5, true),
+                expected,
+                "{difference:?}"
+            );
+            let is_released = then.is_some() && now.is_none();
+            assert_eq!(
+                may_be_lock(&difference, 5, false),
+                expected || is_released,
+                "{difference:?}"
+            );
         }
     }
 }

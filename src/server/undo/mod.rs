@@ -1,13 +1,14 @@
 //! Undo: writes earlier values back as new revisions. `quorate revert` and the web page both use this code.
 //!
 //! An undo has three stages, and each reads the differences between two revisions in key order. Memory use therefore
-//! doesn't grow with the number of keys.
+//! doesn't grow with the number of keys, except for a bounded list of deleted keys that had a lease.
 //!
 //! | file | what |
 //! |---|---|
 //! | [`cluster`] | the calls that an undo needs |
 //! | [`plan`] | what an undo does to each key, and the preview |
 //! | [`locks`] | the keys that it leaves alone because they may be locks |
+//! | [`sweeps`] | the deleted keys that get their lease back |
 //! | [`write`](mod@write) | the transactions |
 //! | [`check`] | compares the result with the target |
 
@@ -15,6 +16,7 @@ mod check;
 mod cluster;
 mod locks;
 mod plan;
+mod sweeps;
 #[cfg(test)]
 mod tests;
 mod write;

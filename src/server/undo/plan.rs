@@ -26,6 +26,8 @@ pub struct Plan {
     pub include_locks: bool,
     /// The keys that the user has deselected.
     pub except: BTreeSet<Bytes>,
+    /// The deleted keys that had a lease, but are not released locks. [`Plan::find_swept`] finds them.
+    pub swept: BTreeSet<Bytes>,
 }
 
 /// What has happened to a key since the target revision.
@@ -127,8 +129,7 @@ impl Plan {
                 preview.reverted.add(kind);
                 list(&mut preview.rows);
             }
-            if matches!(fate, Fate::Reverted | Fate::Lock) && may_be_lock(&difference, self.target)
-            {
+            if matches!(fate, Fate::Reverted | Fate::Lock) && self.may_be_lock(&difference) {
                 preview.locks += 1;
                 list(&mut preview.lock_rows);
             }
@@ -149,13 +150,27 @@ impl Plan {
             Fate::Ignored
         } else if self.except.contains(key_of(difference)) {
             Fate::Deselected
-        } else if !self.include_locks && may_be_lock(difference, self.target) {
+        } else if !self.include_locks && self.may_be_lock(difference) {
             Fate::Lock
         } else if difference.lease_ended && !self.without_lease {
             Fate::LeaseGone
         } else {
             Fate::Reverted
         }
+    }
+
+    fn may_be_lock(&self, difference: &Difference) -> bool {
+        may_be_lock(
+            difference,
+            self.target,
+            self.swept.contains(key_of(difference)),
+        )
+    }
+
+    /// How many keys of `preview` the undo leaves out, although the user hasn't deselected them.
+    pub fn skipped(&self, preview: &Preview) -> u64 {
+        u64::from(!self.include_locks) * preview.locks
+            + u64::from(!self.without_lease) * preview.lease_gone
     }
 
     /// Asks for the keys that differ between the target and `revision`, without their values.

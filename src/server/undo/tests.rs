@@ -143,6 +143,7 @@ fn plan() -> Plan {
         range_end: vec![0].into(),
         target: 1,
         seen: SEEN,
+        swept: [vec![LEASED].into()].into(),
         ..Plan::default()
     }
 }

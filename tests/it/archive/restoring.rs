@@ -104,7 +104,7 @@ async fn restore_to_a_time_recovers_keys_users_leases_and_revision_times() {
     member.text(&["user", "add", "ann:secret"]);
     caught_up(&member).await;
     let (time, expected) = (chrono::Utc::now().to_rfc3339(), keys(&member, &[]));
-    member.text(&["del", "--prefix", ""]);
+    member.text(&["del", "--prefix", "", "--range"]);
     member.text(&["user", "delete", "ann"]);
     caught_up(&member).await;
 

@@ -72,7 +72,7 @@ fn changed_root_password_is_not_applied_and_the_warning_names_the_way_back_in() 
     member.restart_with(image("second"), &[]);
     let warning = member.wait_for_log("ETCD_ROOT_PASSWORD is not root's password");
     assert!(
-        warning.contains(&format!("--endpoints {socket} user passwd root")),
+        warning.contains(&format!("user passwd root --endpoints {socket}")),
         "{warning}"
     );
     assert!(!warning.contains("second"), "{warning}");

@@ -70,6 +70,70 @@ fn grant(server: &Server) -> String {
     granted.split_whitespace().nth(1).unwrap().to_owned()
 }
 
+/// The stdout of a revert that skips keys.
+fn partly(server: &Server, words: &[&str]) -> String {
+    let output = server.client().args(words).output().unwrap();
+    assert_eq!(output.status.code(), Some(6), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn revert_restores_leased_keys_that_were_swept_away_but_no_released_lock() {
+    let server = Server::started(&[]);
+    let (first, second) = (grant(&server), grant(&server));
+    let locks = [
+        "a/alone",
+        "a/paired",
+        "a/reused",
+        "a/s/early",
+        "a/s/retaken",
+        "a/s/taken",
+    ];
+    for key in locks.iter().chain(&["a/s/1", "a/s/2"]) {
+        server.text(&["put", key, "one", "--lease", &first]);
+    }
+    for line in [
+        "put a/config good",
+        "put a/paired-job 1",
+        // The target is here, at revision 11.
+        "del a/alone",
+        "del a/reused",
+        "put a/reused free",
+        "del a/s/early",
+        &format!("put a/s/taken two --lease {second}"),
+        "del --prefix a/s/",
+        &format!("put a/s/retaken one --lease {first}"),
+        "del a/s/retaken",
+        "put a/config bad",
+    ] {
+        server.text(&Vec::from_iter(line.split(' ')));
+    }
+    assert!(
+        server
+            .txn("\ndel a/paired\ndel a/paired-job\n\n\n")
+            .status
+            .success()
+    );
+    let revert = ["revert", "--prefix", "a/", "--to", "11", "--yes"];
+    let page = server.page("/ui/api/undo?prefix=YS8=&from=11");
+    assert!(
+        page.contains(&format!(r#""locks":{}"#, locks.len())),
+        "{page}"
+    );
+    // The second run has nothing to write, and is incomplete all the same.
+    for _ in 0..2 {
+        let said = partly(&server, &revert);
+        let skipped = said.lines().filter_map(|it| it.strip_prefix("! "));
+        assert_eq!(Vec::from_iter(skipped), locks, "{said}");
+        assert_eq!(
+            server.text(&["get", "--prefix", "a/"]),
+            "a/config\ngood\na/paired-job\n1\na/reused\nfree\na/s/1\none\na/s/2\none\n"
+        );
+    }
+    server.text(&[&revert[..], &["--include-locks"]].concat());
+    assert_eq!(server.text(&["diff", "--prefix", "a/", "--from", "11"]), "");
+}
+
 #[test]
 fn revert_changes_the_holder_of_a_lock_only_on_request() {
     let server = Server::started(&[]);
@@ -85,7 +149,7 @@ fn revert_changes_the_holder_of_a_lock_only_on_request() {
         server.text(&["put", key, "two", "--lease", &second]);
     }
     let revert = ["revert", "--prefix", "a/", "--to", "4", "--yes"];
-    let preview = server.text(&revert);
+    let preview = partly(&server, &revert);
     for key in [&released, &held, "a/leader"] {
         assert!(preview.contains(&format!("! {key}\n")), "{preview}");
     }
@@ -119,7 +183,7 @@ fn key_whose_lease_has_ended_is_restored_only_on_request() {
     let lease = grant(&server);
     server.text(&["put", "k", "v", "--lease", &lease]);
     server.text(&["lease", "revoke", &lease]);
-    let skipped = server.text(&["revert", "k", "--to", "2", "--yes"]);
+    let skipped = partly(&server, &["revert", "k", "--to", "2", "--yes"]);
     assert!(
         skipped.starts_with("1 key whose lease is gone won't come back"),
         "{skipped}"

@@ -58,8 +58,11 @@ fn piped_history_prints_one_line_for_each_key_of_a_mass_deletion() {
         assert_eq!(deleted.count(), expected, "{listed}");
         assert!(!listed.contains("To undo"), "{listed}");
         let notes = String::from_utf8(output.stderr).unwrap();
-        let undo = "To undo: quorate revert --missing --to 2 --prefix app/\n";
-        assert!(notes.ends_with(undo), "{notes}");
+        let endpoint = &server.place.endpoint;
+        let undo = format!(
+            "To undo: quorate revert --missing --to 2 --prefix app/ --endpoints {endpoint}\n"
+        );
+        assert!(notes.ends_with(&undo), "{notes}");
     }
 }
 
@@ -97,7 +100,10 @@ fn history_on_a_terminal_shows_a_mass_deletion_as_one_line_with_an_undo_command(
     assert_eq!(api(&server, "deletions?min=241"), answer(&[]));
 
     let undo = "revert --missing --to 3 --prefix app/shop/";
-    let line = format!("  240 keys under app/shop/ deleted. To undo: quorate {undo}\n");
+    let line = format!(
+        "  240 keys under app/shop/ deleted. To undo: quorate {undo} --endpoints {}\n",
+        server.place.endpoint
+    );
     let (listed, notes) = history(&server, &["--prefix", "app/"]);
     assert_eq!(listed.lines().count(), 20, "{listed}");
     assert!(notes.starts_with("491 older changes not shown"), "{notes}");

@@ -131,6 +131,21 @@ fn undo_of_the_last_part_of_a_deletion_suggests_the_rest_on_the_same_cluster() {
 }
 
 #[test]
+fn suggested_undo_and_its_preview_name_the_cluster() {
+    let (server, other) = (Server::started(&[]), Server::started(&[]));
+    for member in [&server, &other] {
+        transact(member, (0..100).map(|it| format!("put app/{it} v")));
+        member.text(&["del", "--prefix", "app/"]);
+    }
+    let said = paste(&other, "sh", &suggestion(&server, "app/"));
+    assert!(
+        said.contains(&format!(" at {}\nContinue?", server.place.endpoint)),
+        "{said}"
+    );
+    assert_eq!([&server, &other].map(|it| it.text(&["ls"])), ["app/\n", ""]);
+}
+
+#[test]
 fn revert_fails_if_it_delivers_less_than_its_preview() {
     let server = Server::started(&[]);
     transact(&server, (0..3).map(|it| format!("put app/{it} old")));
@@ -149,7 +164,7 @@ fn revert_fails_if_it_delivers_less_than_its_preview() {
         said.ends_with("1 key still differs from revision 2\n"),
         "{said}"
     );
-    assert_eq!(revert.wait_with_output().unwrap().status.code(), Some(1));
+    assert_eq!(revert.wait_with_output().unwrap().status.code(), Some(6));
     let values = server.text(&["get", "--prefix", "app/", "--print-value-only"]);
     assert_eq!(values, "old\nfresh\nold\n");
 }

@@ -104,7 +104,7 @@ test("a held lock is listed, and is reverted only on request", async () => {
     await page.getByRole("button", { name: "Overwrite 1 key…" }).click();
     await page.locator("dialog .notice", { hasText: /will be skipped.*locked\/lock\/ff/ }).waitFor();
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.locator(".notice.good", { hasText: "Skipped 1 key that may belong to a lock" }).waitFor();
+    await page.locator(".notice:not(.good)", { hasText: "Skipped 1 key that may belong to a lock" }).waitFor();
   });
   assert.deepEqual([...(await contents("locked")).values()], ["good", "holder"]);
   await look(url, address, async (page) => {

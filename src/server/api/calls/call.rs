@@ -50,6 +50,10 @@ impl Call {
         &self.service.inner.node
     }
 
+    pub(in crate::api) fn is_on_admin_socket(&self) -> bool {
+        self.service.inner.is_operator
+    }
+
     pub(in crate::api) fn limits(&self) -> &Limits {
         &self.service.inner.limits
     }

@@ -30,6 +30,8 @@ pub(in crate::api) struct RequestInfo {
     pub(in crate::api) message_bytes: usize,
     /// When a unary call's client gives up, which can be after the server's request timeout.
     pub(in crate::api) client_deadline: Option<Instant>,
+    /// Whether the client wants an error instead of a partial result.
+    pub(in crate::api) reports_partial: bool,
     pub(in crate::api) memory: ResponseMemory,
     text: Text,
 }
@@ -59,6 +61,7 @@ impl RequestInfo {
             begun,
             message_bytes: message.len(),
             client_deadline: None,
+            reports_partial: false,
             memory: ResponseMemory::default(),
             text,
         }

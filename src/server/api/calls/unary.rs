@@ -120,6 +120,7 @@ impl EtcdService {
         }
         let mut info = RequestInfo::new(rpc.path, begun, &bytes);
         info.client_deadline = left.and_then(|left| begun.checked_add(left));
+        info.reports_partial = headers.contains_key(quorate_base::types::REPORTS_PARTIAL);
         info.memory.is_for_gateway = is_from_gateway;
         Ok((
             Call {

@@ -66,6 +66,10 @@ pub(in crate::api) async fn authenticate(
     call: Call,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
+    // A login needs a quorum, and the admin socket needs neither. etcd's clients continue without a token after this error.
+    if call.is_on_admin_socket() {
+        return Err(refuse(Refusal::AuthNotEnabled));
+    }
     let node = call.node();
     let (name, password) = (&request.name, &request.password);
     let given = node

@@ -64,9 +64,21 @@ pub(in crate::api) async fn defragment(
 ) -> Result<DefragmentResponse, Status> {
     let deadline = call.info.client_deadline.unwrap_or(call.deadline.at);
     let patience = (deadline - call.info.begun) / 2;
-    match tokio::time::timeout(patience, call.node().compactor.defragment()).await {
-        Ok(Err(why)) => Err(Status::internal(format!("quorate: {why}"))),
-        Ok(Ok(())) | Err(_) => Ok(DefragmentResponse { header: None }),
+    let unfinished = match tokio::time::timeout(patience, call.node().compactor.defragment()).await
+    {
+        Ok(Err(why)) => return Err(Status::internal(format!("quorate: {why}"))),
+        Ok(Ok(true)) => None,
+        Ok(Ok(false)) => Some(
+            "the disk has no room to rewrite all files, so only those with mostly compacted data were rewritten",
+        ),
+        Err(_) => Some(
+            "the work continues in the background; use a longer --command-timeout to wait for it",
+        ),
+    };
+    // etcd's tools take any error for a sick member.
+    match unfinished.filter(|_| call.info.reports_partial) {
+        Some(why) => Err(Status::aborted(why)),
+        None => Ok(DefragmentResponse { header: None }),
     }
 }
 

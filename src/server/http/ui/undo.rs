@@ -14,7 +14,8 @@ use http::header::{HeaderMap, HeaderValue};
 use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use quorate_proto::quorate::{
-    DeletionsRequest, DeletionsResponse, DiffRequest, DiffResponse, Difference,
+    ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest,
+    DiffResponse, Difference, PastRequest, PastResponse,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -99,6 +100,25 @@ impl Cluster for Member {
             Ok(asked.0)
         })
     }
+
+    fn changes(
+        &self,
+        request: ChangesRequest,
+    ) -> BoxFuture<'_, Result<ChangesResponse, ClientError>> {
+        Box::pin(async move {
+            let path = "/quorate.v1.Insight/Changes";
+            let asked = gateway::ask(self.service.clone(), path, &self.headers, &request).await?;
+            Ok(asked.0)
+        })
+    }
+
+    fn past(&self, request: PastRequest) -> BoxFuture<'_, Result<PastResponse, ClientError>> {
+        Box::pin(async move {
+            let path = "/quorate.v1.Insight/Past";
+            let asked = gateway::ask(self.service.clone(), path, &self.headers, &request).await?;
+            Ok(asked.0)
+        })
+    }
 }
 
 fn plan_of(request: &PageRequest<'_>) -> Result<Plan, Status> {
@@ -135,7 +155,11 @@ pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
         let page: DiffResponse = asked.0;
         plan.seen = page.to;
     }
-    let preview = match plan.preview(&member, ROWS).await {
+    let previewing = async {
+        plan.find_swept(&member).await?;
+        plan.preview(&member, ROWS).await
+    };
+    let preview = match previewing.await {
         Ok(preview) => preview,
         Err(ClientError::Status(status)) => return Err(*status),
         Err(error) => return Err(Status::unavailable(error.to_string())),
@@ -190,16 +214,22 @@ pub(super) async fn run(
     Ok(response::streamed(JSON_LINES, lines))
 }
 
-async fn undo(plan: Plan, member: Member, announced: u64, progress: watch::Sender<u64>) -> Value {
+async fn undo(
+    mut plan: Plan,
+    member: Member,
+    announced: u64,
+    progress: watch::Sender<u64>,
+) -> Value {
     let mut written = Written::default();
     let report = |keys: u64| {
         progress.send_replace(keys);
     };
-    let checked = match plan.write(&member, &mut written, &report).await {
-        Ok(()) => plan.check(&member).await,
-        Err(error) => Err(error),
+    let stages = async {
+        plan.find_swept(&member).await?;
+        plan.write(&member, &mut written, &report).await?;
+        plan.check(&member).await
     };
-    match checked {
+    match stages.await {
         Err(error) => json!({"written": written.keys, "error": error.to_string()}),
         Ok(checked) => json!({
             "written": written.keys,

@@ -1,8 +1,8 @@
 //! The command that a waiting member suggests.
 
 use super::plan::Peer;
-use crate::start::shell::shell_word;
 use quorate_base::config::{ArchiveSettings, Config};
+use quorate_base::shell::{Target, command};
 use quorate_store::archive::revisions::ADVISED_BUMP;
 
 /// The shell fills in the token, because anyone can read the advice on `/readyz`.
@@ -20,6 +20,8 @@ pub(super) fn advice(
         cluster.extend(urls.iter().map(|url| format!("{name}={url}")));
     }
     let mut words = vec![
+        "snapshot".to_owned(),
+        "restore".to_owned(),
         archive.url.to_string(),
         format!("--name={}", me.name),
         format!("--data-dir={}", config.data_dir.display()),
@@ -34,11 +36,10 @@ pub(super) fn advice(
     if archive.uses_machine_role {
         words.push("--archive-machine-role".to_owned());
     }
-    let words = Vec::from_iter(words.iter().map(|word| shell_word(word)));
     format!(
         ". If the old cluster is gone for good, you can stop all members and restore each one by hand. Leave any \
          machine that won't return out of --initial-cluster, here and in the members' flags. For this member, \
-         put its cluster token in ETCD_INITIAL_CLUSTER_TOKEN, and run: quorate snapshot restore {} {TOKEN_FLAG}",
-        words.join(" ")
+         put its cluster token in ETCD_INITIAL_CLUSTER_TOKEN, and run: {} {TOKEN_FLAG}",
+        command(&Target::NONE, words)
     )
 }

@@ -288,10 +288,10 @@ function afterAll(prefix) {
   return kept ? kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1) : "\0";
 }
 /**
- * Quotes text as one word for a POSIX shell. This function and the next follow src/ctl/shell.rs.
+ * Quotes text as one word for a POSIX shell. This function and the next follow src/base/shell.rs and src/ctl/suggestion.rs.
  * @param {string} text
  */
-const shellWord = (text) => (/^[\w./:-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
+const shellWord = (text) => (/^(?!=)[\w./:,@=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 /**
  * Formats the key of a single-key command. It is in hex unless it is safe to copy, paste and parse.
  * @param {Key} key

@@ -64,10 +64,9 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
   const keys = (/** @type {number} */ count) => counted(count, "key", "keys");
   const missing = `${counted(checked.missing, "key is", "keys are")} still missing.`;
   const differing = `${counted(checked.differing, "key still differs", "keys still differ")} from revision ${grouped(plan.from)}.`;
-  const leftAlone = checked.deselected + checked.locks;
   return el(
     "div",
-    { class: checked.complete && checked.differing === leftAlone && !earlier ? "notice good" : "notice" },
+    { class: checked.complete && checked.differing === checked.deselected && !earlier ? "notice good" : "notice" },
     el("b", written ? `${keys(written)} reverted to revision ${grouped(plan.from)}.` : "Nothing was written."),
     " ",
     prose(

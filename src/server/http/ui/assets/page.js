@@ -21,7 +21,7 @@ const VIEWS = {
 // --- Changes. A read-only page shows the command instead.
 
 const writes = () => feed.hello?.mode === "write";
-/** The start of a command line that connects to this cluster. */
+/** The start of a command line that connects to this cluster, whatever `ETCDCTL_ENDPOINTS` is in the reader's shell. */
 function program() {
   const frame = latest();
   const asked = frame && serves(frame) ? frame.leader : feed.hello?.me;
@@ -29,9 +29,8 @@ function program() {
   // The page of `quorate dev` has a port of its own, which clients can't use.
   const ids = [...(frame?.of.filter(runs) ?? []), ...feed.members].map(({ id }) => id);
   const address = addressOf(asked) ?? (feed.hello?.dev ? (ids.map(addressOf).find(Boolean) ?? "ENDPOINT") : location.origin);
-  const near = /^http:\/\/(127\.0\.0\.1|localhost):2379\/?$/.test(address);
   const user = feed.user !== "" && `--user ${shellWord(feed.user)}`;
-  return prose("quorate", !near && `--endpoints ${shellWord(address)}`, user);
+  return prose("quorate", `--endpoints ${shellWord(address)}`, user);
 }
 /** @param {string} line */
 const instead = (line) => [
