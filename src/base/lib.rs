@@ -7,7 +7,7 @@
 //! | [`mod@env`] | the network, disk, clock, randomness and threads, as values that the simulation replaces |
 //! | [`memory`] | a member's memory budget, and the reservations against it |
 //! | [`disk_space`] | how much free space each kind of work needs |
-//! | [`fair_queue`] | a queue that gives equal shares by user, address and connection |
+//! | [`fair_queue`] [`fair_lock`] | a queue and a lock that give equal shares by user, address and connection |
 //! | [`connections`] | the limit on client connections, and who holds them |
 //! | [`lock_claim`] | the rules for a place in the queue of a lock or an election |
 //! | [`telemetry`] | logs and metrics |
@@ -26,6 +26,7 @@ pub mod config;
 pub mod connections;
 pub mod disk_space;
 pub mod env;
+pub mod fair_lock;
 pub mod fair_queue;
 pub mod json_error;
 pub mod knob;

@@ -71,7 +71,7 @@ mod watch;
 
 pub use archive::ArchiveTask;
 pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
-pub use auth::{Authenticator, Credentials, check_tokens};
+pub use auth::{Authenticator, Credentials, Login, check_tokens};
 pub use availability::{Availability, AvailabilityWatch};
 pub use background::{BackgroundTasks, wait_for_room};
 pub use coalesce::Coalesced;

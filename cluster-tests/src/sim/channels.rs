@@ -71,7 +71,7 @@ mod tests {
                 .await
         });
         let stream = listener.accept().await.unwrap();
-        assert_eq!(stream.peer(), "memory");
+        assert!(stream.peer().starts_with("memory:"));
         drop(stream);
         assert!(asked.await.unwrap().is_err());
     }

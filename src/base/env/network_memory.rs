@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::mpsc;
 
 /// Bytes in flight per direction of a connection before a writer waits.
@@ -19,6 +20,8 @@ type Registry = Arc<Mutex<HashMap<String, mpsc::Sender<Stream>>>>;
 #[derive(Clone, Default)]
 pub struct MemoryNetwork {
     listeners: Registry,
+    /// Gives each connection a number in place of a port.
+    connections: Arc<AtomicU64>,
 }
 
 impl MemoryNetwork {
@@ -41,8 +44,9 @@ impl Network for MemoryNetwork {
                 .cloned()
                 .ok_or_else(refused)?;
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
+            let number = self.connections.fetch_add(1, Ordering::Relaxed);
             sender
-                .send(Stream::new(far, "memory".into()))
+                .send(Stream::new(far, format!("memory:{number}")))
                 .await
                 .map_err(|_| refused())?;
             Ok(Stream::new(near, address.to_owned()))

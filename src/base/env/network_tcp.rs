@@ -141,7 +141,7 @@ impl Listener for Accept {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
             let (stream, mut peer) = self.listener.accept().await?;
-            // Logs, the audit log and login throttling should see 10.0.0.1, not ::ffff:10.0.0.1.
+            // Logs, the audit log and fair shares should see 10.0.0.1, not ::ffff:10.0.0.1.
             peer.set_ip(peer.ip().to_canonical());
             stream.set_nodelay(true)?;
             enable_keepalive(&stream)?;

@@ -28,6 +28,7 @@ pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
         listener: bind(path).await?,
         path: path.to_owned(),
         owner: None,
+        accepted: 0,
     }))
 }
 
@@ -39,6 +40,7 @@ pub(super) async fn listen_for_owner(path: &Path) -> io::Result<Box<dyn Listener
         listener,
         path: path.to_owned(),
         owner,
+        accepted: 0,
     }))
 }
 
@@ -92,6 +94,7 @@ struct Accept {
     /// The only user besides root who is allowed to connect. The file's mode is not enough, because it is only set
     /// after binding.
     owner: Option<u32>,
+    accepted: u64,
 }
 
 impl Listener for Accept {
@@ -103,8 +106,10 @@ impl Listener for Accept {
             {
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
-            // The caller has no address, so use the socket's.
-            Ok(Stream::new(stream, name(&self.path)))
+            // The caller has no address, so use the socket's. A number in place of the port tells connections apart.
+            self.accepted += 1;
+            let peer = format!("{}:{}", name(&self.path), self.accepted);
+            Ok(Stream::new(stream, peer))
         })
     }
 

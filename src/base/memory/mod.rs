@@ -8,7 +8,6 @@
 
 mod allowance;
 mod budget;
-mod fair_lock;
 mod pools;
 #[cfg(test)]
 mod tests;

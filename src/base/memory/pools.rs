@@ -3,8 +3,8 @@
 //! Each pool has one waiting line, in which clients get equal shares. A stalled client with hundreds of waiting calls
 //! therefore can't make other clients wait behind all of them.
 
-use super::fair_lock::{FairLock, Turn};
 use super::{Budget, Pool, SMALL_BYTES};
+use crate::fair_lock::{FairLock, Turn};
 use crate::fair_queue::{Flow, QUANTUM};
 use crate::mark::reached;
 use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard};

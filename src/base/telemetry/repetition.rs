@@ -7,7 +7,8 @@
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// The target for lines that are never suppressed. It is for changes of state, where a missing line would mislead.
+/// The target for lines that are never suppressed. It is for changes of state, where a missing line would mislead,
+/// and for lines that have their own limit.
 pub const UNLIMITED: &str = "quorate::state";
 /// The number of lines that a call site can log in a burst.
 const BURST_LINES: u32 = 10;

@@ -1,8 +1,9 @@
 //! [`Authenticator`]: identifies clients, issues tokens, and guards changes of users and roles.
 
+use super::failure_log::FailureLog;
 use super::local_tokens::LocalTokens;
-use super::login_throttle::LoginThrottle;
-use super::passwords::Passwords;
+use super::login_throttle::{Login, LoginThrottle, Verdict};
+use super::passwords::{Passwords, Share};
 use super::token_expiry::TokenExpiry;
 use super::token_kind::Tokens;
 use super::tokens::{self, InUse, LastIssued};
@@ -12,7 +13,7 @@ use crate::read::{Reads, unreadable};
 use crate::replica::Replica;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
-use quorate_store::auth::{AuthStore, Password, Refusal};
+use quorate_store::auth::{AuthStore, Password, Refusal, User};
 use quorate_store::mvcc::{TokenId, feature_level};
 use quorate_store::state_machine::{Caller, Command};
 use std::io;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a member tries to catch up before it rejects an unknown token or denies a request.
 const CATCH_UP: Duration = Duration::from_secs(2);
@@ -46,6 +47,7 @@ pub struct Authenticator {
     writes: Arc<Writes>,
     passwords: Passwords,
     throttle: LoginThrottle,
+    failures: FailureLog,
     tokens: Tokens,
     in_use: Arc<InUse>,
     last_issued: LastIssued,
@@ -70,6 +72,7 @@ impl Authenticator {
             tokens: Tokens::new(&config.auth_token, env).map_err(io::Error::other)?,
             passwords: Passwords::new(config.bcrypt_cost, env)?,
             throttle: LoginThrottle::default(),
+            failures: FailureLog::default(),
             in_use: Arc::default(),
             last_issued: LastIssued::default(),
             local: LocalTokens::new(config.auth_token_ttl),
@@ -148,6 +151,10 @@ impl Authenticator {
             Err(error @ (NodeError::DiskFull | NodeError::Behind | NodeError::NoQuorum)) => {
                 return Err(error);
             }
+            // The token may well be valid, and calling it invalid would end a Go client's watch for good.
+            Err(NodeError::Timeout | NodeError::Stopped) if self.known(&id)?.is_none() => {
+                return Err(NodeError::NoQuorum);
+            }
             Err(error) => tracing::debug!(%error, "cannot catch up before checking unknown token"),
         }
         self.known(&id)?.ok_or(refused)
@@ -210,15 +217,17 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Issues a token for a name and its password. `address` is the client's.
+    /// Issues a token for a name and its password.
+    ///
+    /// The wait for the password's turn postpones `deadline`, so that the right password gets in however long the queue
+    /// is. The caller must limit the whole call.
     pub async fn authenticate(
         &self,
-        name: &str,
-        password: &str,
-        address: &str,
-        deadline: Instant,
+        login: Login<'_>,
+        mut deadline: Instant,
     ) -> Result<String, NodeError> {
         let refused = |refusal: Refusal| NodeError::Refused(refusal.into());
+        let name = login.name;
         loop {
             let is_local = self.logs_in_locally().await;
             let auth = match is_local {
@@ -228,24 +237,9 @@ impl Authenticator {
             if !auth.is_enabled() {
                 return Err(refused(Refusal::AuthNotEnabled));
             }
-            let turn = self.throttle.turn(name, address, Instant::now(), deadline);
-            sleep_until(turn.ok_or(NodeError::TooManyRequests)?).await;
-            let user = auth.user(name);
-            let password_of = user.map(|user| &user.password);
-            let hash = match password_of {
-                Some(Password::Hash(hash)) => Some(hash.clone()),
-                Some(Password::Never) | None => None,
-            };
-            let compared = self.passwords.is_right(name, hash, password);
-            let is_right = timeout_at(deadline, compared).await??;
-            let Some(user) = user.filter(|_| is_right) else {
-                self.throttle.record_failure(name, address, Instant::now());
-                return Err(match password_of {
-                    Some(Password::Never) => NodeError::NoPasswordUser,
-                    _ => refused(Refusal::AuthFailed),
-                });
-            };
-            self.throttle.record_success(name, address);
+            let queued = Instant::now();
+            let user = self.verify(login, auth.user(name)).await?;
+            deadline += queued.elapsed();
             let rounds = self.replica.store().token_rounds();
             match &self.tokens {
                 Tokens::Simple if is_local => {
@@ -258,6 +252,9 @@ impl Authenticator {
                     if let Some(token) = self.last_issued.last(name, rounds.round)
                         && let Some(id) = tokens::id(&token)
                         && self.known(&id)?.is_some()
+                        // Otherwise the token could belong to a password that was set during the comparison.
+                        && self.replica.auth().user(name).map(|now| now.password_at)
+                            == Some(user.password_at)
                     {
                         return Ok(token);
                     }
@@ -291,6 +288,33 @@ impl Authenticator {
         }
     }
 
+    /// Returns the user if the login has its password.
+    async fn verify<'u>(
+        &self,
+        login: Login<'_>,
+        user: Option<&'u User>,
+    ) -> Result<&'u User, NodeError> {
+        let failed = NodeError::Refused(Refusal::AuthFailed.into());
+        let (hash, reason, error) = match user.map(|user| &user.password) {
+            Some(Password::Hash(hash)) => (Some(hash.clone()), "wrong password", failed),
+            Some(Password::Never) => (None, "user has no password", NodeError::NoPasswordUser),
+            None => (None, "no such user", failed),
+        };
+        let attempt = self.passwords.attempt(login.name, hash, login.password);
+        match self
+            .throttle
+            .verify(login, attempt, &self.passwords)
+            .await?
+        {
+            Verdict::Right => user.ok_or(error),
+            Verdict::Wrong(pause) => {
+                self.failures.record(login, reason);
+                sleep(pause).await;
+                Err(error)
+            }
+        }
+    }
+
     /// Whether the user has this password, according to the local state. Unlike a login, it needs no quorum, isn't
     /// throttled and issues no token.
     pub async fn has_password(&self, name: &str, password: &str) -> Result<bool, NodeError> {
@@ -299,7 +323,8 @@ impl Authenticator {
             Some(Password::Hash(hash)) => hash.clone(),
             Some(Password::Never) | None => return Ok(false),
         };
-        self.passwords.is_right(name, Some(hash), password).await
+        let attempt = self.passwords.attempt(name, Some(hash), password);
+        self.passwords.compare(attempt, Share::ADMINISTRATOR).await
     }
 
     /// Hashes a new password. That is slow, so check [`Self::may_change_auth`] first.

@@ -10,9 +10,9 @@
 //!
 //! **Tokens belong to the cluster.** They are rows of the state, so they work on every member and survive restarts and
 //! leader changes. A member that doesn't know a token may just be behind, so it catches up once before it rejects the
-//! token. The token's contents cannot prolong that wait.
+//! token. If it can't catch up, it sends the client elsewhere. The token's contents cannot prolong that wait.
 //!
-//! **Hashing is slow on purpose.** It has its own threads and a short queue, and runs after every other check.
+//! **Hashing is slow on purpose.** It has its own threads, which clients share fairly, and runs after every other check.
 //!
 //! | file | contents |
 //! |---|---|
@@ -23,9 +23,11 @@
 //! | [`local_tokens`] | tokens that a damaged sole member keeps in memory |
 //! | [`signed`] | signed tokens (JWT) |
 //! | [`passwords`] | hashing and verifying passwords |
-//! | [`login_throttle`] | delays logins after repeated wrong passwords |
+//! | [`login_throttle`] | delays a connection after repeated wrong passwords |
+//! | [`failure_log`] | logs failed logins |
 
 mod api;
+mod failure_log;
 mod local_tokens;
 mod login_throttle;
 mod passwords;
@@ -35,4 +37,5 @@ mod token_kind;
 mod tokens;
 
 pub use api::{Authenticator, Credentials};
+pub use login_throttle::Login;
 pub use token_kind::check_tokens;

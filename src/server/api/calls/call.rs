@@ -73,11 +73,6 @@ impl Call {
         self.service.inner.remote.as_deref()
     }
 
-    /// The client's address without its port.
-    pub(in crate::api) fn address(&self) -> &str {
-        host(self.remote().unwrap_or(""))
-    }
-
     /// Counts this call in its client's total of recent writes.
     pub(in crate::api) fn count_write(&self) {
         let usage = Load {

@@ -8,6 +8,7 @@ use crate::api::messages::{header, permissions, status as refusals};
 use crate::api::services::kv;
 use bytes::Bytes;
 use quorate_base::types::KeyRange;
+use quorate_node::{Login, NodeError};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -24,7 +25,12 @@ use quorate_proto::etcdserverpb::{
 use quorate_store::auth::{AuthStore, Change, Password, ROOT, Refusal};
 use quorate_store::state_machine::{Command, Outcome};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep_until;
 use tonic::Status;
+
+/// How long a login can wait for its password to be checked, in addition to the request timeout.
+const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the up-to-date users and roles, and a response header.
 async fn auth(call: &Call) -> Result<(Arc<AuthStore>, Option<ResponseHeader>), Status> {
@@ -71,13 +77,19 @@ pub(in crate::api) async fn authenticate(
         return Err(refuse(Refusal::AuthNotEnabled));
     }
     let node = call.node();
-    let (name, password) = (&request.name, &request.password);
-    let given = node
-        .auth
-        .authenticate(name, password, call.address(), call.deadline.at);
-    let token = given
-        .await
-        .map_err(|error| refusals::failed(error, call.deadline))?;
+    let login = Login {
+        name: &request.name,
+        password: &request.password,
+        remote: call.remote().unwrap_or(""),
+    };
+    let limit = call.extended_deadline(LOGIN_QUEUE_TIMEOUT).at;
+    let given = tokio::select! {
+        biased;
+        given = node.auth.authenticate(login, call.deadline.at) => given,
+        () = sleep_until(limit) => Err(NodeError::Timeout),
+        () = node.streams_end() => Err(NodeError::Stopped),
+    };
+    let token = given.map_err(|error| refusals::failed(error, call.deadline))?;
     Ok(AuthenticateResponse {
         header: Some(header::at(node, node.replica.revision())),
         token,
@@ -230,7 +242,7 @@ pub(in crate::api) async fn role_get(
             key: Bytes::new(),
             range_end: Bytes::from_static(&[0]),
         }],
-        _ => role.permissions.iter().map(permissions::write).collect(),
+        _ => role.permissions().iter().map(permissions::write).collect(),
     };
     Ok(AuthRoleGetResponse { header, perm })
 }

@@ -13,14 +13,14 @@ const WAITERS_MAX: usize = 32_768;
 type Waiters = Arc<Mutex<Option<FairQueue<oneshot::Sender<Turn>>>>>;
 
 #[derive(Default)]
-pub(super) struct FairLock(Waiters);
+pub struct FairLock(Waiters);
 
 /// Passes the lock on when it is dropped, even if its waiter never received it.
-pub(super) struct Turn(Option<Waiters>);
+pub struct Turn(Option<Waiters>);
 
 impl FairLock {
     /// The lock only orders its callers and protects no data, so a caller goes ahead if the queue is full.
-    pub(super) async fn lock(&self, flow: impl AsRef<[u64]>, cost: usize) -> Turn {
+    pub async fn lock(&self, flow: impl AsRef<[u64]>, cost: usize) -> Turn {
         let (sender, turn) = oneshot::channel();
         {
             let mut state = self.0.lock();

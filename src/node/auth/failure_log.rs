@@ -1,0 +1,88 @@
+//! Logs failed logins at a bounded rate.
+//!
+//! The log's general limit would let one program that keeps failing hide all others. So here each user and address gets
+//! one line in each interval.
+
+use super::login_throttle::Login;
+use parking_lot::Mutex;
+use quorate_base::fair_queue::flow;
+use quorate_base::telemetry::UNLIMITED;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of lines in one interval.
+const LINES_MAX: usize = 10;
+/// A longer name is cut off.
+const NAME_CHARACTERS_MAX: usize = 100;
+
+#[derive(Default)]
+pub(super) struct FailureLog(Mutex<Recent>);
+
+#[derive(Default)]
+struct Recent {
+    /// The hashed user and address of each line in the last interval, and its time.
+    lines: Vec<([u64; 2], Instant)>,
+    left_out: u64,
+}
+
+impl FailureLog {
+    pub(super) fn record(&self, login: Login<'_>, reason: &'static str) {
+        let Some(left_out) = self.0.lock().admits(login, Instant::now()) else {
+            return;
+        };
+        tracing::warn!(
+            target: UNLIMITED,
+            user = shown(login.name),
+            "remote-addr" = login.remote,
+            reason,
+            "left-out-before" = (left_out > 0).then_some(left_out),
+            "login failed"
+        );
+    }
+}
+
+impl Recent {
+    /// Returns `None` if the failure should be left out, and otherwise the number left out since the last line.
+    fn admits(&mut self, login: Login<'_>, now: Instant) -> Option<u64> {
+        let [user, address, _] = flow(login.name, login.remote);
+        self.lines.retain(|(_, at)| now - *at < INTERVAL);
+        if self.lines.len() == LINES_MAX || self.lines.iter().any(|it| it.0 == [user, address]) {
+            self.left_out += 1;
+            return None;
+        }
+        self.lines.push(([user, address], now));
+        Some(std::mem::take(&mut self.left_out))
+    }
+}
+
+/// Anyone can send a name, and JSON leaves some characters unescaped that a terminal would act on.
+fn shown(name: &str) -> String {
+    let name: String = name.chars().take(NAME_CHARACTERS_MAX).collect();
+    name.escape_debug().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn repeated_failure_hides_no_other_and_the_rate_is_bounded() {
+        let (mut recent, begun) = (Recent::default(), Instant::now());
+        let mut admits = |name: &str, remote: &str, now| {
+            let password = "";
+            let login = Login {
+                name,
+                password,
+                remote,
+            };
+            recent.admits(login, now)
+        };
+        let repeated = (0..100).filter_map(|port| admits("app", &format!("a:{port}"), begun));
+        assert_eq!(repeated.count(), 1);
+        assert_eq!(admits("app", "b:1", begun), Some(99));
+        let guessed = (0..100).filter_map(|name| admits(&name.to_string(), "a:1", begun));
+        assert_eq!(guessed.count(), LINES_MAX - 2);
+        assert_eq!(admits("app", "a:1", begun + INTERVAL), Some(92));
+    }
+}
