@@ -181,7 +181,7 @@ fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
     for source in sources.iter().filter(|it| it.view.is_none()) {
         let Err(error) = &source.report else { continue };
         let why = reason(error);
-        // A healthy learner rejects logins.
+        // A healthy learner of an earlier release rejects logins.
         if !(has_learner && why.contains("not supported for learner")) {
             endpoints.push(source.endpoint.as_str());
             evidence.push(format!("{}: {why}.", source.endpoint));

@@ -79,24 +79,24 @@ rpcs! {
     "/etcdserverpb.KV/Txn"   Hot kv::txn   Never  ByContent txn   ["/v3/kv/txn"] by deep_txn;
     "/etcdserverpb.KV/Put"   Hot kv::put   Never  ByContent put   ["/v3/kv/put"];
 
-    "/etcdserverpb.KV/DeleteRange" Unary        kv::delete_range           Never ByContent delete_range ["/v3/kv/deleterange"];
-    "/etcdserverpb.KV/Compact"     Unary        kv::compact                Never ByContent revision     ["/v3/kv/compaction"];
-    "/etcdserverpb.KV/RangeStream" ServerStream range_stream::range_stream Never ByContent range        [];
+    "/etcdserverpb.KV/DeleteRange" Unary        kv::delete_range           Never  ByContent delete_range ["/v3/kv/deleterange"];
+    "/etcdserverpb.KV/Compact"     Unary        kv::compact                Never  ByContent revision     ["/v3/kv/compaction"];
+    "/etcdserverpb.KV/RangeStream" ServerStream range_stream::range_stream Itself ByContent range        [];
 
-    "/etcdserverpb.Watch/Watch"           BidiStream watch::watch        Never ByContent nothing ["/v3/watch"];
-    "/etcdserverpb.Lease/LeaseGrant"      Unary      lease::grant        Never ByContent grant   ["/v3/lease/grant"];
-    "/etcdserverpb.Lease/LeaseKeepAlive"  BidiStream lease::keep_alive   Never ByContent nothing ["/v3/lease/keepalive"];
-    "/etcdserverpb.Lease/LeaseRevoke"     Unary      lease::revoke       Never ByContent lease   ["/v3/lease/revoke", "/v3/kv/lease/revoke"];
-    "/etcdserverpb.Lease/LeaseTimeToLive" Unary      lease::time_to_live Never Named     lease   ["/v3/lease/timetolive", "/v3/kv/lease/timetolive"];
-    "/etcdserverpb.Lease/LeaseLeases"     Unary      lease::leases       Never ByContent nothing ["/v3/lease/leases", "/v3/kv/lease/leases"];
+    "/etcdserverpb.Watch/Watch"           BidiStream watch::watch        Itself ByContent nothing ["/v3/watch"];
+    "/etcdserverpb.Lease/LeaseGrant"      Unary      lease::grant        Never  ByContent grant   ["/v3/lease/grant"];
+    "/etcdserverpb.Lease/LeaseKeepAlive"  BidiStream lease::keep_alive   Itself ByContent nothing ["/v3/lease/keepalive"];
+    "/etcdserverpb.Lease/LeaseRevoke"     Unary      lease::revoke       Never  ByContent lease   ["/v3/lease/revoke", "/v3/kv/lease/revoke"];
+    "/etcdserverpb.Lease/LeaseTimeToLive" Unary      lease::time_to_live Never  Named     lease   ["/v3/lease/timetolive", "/v3/kv/lease/timetolive"];
+    "/etcdserverpb.Lease/LeaseLeases"     Unary      lease::leases       Never  ByContent nothing ["/v3/lease/leases", "/v3/kv/lease/leases"];
 
-    "/v3lockpb.Lock/Lock"             Blocking     lock::lock         Never PassedOn queue  ["/v3/lock/lock"];
-    "/v3lockpb.Lock/Unlock"           Unary        lock::unlock       Never PassedOn key    ["/v3/lock/unlock"];
-    "/v3electionpb.Election/Campaign" Blocking     election::campaign Never PassedOn queue  ["/v3/election/campaign"];
-    "/v3electionpb.Election/Leader"   Unary        election::leader   Never PassedOn queue  ["/v3/election/leader"];
-    "/v3electionpb.Election/Observe"  ServerStream election::observe  Never PassedOn queue  ["/v3/election/observe"];
-    "/v3electionpb.Election/Proclaim" Unary        election::proclaim Never PassedOn leader ["/v3/election/proclaim"];
-    "/v3electionpb.Election/Resign"   Unary        election::resign   Never PassedOn leader ["/v3/election/resign"];
+    "/v3lockpb.Lock/Lock"             Blocking     lock::lock         Never  PassedOn queue  ["/v3/lock/lock"];
+    "/v3lockpb.Lock/Unlock"           Unary        lock::unlock       Never  PassedOn key    ["/v3/lock/unlock"];
+    "/v3electionpb.Election/Campaign" Blocking     election::campaign Never  PassedOn queue  ["/v3/election/campaign"];
+    "/v3electionpb.Election/Leader"   Unary        election::leader   Never  PassedOn queue  ["/v3/election/leader"];
+    "/v3electionpb.Election/Observe"  ServerStream election::observe  Itself PassedOn queue  ["/v3/election/observe"];
+    "/v3electionpb.Election/Proclaim" Unary        election::proclaim Never  PassedOn leader ["/v3/election/proclaim"];
+    "/v3electionpb.Election/Resign"   Unary        election::resign   Never  PassedOn leader ["/v3/election/resign"];
 
     "/etcdserverpb.Maintenance/Status"     Unary        maintenance::status      Itself Named nothing   ["/v3/maintenance/status"];
     "/etcdserverpb.Maintenance/Alarm"      Unary        maintenance::alarm       Never  Named alarm     ["/v3/maintenance/alarm"];
@@ -113,23 +113,23 @@ rpcs! {
     "/etcdserverpb.Cluster/MemberRemove"  Unary cluster::member_remove  Never Root  member      ["/v3/cluster/member/remove"];
     "/etcdserverpb.Cluster/MemberUpdate"  Unary cluster::member_update  Never Root  member_urls ["/v3/cluster/member/update"];
 
-    "/etcdserverpb.Auth/AuthDisable"          Unary auth::disable                Never Root      nothing    ["/v3/auth/disable"];
-    "/etcdserverpb.Auth/AuthEnable"           Unary auth::enable                 Never Root      nothing    ["/v3/auth/enable"];
-    "/etcdserverpb.Auth/AuthStatus"           Unary auth::status                 Never ByContent nothing    ["/v3/auth/status"];
-    "/etcdserverpb.Auth/Authenticate"         Unary auth::authenticate           Never Anybody   name       ["/v3/auth/authenticate"];
-    "/etcdserverpb.Auth/RoleAdd"              Unary auth::role_add               Never Root      name       ["/v3/auth/role/add"];
-    "/etcdserverpb.Auth/RoleDelete"           Unary auth::role_delete            Never Root      name       ["/v3/auth/role/delete"];
-    "/etcdserverpb.Auth/RoleGet"              Unary auth::role_get               Never ByContent name       ["/v3/auth/role/get"];
-    "/etcdserverpb.Auth/RoleGrantPermission"  Unary auth::role_grant_permission  Never Root      permission ["/v3/auth/role/grant"];
-    "/etcdserverpb.Auth/RoleList"             Unary auth::role_list              Never ByContent nothing    ["/v3/auth/role/list"];
-    "/etcdserverpb.Auth/RoleRevokePermission" Unary auth::role_revoke_permission Never Root      role_range ["/v3/auth/role/revoke"];
-    "/etcdserverpb.Auth/UserAdd"              Unary auth::user_add               Never Root      name       ["/v3/auth/user/add"];
-    "/etcdserverpb.Auth/UserChangePassword"   Unary auth::user_change_password   Never Root      name       ["/v3/auth/user/changepw"];
-    "/etcdserverpb.Auth/UserDelete"           Unary auth::user_delete            Never Root      name       ["/v3/auth/user/delete"];
-    "/etcdserverpb.Auth/UserGet"              Unary auth::user_get               Never ByContent name       ["/v3/auth/user/get"];
-    "/etcdserverpb.Auth/UserGrantRole"        Unary auth::user_grant_role        Never Root      user_role  ["/v3/auth/user/grant"];
-    "/etcdserverpb.Auth/UserList"             Unary auth::user_list              Never ByContent nothing    ["/v3/auth/user/list"];
-    "/etcdserverpb.Auth/UserRevokeRole"       Unary auth::user_revoke_role       Never Root      user_role  ["/v3/auth/user/revoke"];
+    "/etcdserverpb.Auth/AuthDisable"          Unary auth::disable                Never  Root      nothing    ["/v3/auth/disable"];
+    "/etcdserverpb.Auth/AuthEnable"           Unary auth::enable                 Never  Root      nothing    ["/v3/auth/enable"];
+    "/etcdserverpb.Auth/AuthStatus"           Unary auth::status                 Never  ByContent nothing    ["/v3/auth/status"];
+    "/etcdserverpb.Auth/Authenticate"         Unary auth::authenticate           Itself Anybody   name       ["/v3/auth/authenticate"];
+    "/etcdserverpb.Auth/RoleAdd"              Unary auth::role_add               Never  Root      name       ["/v3/auth/role/add"];
+    "/etcdserverpb.Auth/RoleDelete"           Unary auth::role_delete            Never  Root      name       ["/v3/auth/role/delete"];
+    "/etcdserverpb.Auth/RoleGet"              Unary auth::role_get               Never  ByContent name       ["/v3/auth/role/get"];
+    "/etcdserverpb.Auth/RoleGrantPermission"  Unary auth::role_grant_permission  Never  Root      permission ["/v3/auth/role/grant"];
+    "/etcdserverpb.Auth/RoleList"             Unary auth::role_list              Never  ByContent nothing    ["/v3/auth/role/list"];
+    "/etcdserverpb.Auth/RoleRevokePermission" Unary auth::role_revoke_permission Never  Root      role_range ["/v3/auth/role/revoke"];
+    "/etcdserverpb.Auth/UserAdd"              Unary auth::user_add               Never  Root      name       ["/v3/auth/user/add"];
+    "/etcdserverpb.Auth/UserChangePassword"   Unary auth::user_change_password   Never  Root      name       ["/v3/auth/user/changepw"];
+    "/etcdserverpb.Auth/UserDelete"           Unary auth::user_delete            Never  Root      name       ["/v3/auth/user/delete"];
+    "/etcdserverpb.Auth/UserGet"              Unary auth::user_get               Never  ByContent name       ["/v3/auth/user/get"];
+    "/etcdserverpb.Auth/UserGrantRole"        Unary auth::user_grant_role        Never  Root      user_role  ["/v3/auth/user/grant"];
+    "/etcdserverpb.Auth/UserList"             Unary auth::user_list              Never  ByContent nothing    ["/v3/auth/user/list"];
+    "/etcdserverpb.Auth/UserRevokeRole"       Unary auth::user_revoke_role       Never  Root      user_role  ["/v3/auth/user/revoke"];
 
     "/quorate.adoption.v1.Adoption/Fill" Unary        adoption::fill     Never  Root      nothing [];
     "/quorate.v1.Insight/Times"          Unary        insight::times     Itself Named     nothing [];

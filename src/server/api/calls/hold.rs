@@ -34,28 +34,17 @@ pub(in crate::api) fn gives_up(headers: &HeaderMap) -> bool {
         && !headers.contains_key(RELAYED_FOR)
 }
 
-/// Before 3.5, etcd's Go client sends a login to each endpoint only once. Later ones need at least gRPC 1.38.
-fn is_only_login(path: &str, headers: &HeaderMap) -> bool {
-    let agent = headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
-    let minor = agent.and_then(|it| {
-        it.split_once("grpc-go/1.")?
-            .1
-            .split('.')
-            .next()?
-            .parse::<u32>()
-            .ok()
-    });
-    path.ends_with("/Authenticate")
-        && minor.is_some_and(|it| it < 38)
-        && !headers.contains_key(RELAYED_FOR)
-}
-
 impl Call {
     /// Waits until a call that ended with `failure` is worth another attempt. Returns false if it must fail.
     pub(super) async fn hold(&self, failure: &Status, headers: &HeaderMap, since: Instant) -> bool {
+        self.hold_if(gives_up(headers), failure, since).await
+    }
+
+    /// Like [`Self::hold`], if the caller knows whether the client would give up.
+    pub(super) async fn hold_if(&self, gives_up: bool, failure: &Status, since: Instant) -> bool {
         let node = self.node();
         let options = Options {
-            gives_up: gives_up(headers) || is_only_login(self.rpc.path, headers),
+            gives_up,
             ..Options::default()
         };
         if route(Situation::Failed(status::reason(failure)), options) != Route::Hold {
@@ -148,18 +137,6 @@ impl Call {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn old_go_clients_are_held_only_while_they_log_in() {
-        for (path, agent, is_held) in [
-            ("/etcdserverpb.Auth/Authenticate", "grpc-go/1.27.1", true),
-            ("/etcdserverpb.Auth/Authenticate", "grpc-go/1.38.0", false),
-            ("/etcdserverpb.KV/Put", "grpc-go/1.27.1", false),
-        ] {
-            let headers = HeaderMap::from_iter([(USER_AGENT, agent.parse().unwrap())]);
-            assert_eq!(is_only_login(path, &headers), is_held, "{path} {agent}");
-        }
-    }
 
     #[test]
     fn only_clients_that_would_give_up_are_held() {

@@ -12,6 +12,7 @@
 //! | [`route`] | decides whether a call is served, relayed, held or refused |
 //! | [`relay`], [`relayed_stream`] | calls that the leader answers, because this member's disk is full |
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
+//! | [`login`] | keeps a failed login from ending the stream that needs it |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
 //! | [`audit_entry`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
@@ -21,6 +22,7 @@
 mod audit_entry;
 mod call;
 mod hold;
+mod login;
 mod refusal;
 mod relay;
 mod relayed_stream;

@@ -177,7 +177,19 @@ impl RefusedCalls {
     }
 }
 
+fn request_hash(path: &str, message: &Bytes) -> u64 {
+    xxh3_64_with_seed(message, xxh3_64(path.as_bytes()))
+}
+
 impl EtcdService {
+    /// Whether this member refused the same request of a Go client just before it `arrived` again.
+    pub(super) fn is_retry(&self, path: &str, message: &Bytes, arrived: Instant) -> bool {
+        let (request, refused) = (request_hash(path, message), self.inner.refused.lock());
+        let newest_first = refused.due.iter().rev();
+        let mut recent = newest_first.take_while(|(due, _)| *due >= arrived);
+        recent.any(|(_, attempt)| attempt.request == request)
+    }
+
     /// Waits until it is time to refuse a call that this member cannot serve. `left` is the time until the client's
     /// deadline.
     pub(super) async fn delay_refusal(
@@ -191,7 +203,7 @@ impl EtcdService {
             return sleep(FIXED_DELAY).await;
         }
         let inner = &self.inner;
-        let request = xxh3_64_with_seed(message, xxh3_64(path.as_bytes()));
+        let request = request_hash(path, message);
         let (attempt, age) = inner.refused.lock().arrive(request, left, Instant::now());
         if !age.is_zero() {
             let delay = age.min(inner.limits.request_timeout);

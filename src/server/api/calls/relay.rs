@@ -9,7 +9,7 @@
 //! leader confirms the caller first.
 
 use super::route::{Options, Route, Situation, route};
-use super::rpc::{Rpc, Rule};
+use super::rpc::{LOGIN, Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::encoded::Encoded;
 use crate::api::grpc::framing::{self, ReplyBody};
@@ -200,7 +200,7 @@ impl EtcdService {
             answer.ok_or_else(status::connection_lost)
         };
         // A paused peer may still report the outcome of a write, so only calls that can be repeated give up on it.
-        let can_repeat = matches!(path, RANGE | KEEP_ALIVE);
+        let can_repeat = matches!(path, RANGE | KEEP_ALIVE | LOGIN);
         tokio::select! {
             biased;
             answer = ask => answer,

@@ -6,6 +6,8 @@ use quorate_store::auth::{AuthStore, Refusal};
 use quorate_store::state_machine::Caller;
 use tonic::Status;
 
+pub(super) const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
+
 #[derive(Debug)]
 pub struct Rpc {
     /// The gRPC path, such as `/etcdserverpb.KV/Put`.
@@ -24,6 +26,11 @@ impl Rpc {
     pub fn names(&self) -> (&'static str, &'static str) {
         let path = self.path.trim_start_matches('/');
         path.split_once('/').unwrap_or((path, ""))
+    }
+
+    /// Whether a call that requires a leader waits a few seconds for one, instead of failing at once.
+    pub(super) fn waits_for_leader(&self) -> bool {
+        !matches!(self.kind, Kind::Hot | Kind::Unary) || self.path == LOGIN
     }
 }
 
@@ -68,7 +75,8 @@ pub(in crate::api) enum Rule {
     Root,
 }
 
-/// Whether a learner answers a call.
+/// Whether a learner answers a call. It answers all streams and their logins, because the Go client moves only unary
+/// calls to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::api) enum Learner {
     Never,

@@ -249,11 +249,12 @@ impl EtcdService {
     }
 
     /// Checks the preconditions that apply to every call.
-    pub(super) fn admit(&self, learner: Learner, metadata: Metadata) -> Result<(), Status> {
-        if learner == Learner::Never && self.inner.node.replica.is_learner() {
+    pub(super) fn admit(&self, rpc: &Rpc, metadata: Metadata) -> Result<(), Status> {
+        if rpc.learner == Learner::Never && self.inner.node.replica.is_learner() {
             return Err(status::not_for_learners());
         }
-        if metadata.require_leader && !self.inner.node.replica.has_leader() && !self.has_detour() {
+        let needs_leader_now = metadata.require_leader && !rpc.waits_for_leader();
+        if needs_leader_now && !self.inner.node.replica.has_leader() && !self.has_detour() {
             // A member that is still starting returns `no_quorum`, because clients retry a write on another member
             // after that error, but not after `no_leader`. With etcd, clients would never reach a starting member.
             return Err(match self.inner.node.availability.now().has_started() {

@@ -121,11 +121,7 @@ impl EtcdService {
             if route == Route::Refuse {
                 return Err(self.not_relayed());
             }
-            let without_leader_check = Metadata {
-                require_leader: false,
-                ..metadata
-            };
-            self.admit(rpc.learner, without_leader_check)
+            self.admit(rpc, metadata)
                 .map(|()| (metadata, route == Route::Relay))
         });
         let (metadata, is_relayed) = match metadata {

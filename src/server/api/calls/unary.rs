@@ -5,7 +5,7 @@ use super::call::Call;
 use super::hold::gives_up;
 use super::request_log::{self, RequestInfo};
 use super::response_memory::FromGateway;
-use super::rpc::{Rpc, Rule};
+use super::rpc::{LOGIN, Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
@@ -112,7 +112,7 @@ impl EtcdService {
         let begun = Instant::now();
         let extra = self.inner.node.reads.time_behind_deletion();
         let deadline = Deadline::new(begun, left, limits.request_timeout + extra);
-        if let Err(status) = self.admit(rpc.learner, metadata) {
+        if let Err(status) = self.admit(rpc, metadata) {
             if status::is_unserved(&status) {
                 Box::pin(self.delay_refusal(Library::of(headers), rpc.path, &bytes, left)).await;
             }
@@ -216,7 +216,11 @@ impl Call {
                 Err(status) => failure = status,
             }
         }
-        if self.hold(&failure, headers, self.info.begun).await {
+        let is_held = match path {
+            LOGIN => self.hold_login(&mut failure, headers, message).await,
+            _ => self.hold(&failure, headers, self.info.begun).await,
+        };
+        if is_held {
             record.withdraw();
             return Ok(None);
         }

@@ -201,7 +201,10 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         ),
         NodeError::TimeoutConnectionLost => return connection_lost(),
         // etcd sends this error as `Unknown`, although etcd's own error table says `ResourceExhausted`.
-        NodeError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
+        NodeError::TooManyRequests => {
+            let status = Status::unknown("etcdserver: too many requests");
+            return because(Reason::TooManyRequests, status);
+        }
         NodeError::Refused(refusal) => return refused(refusal),
         NodeError::Corrupt => CORRUPT,
         NodeError::DiskFull => return disk_full(),
