@@ -1,11 +1,13 @@
 //! The cluster's users and roles, and the permission checks based on them.
 
-use super::grant::{Allowed, Role, RoleKeys, allow};
-use super::{Caller, Grant, ROOT, Refusal, UserIdentity};
+use super::grant::{Allowed, Merged, allow};
+use super::role::Cache;
+use super::{Caller, Grant, ROOT, Refusal, Role, RoleNames, UserIdentity};
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use rpds::RedBlackTreeMapSync;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The auth state other than users and roles.
@@ -47,7 +49,7 @@ pub struct User {
     /// The auth revision at which the user was created or its password was last changed.
     pub password_at: u64,
     /// The names of the user's roles. These can include roles that no longer exist.
-    pub roles: BTreeSet<Box<str>>,
+    pub roles: RoleNames,
 }
 
 impl User {
@@ -56,7 +58,7 @@ impl User {
             number,
             password,
             password_at,
-            roles: BTreeSet::new(),
+            roles: RoleNames::default(),
         }
     }
 
@@ -66,14 +68,12 @@ impl User {
 }
 
 /// All users and roles. Every change works on a clone, so the maps are persistent: clones share the unchanged entries.
-///
-/// Invariant: `keys` has an up-to-date entry for each role, and no others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthStore {
     pub(super) state: State,
     pub(super) users: RedBlackTreeMapSync<Box<str>, Arc<User>>,
     pub(super) roles: RedBlackTreeMapSync<Box<str>, Arc<Role>>,
-    pub(super) keys: RedBlackTreeMapSync<Box<str>, RoleKeys>,
+    pub(super) merged: Cache<Mutex<Merged>>,
 }
 
 impl AuthStore {
@@ -82,12 +82,9 @@ impl AuthStore {
         users: BTreeMap<Box<str>, Arc<User>>,
         roles: BTreeMap<Box<str>, Arc<Role>>,
     ) -> Self {
-        let keys = roles
-            .iter()
-            .map(|(name, role)| (name.clone(), RoleKeys::of(role)));
         Self {
             state,
-            keys: keys.collect(),
+            merged: Cache::default(),
             users: users.into_iter().collect(),
             roles: roles.into_iter().collect(),
         }
@@ -134,11 +131,12 @@ impl AuthStore {
         if self.is_over(identity) {
             return Err(Refusal::AuthOldRevision);
         }
-        Ok(match self.user(&identity.name) {
-            Some(user) if user.has_root() => Grant::Everything,
-            Some(user) => Grant::Some(Allowed {
+        Ok(match self.users.get_key_value(&*identity.name) {
+            Some((_, user)) if user.has_root() => Grant::Everything,
+            Some((name, user)) => Grant::Some(Allowed {
+                user: name,
                 role_names: &user.roles,
-                keys: &self.keys,
+                auth: self,
             }),
             None => Grant::Nothing,
         })

@@ -1,6 +1,6 @@
 //! Changes to users and roles, following etcd's rules.
 
-use super::grant::RoleKeys;
+use super::role::Cache;
 use super::{AuthStore, Password, Permission, ROOT, Refusal, Role, User};
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, RangeEnd};
@@ -118,7 +118,7 @@ impl AuthStore {
                 if !exists {
                     return Err(Refusal::RoleNotFound);
                 }
-                if !holder.roles.insert(role.clone()) {
+                if !holder.roles.insert(role) {
                     return Ok(Touched::default());
                 }
                 Touched::user(user)
@@ -139,26 +139,17 @@ impl AuthStore {
                 if !is_range(&permission.range) {
                     return Err(Refusal::InvalidAuthMgmt);
                 }
-                grant(self.role_mut(role)?, permission);
+                self.role_mut(role)?.grant(permission);
                 Touched::role(role)
             }
             Change::RevokePermission { role, range } => {
-                let permissions = &mut self.role_mut(role)?.permissions;
-                let before = permissions.len();
-                permissions.retain(|permission| permission.range != *range);
-                if permissions.len() == before {
+                if !self.role_mut(role)?.revoke(range) {
                     return Err(Refusal::PermissionNotGranted);
                 }
                 Touched::role(role)
             }
         };
-        for name in &touched.roles {
-            if let Some(role) = self.roles.get(name) {
-                self.keys.insert_mut(name.clone(), RoleKeys::of(role));
-            } else {
-                self.keys.remove_mut(name);
-            }
-        }
+        self.merged = Cache::default();
         self.state.revision = revision;
         Ok(touched)
     }
@@ -235,20 +226,6 @@ impl AuthStore {
         let role = self.roles.get_mut(name).ok_or(Refusal::RoleNotFound)?;
         Ok(Arc::make_mut(role))
     }
-}
-
-/// Adds a permission, replacing any existing one for the same range.
-fn grant(role: &mut Role, permission: &Permission) {
-    let permissions = &mut role.permissions;
-    if let Some(same) = permissions
-        .iter_mut()
-        .find(|it| it.range == permission.range)
-    {
-        same.access = permission.access;
-        return;
-    }
-    let at = permissions.partition_point(|it| it.range.start <= permission.range.start);
-    permissions.insert(at, permission.clone());
 }
 
 #[cfg(test)]

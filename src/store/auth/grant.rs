@@ -1,9 +1,15 @@
 //! Permissions, and the access that they give a caller.
 
-use super::{KeySet, Refusal};
+use super::role::RoleKeys;
+use super::{AuthStore, KeySet, Refusal, RoleNames};
 use quorate_base::types::KeyRange;
-use rpds::RedBlackTreeMapSync;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Up to this many roles are checked one by one. More are merged, because one call can check thousands of keys.
+const FEW_ROLES: usize = 32;
+/// No further user's roles are merged once the merged sets have this many intervals, which take 4 MiB.
+const MERGED_INTERVALS_MAX: usize = 65_536;
 
 /// etcd's three kinds of permission.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,44 +55,53 @@ pub struct Permission {
     pub range: KeyRange,
 }
 
-/// A role's permissions, sorted by start key. Permissions with the same start key are in the order they were granted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Role {
-    pub permissions: Vec<Permission>,
-}
-
-/// The keys that a role can read and write. All users who have the role share these sets.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RoleKeys {
-    read: KeySet,
-    write: KeySet,
-}
-
-impl RoleKeys {
-    pub(super) fn of(role: &Role) -> Self {
-        let keys = |wanted: fn(Access) -> bool| {
-            let permissions = role.permissions.iter().filter(|it| wanted(it.access));
-            KeySet::of(permissions.map(|permission| &permission.range))
-        };
-        Self {
-            read: keys(Access::reads),
-            write: keys(Access::writes),
-        }
-    }
+/// The merged keys of users who have many roles, since the last change to users or roles.
+#[derive(Debug, Default)]
+pub(super) struct Merged {
+    by_user: BTreeMap<Box<str>, Arc<RoleKeys>>,
+    intervals: usize,
 }
 
 /// The combined permissions of a user's roles.
 #[derive(Clone, Copy, Debug)]
 pub struct Allowed<'r> {
-    pub(super) role_names: &'r BTreeSet<Box<str>>,
-    /// The keys that each role can access, by role name. Includes roles that this user doesn't have.
-    pub(super) keys: &'r RedBlackTreeMapSync<Box<str>, RoleKeys>,
+    pub(super) user: &'r str,
+    pub(super) role_names: &'r RoleNames,
+    pub(super) auth: &'r AuthStore,
 }
 
 impl<'r> Allowed<'r> {
-    fn roles(self) -> impl Iterator<Item = &'r RoleKeys> + Clone {
+    fn covers(self, side: fn(&RoleKeys) -> &KeySet, range: &KeyRange) -> bool {
+        match self.merged() {
+            Some(keys) => KeySet::cover([side(&keys)], range),
+            None => KeySet::cover(self.roles().map(side), range),
+        }
+    }
+
+    fn contains(self, side: fn(&RoleKeys) -> &KeySet, key: &[u8]) -> bool {
+        match self.merged() {
+            Some(keys) => side(&keys).contains(key),
+            None => self.roles().any(|role| side(role).contains(key)),
+        }
+    }
+
+    fn roles(self) -> impl Iterator<Item = &'r RoleKeys> {
         let names = self.role_names.iter();
-        names.filter_map(move |name| self.keys.get(name))
+        names.filter_map(move |name| Some(self.auth.role(name)?.keys()))
+    }
+
+    fn merged(self) -> Option<Arc<RoleKeys>> {
+        self.role_names.iter().nth(FEW_ROLES)?;
+        let mut merged = self.auth.merged.0.lock();
+        if !merged.by_user.contains_key(self.user) && merged.intervals < MERGED_INTERVALS_MAX {
+            let keys = RoleKeys {
+                read: KeySet::union(self.roles().map(|role| &role.read)),
+                write: KeySet::union(self.roles().map(|role| &role.write)),
+            };
+            merged.intervals += keys.read.intervals() + keys.write.intervals();
+            merged.by_user.insert(self.user.into(), Arc::new(keys));
+        }
+        merged.by_user.get(self.user).cloned()
     }
 }
 
@@ -107,7 +122,7 @@ impl Grant<'_> {
     pub fn may_read(self, range: &KeyRange) -> Result<(), Refusal> {
         allow(match self {
             Self::Everything => true,
-            Self::Some(allowed) => KeySet::cover(&allowed.roles().map(|role| &role.read), range),
+            Self::Some(allowed) => allowed.covers(|keys| &keys.read, range),
             Self::Nothing => false,
         })
     }
@@ -115,7 +130,7 @@ impl Grant<'_> {
     pub fn may_write(self, range: &KeyRange) -> Result<(), Refusal> {
         allow(match self {
             Self::Everything => true,
-            Self::Some(allowed) => KeySet::cover(&allowed.roles().map(|role| &role.write), range),
+            Self::Some(allowed) => allowed.covers(|keys| &keys.write, range),
             Self::Nothing => false,
         })
     }
@@ -123,7 +138,7 @@ impl Grant<'_> {
     pub fn may_read_key(self, key: &[u8]) -> bool {
         match self {
             Self::Everything => true,
-            Self::Some(allowed) => allowed.roles().any(|role| role.read.contains(key)),
+            Self::Some(allowed) => allowed.contains(|keys| &keys.read, key),
             Self::Nothing => false,
         }
     }
@@ -131,7 +146,7 @@ impl Grant<'_> {
     pub fn may_write_key(self, key: &[u8]) -> bool {
         match self {
             Self::Everything => true,
-            Self::Some(allowed) => allowed.roles().any(|role| role.write.contains(key)),
+            Self::Some(allowed) => allowed.contains(|keys| &keys.write, key),
             Self::Nothing => false,
         }
     }

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, RangeEnd};
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 
 /// The union of several key ranges. Adjacent and overlapping ranges are merged, so the set covers a request that spans
 /// two ranges with no gap between them.
@@ -39,7 +41,14 @@ impl Interval {
 
 impl KeySet {
     pub fn of<'r>(ranges: impl IntoIterator<Item = &'r KeyRange>) -> Self {
-        let mut intervals: Vec<Interval> = ranges.into_iter().map(Interval::of).collect();
+        Self::merge(ranges.into_iter().map(Interval::of).collect())
+    }
+
+    pub(super) fn union<'s>(sets: impl Iterator<Item = &'s Self>) -> Self {
+        Self::merge(sets.flat_map(|set| &set.0).cloned().collect())
+    }
+
+    fn merge(mut intervals: Vec<Interval>) -> Self {
         intervals.retain(|it| it.end.as_ref().is_none_or(|end| *end > it.start));
         intervals.sort_by(|a, b| a.start.cmp(&b.start));
         let mut merged: Vec<Interval> = Vec::new();
@@ -61,37 +70,50 @@ impl KeySet {
         Self(merged)
     }
 
-    pub fn contains(&self, key: &[u8]) -> bool {
-        self.around(key).is_some()
+    pub(super) fn intervals(&self) -> usize {
+        self.0.len()
     }
 
-    /// The interval that contains `key`.
-    fn around(&self, key: &[u8]) -> Option<&Interval> {
-        let behind = self.0.partition_point(|it| it.start.as_ref() <= key);
-        let interval = self.0.get(behind.checked_sub(1)?)?;
-        let holds = interval.end.as_ref().is_none_or(|end| end.as_ref() > key);
-        holds.then_some(interval)
+    pub fn contains(&self, key: &[u8]) -> bool {
+        self.reaching_past(key).is_some_and(|it| *it.start <= *key)
+    }
+
+    /// The interval that contains `key`, or else the first one after it.
+    fn reaching_past(&self, key: &[u8]) -> Option<&Interval> {
+        let is_before = |it: &Interval| it.end.as_ref().is_some_and(|end| **end <= *key);
+        self.0.get(self.0.partition_point(is_before))
     }
 
     /// Whether the union of the sets contains every key in a range. For an empty range, only the start key is checked,
     /// as in etcd.
-    pub fn cover<'s>(sets: &(impl Iterator<Item = &'s Self> + Clone), range: &KeyRange) -> bool {
+    pub fn cover<'s>(sets: impl IntoIterator<Item = &'s Self>, range: &KeyRange) -> bool {
         // The first key that isn't known to be covered.
-        let mut next = &range.start;
+        let mut next: &[u8] = &range.start;
+        // Each set waits here until `next` reaches its following interval, so no step has to look at all sets.
+        let (mut waiting, mut seen) = (BinaryHeap::new(), Vec::new());
+        let mut unseen = sets.into_iter();
         loop {
-            let before = next;
-            for set in sets.clone() {
-                let Some(interval) = set.around(next) else {
-                    continue;
-                };
+            let number = match (unseen.next(), waiting.peek()) {
+                (Some(set), _) => {
+                    seen.push(set);
+                    seen.len() - 1
+                }
+                (None, Some(&Reverse((start, number)))) if start <= next => {
+                    waiting.pop();
+                    number
+                }
+                (None, _) => return false,
+            };
+            while let Some(interval) = seen[number].reaching_past(next) {
                 match (&interval.end, &range.end) {
+                    _ if *interval.start > *next => {
+                        waiting.push(Reverse((&*interval.start, number)));
+                        break;
+                    }
                     (None, _) | (_, RangeEnd::Single) => return true,
                     (Some(reached), RangeEnd::Before(end)) if reached >= end => return true,
                     (Some(reached), _) => next = reached,
                 }
-            }
-            if next == before {
-                return false;
             }
         }
     }
@@ -104,7 +126,7 @@ mod tests {
 
     impl KeySet {
         fn covers(&self, range: &KeyRange) -> bool {
-            Self::cover(&std::iter::once(self), range)
+            Self::cover([self], range)
         }
     }
 
@@ -150,6 +172,22 @@ mod tests {
         assert!(!set(&[("a", "\0")]).covers(&range("\0", "\0")));
     }
 
+    #[test]
+    fn cover_passes_over_the_sets_once_in_their_worst_order() {
+        let between = |from: u16, to: u16| {
+            let [from, to] = [from, to].map(|it| Bytes::copy_from_slice(&it.to_be_bytes()));
+            KeyRange::from_wire(from, to)
+        };
+        let sets = (1..=1000)
+            .rev()
+            .map(|it| KeySet::of([&between(it, it + 1)]));
+        let (sets, visits) = (Vec::from_iter(sets), std::cell::Cell::new(0));
+        let counted = sets.iter().inspect(|_| visits.set(visits.get() + 1));
+        assert!(KeySet::cover(counted, &between(1, 1001)));
+        assert_eq!(visits.get(), sets.len());
+        assert!(!KeySet::cover(&sets, &between(1, 1002)));
+    }
+
     proptest! {
         /// Compares the result with checking one- and two-letter keys individually.
         #[test]
@@ -172,7 +210,8 @@ mod tests {
             prop_assert_eq!(set.covers(&asked), each);
             for ranges_per_role in [1, 2] {
                 let roles: Vec<_> = ranges.chunks(ranges_per_role).map(KeySet::of).collect();
-                prop_assert_eq!(KeySet::cover(&roles.iter(), &asked), each);
+                prop_assert_eq!(KeySet::cover(&roles, &asked), each);
+                prop_assert_eq!(&KeySet::union(roles.iter()), &set);
             }
         }
     }

@@ -16,6 +16,8 @@
 //!
 //! * [`caller`]: the identity behind a request.
 //! * [`grant`]: a caller's permissions.
+//! * [`role`]: roles, and a user's list of them.
+//! * [`chunked_list`]: the long lists in roles and users.
 //! * [`key_set`]: unions of key ranges.
 //! * [`change`](mod@change): changes to users and roles.
 //! * [`book`]: all users and roles.
@@ -24,16 +26,19 @@
 pub mod book;
 pub mod caller;
 pub mod change;
+pub mod chunked_list;
 pub mod grant;
 pub mod key_set;
 pub mod refusal;
+pub mod role;
 
 pub use book::{AuthStore, Password, State, User};
 pub use caller::{Caller, UserIdentity};
 pub use change::{Change, Touched};
-pub use grant::{Access, Grant, Permission, Role};
+pub use grant::{Access, Grant, Permission};
 pub use key_set::KeySet;
 pub use refusal::Refusal;
+pub use role::{Role, RoleNames};
 
 /// The name of the user that must exist before authentication can be enabled, and of the role with full access.
 pub const ROOT: &str = "root";

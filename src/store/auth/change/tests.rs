@@ -257,10 +257,40 @@ fn auth_change_copies_only_the_users_and_roles_that_it_modifies() {
         let users = before.users().zip(after.users());
         let users =
             users.filter(|(old, new)| !std::ptr::eq(old.0, new.0) || !std::ptr::eq(old.1, new.1));
-        let roles = before.keys.values().zip(after.keys.values());
-        let roles = roles.filter(|(old, new)| !std::ptr::eq(*old, *new));
+        let roles = before.roles.values().zip(after.roles.values());
+        let roles = roles.filter(|(old, new)| !Arc::ptr_eq(old, new));
         (users.count(), roles.count())
     };
     assert_eq!(copies(grant_role(ROOT, "r")), (1, 0));
     assert_eq!(copies(allow("r", Access::Read, "a", "b")), (0, 1));
+}
+
+/// Quadratic work would take hours at this size.
+#[test]
+fn user_with_many_roles_is_checked_in_linear_time_and_sees_each_change() {
+    const ROLES: u32 = 20_000;
+    let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
+    let between = |from, to| KeyRange::from_wire(key(from), key(to));
+    let mut auth = enabled();
+    for number in 0..ROLES {
+        let (role, access) = (format!("r{:05}", ROLES - number), Access::Read);
+        let range = between(number, number + 1);
+        let permission = Permission { access, range };
+        auth.change(&Change::AddRole { name: named(&role) })
+            .unwrap();
+        auth.change(&grant_role("u", &role)).unwrap();
+        let role = named(&role);
+        auth.change(&Change::GrantPermission { role, permission })
+            .unwrap();
+    }
+    let user = caller(&auth, "u");
+    let grant = auth.of(&user).unwrap();
+    assert_eq!(grant.may_read(&between(0, ROLES)), Ok(()));
+    assert!((0..ROLES).all(|it| grant.may_read_key(&key(it)) && !grant.may_write_key(&key(it))));
+    let (role, range) = (named("r00001"), between(ROLES - 1, ROLES));
+    auth.change(&Change::RevokePermission { role, range })
+        .unwrap();
+    let grant = auth.of(&user).unwrap();
+    assert!(grant.may_read(&between(0, ROLES)).is_err());
+    assert_eq!(grant.may_read(&between(0, ROLES - 1)), Ok(()));
 }

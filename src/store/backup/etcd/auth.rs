@@ -60,7 +60,7 @@ impl AuthRows {
         });
         let permissions = permissions.collect::<Result<_, &'static str>>()?;
         self.roles
-            .insert(name(key)?, Arc::new(Role { permissions }));
+            .insert(name(key)?, Arc::new(Role::new(permissions)));
         Ok(())
     }
 

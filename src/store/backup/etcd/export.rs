@@ -401,7 +401,7 @@ fn role_row(name: &str, role: &Role) -> authpb::Role {
     };
     authpb::Role {
         name: Bytes::copy_from_slice(name.as_bytes()),
-        key_permission: role.permissions.iter().map(permission).collect(),
+        key_permission: role.permissions().iter().map(permission).collect(),
     }
 }
 

@@ -133,9 +133,8 @@ pub(in crate::mvcc) fn user_row(user: &User) -> Vec<u8> {
         }
     }
     put_u64(&mut row, user.password_at);
-    for role in &user.roles {
-        put_bytes(&mut row, role.as_bytes());
-    }
+    let names = user.roles.list();
+    names.encode(&mut row, |row, name| put_bytes(row, name.as_bytes()));
     row
 }
 
@@ -147,32 +146,36 @@ fn read_user(input: &mut Input<'_>) -> Result<User, Malformed> {
         Password::Never
     };
     let mut user = User::new(number, password, input.u64()?);
+    let mut roles = Vec::new();
     while !input.is_empty() {
         let role = std::str::from_utf8(input.bytes()?).map_err(|_| Malformed)?;
-        user.roles.insert(role.into());
+        roles.push(role.into());
     }
+    user.roles = roles.into_iter().collect();
     Ok(user)
 }
 
 pub(in crate::mvcc) fn role_row(role: &Role) -> Vec<u8> {
     let mut row = begun();
-    for permission in &role.permissions {
-        row.push(permission.access.number());
-        put_bytes(&mut row, &permission.range.start);
-        match &permission.range.end {
-            RangeEnd::Single => row.push(0),
-            RangeEnd::Before(end) => {
-                row.push(1);
-                put_bytes(&mut row, end);
-            }
-            RangeEnd::Unbounded => row.push(2),
-        }
-    }
+    role.permissions().encode(&mut row, put_permission);
     row
 }
 
+fn put_permission(row: &mut Vec<u8>, permission: &Permission) {
+    row.push(permission.access.number());
+    put_bytes(row, &permission.range.start);
+    match &permission.range.end {
+        RangeEnd::Single => row.push(0),
+        RangeEnd::Before(end) => {
+            row.push(1);
+            put_bytes(row, end);
+        }
+        RangeEnd::Unbounded => row.push(2),
+    }
+}
+
 fn read_role(input: &mut Input<'_>) -> Result<Role, Malformed> {
-    let mut role = Role::default();
+    let mut permissions = Vec::new();
     while !input.is_empty() {
         let access = Access::from_number(input.u8()?).ok_or(Malformed)?;
         let start = Bytes::copy_from_slice(input.bytes()?);
@@ -182,12 +185,12 @@ fn read_role(input: &mut Input<'_>) -> Result<Role, Malformed> {
             2 => RangeEnd::Unbounded,
             _ => return Err(Malformed),
         };
-        role.permissions.push(Permission {
+        permissions.push(Permission {
             access,
             range: KeyRange { start, end },
         });
     }
-    Ok(role)
+    Ok(Role::new(permissions))
 }
 
 #[cfg(test)]
@@ -220,9 +223,9 @@ mod tests {
             prop_assert_eq!(decode(&state_row(&state), "", read_state).unwrap(), state);
             let password = if flags[1] { Password::Hash(hash.into()) } else { Password::Never };
             let mut user = User::new(numbers.0, password, numbers.1);
-            user.roles.extend(roles.into_iter().map(Into::into));
+            user.roles = roles.into_iter().map(Into::into).collect();
             prop_assert_eq!(decode(&user_row(&user), "", read_user).unwrap(), user);
-            let role = Role { permissions };
+            let role = Role::new(permissions);
             prop_assert_eq!(decode(&role_row(&role), "", read_role).unwrap(), role);
             decode(&garbage, "", read_state).ok();
             decode(&garbage, "", read_user).ok();

@@ -161,7 +161,8 @@ pub(super) fn put_auth(out: &mut BytesMut, auth: &AuthStore) {
     let roles: Vec<_> = auth.roles().collect();
     put_list(out, &roles, |out, (name, role)| {
         put_bytes(out, name.as_bytes());
-        put_list(out, &role.permissions, put_permission);
+        let permissions: Vec<_> = role.permissions().iter().collect();
+        put_list(out, &permissions, |out, it| put_permission(out, it));
     });
 }
 
@@ -181,7 +182,7 @@ pub(super) fn read_auth(reader: &mut Reader<'_>) -> Result<AuthStore, CodecError
     let roles = reader.list(|reader| {
         let name = reader.name()?;
         let permissions = reader.list(read_permission)?;
-        Ok((name, Arc::new(Role { permissions })))
+        Ok((name, Arc::new(Role::new(permissions))))
     })?;
     Ok(AuthStore::new(
         state,

@@ -100,7 +100,10 @@ fn restricts(change: &Change, auth: &AuthStore) -> bool {
         | Change::AddRole { .. } => false,
         // A grant replaces the role's access to the same range, so it can turn read-write into read-only.
         Change::GrantPermission { role, permission } => {
-            let mut held = auth.role(role).into_iter().flat_map(|it| &it.permissions);
+            let mut held = auth
+                .role(role)
+                .into_iter()
+                .flat_map(|it| it.permissions().iter());
             permission.access != Access::ReadWrite
                 && held.any(|it| it.range == permission.range && it.access != permission.access)
         }

@@ -483,7 +483,8 @@ fn log_that_cannot_be_applied_still_takes_rights_away() {
     world.checkpoint(false);
     let mut salvaged = world.salvage(&BTreeMap::new());
     salvaged.losses.get_or_insert_default().is_position_lost = true;
-    let mut permission = world.truth.store().auth().role("app").unwrap().permissions[0].clone();
+    let role = world.truth.store().auth().role("app").unwrap().clone();
+    let mut permission = role.permissions().iter().next().unwrap().clone();
     permission.access = Access::Read;
     world.run(&Command::ChangeAuth(Change::GrantPermission {
         role: "app".into(),
