@@ -4,6 +4,7 @@ mod audit;
 mod auth;
 mod certified_users;
 mod client_tls;
+mod logins;
 mod secrets;
 mod tls;
 mod tls_members;

@@ -36,7 +36,7 @@ impl Watching {
         Self::open_with(cluster, member, &[("hasleader", "true")]).await
     }
 
-    async fn open_with(
+    pub async fn open_with(
         cluster: &Cluster,
         member: usize,
         metadata: &[(&'static str, &str)],
