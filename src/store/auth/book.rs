@@ -136,7 +136,8 @@ impl AuthStore {
             Some((name, user)) => Grant::Some(Allowed {
                 user: name,
                 role_names: &user.roles,
-                auth: self,
+                all_roles: &self.roles,
+                merged: &self.merged.0,
             }),
             None => Grant::Nothing,
         })

@@ -1,8 +1,10 @@
-//! Permissions, and the access that they give a caller.
+//! The access that a caller's roles give it.
 
 use super::role::RoleKeys;
-use super::{AuthStore, KeySet, Refusal, RoleNames};
+use super::{KeySet, Refusal, Role, RoleNames};
+use parking_lot::Mutex;
 use quorate_base::types::KeyRange;
+use rpds::RedBlackTreeMapSync;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -10,50 +12,6 @@ use std::sync::Arc;
 const FEW_ROLES: usize = 32;
 /// No further user's roles are merged once the merged sets have this many intervals, which take 4 MiB.
 const MERGED_INTERVALS_MAX: usize = 65_536;
-
-/// etcd's three kinds of permission.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    Read,
-    Write,
-    ReadWrite,
-}
-
-impl Access {
-    /// The number used on disk and in the log. It is the same as etcd's.
-    pub fn number(self) -> u8 {
-        match self {
-            Self::Read => 0,
-            Self::Write => 1,
-            Self::ReadWrite => 2,
-        }
-    }
-
-    /// The reverse of [`Self::number`].
-    pub fn from_number(number: u8) -> Option<Self> {
-        match number {
-            0 => Some(Self::Read),
-            1 => Some(Self::Write),
-            2 => Some(Self::ReadWrite),
-            _ => None,
-        }
-    }
-
-    pub(super) fn reads(self) -> bool {
-        matches!(self, Self::Read | Self::ReadWrite)
-    }
-
-    pub(super) fn writes(self) -> bool {
-        matches!(self, Self::Write | Self::ReadWrite)
-    }
-}
-
-/// What a role allows on one range.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Permission {
-    pub access: Access,
-    pub range: KeyRange,
-}
 
 /// The merged keys of users who have many roles, since the last change to users or roles.
 #[derive(Debug, Default)]
@@ -67,7 +25,8 @@ pub(super) struct Merged {
 pub struct Allowed<'r> {
     pub(super) user: &'r str,
     pub(super) role_names: &'r RoleNames,
-    pub(super) auth: &'r AuthStore,
+    pub(super) all_roles: &'r RedBlackTreeMapSync<Box<str>, Arc<Role>>,
+    pub(super) merged: &'r Mutex<Merged>,
 }
 
 impl<'r> Allowed<'r> {
@@ -87,12 +46,12 @@ impl<'r> Allowed<'r> {
 
     fn roles(self) -> impl Iterator<Item = &'r RoleKeys> {
         let names = self.role_names.iter();
-        names.filter_map(move |name| Some(self.auth.role(name)?.keys()))
+        names.filter_map(move |name| Some(self.all_roles.get(name)?.keys()))
     }
 
     fn merged(self) -> Option<Arc<RoleKeys>> {
         self.role_names.iter().nth(FEW_ROLES)?;
-        let mut merged = self.auth.merged.0.lock();
+        let mut merged = self.merged.lock();
         if !merged.by_user.contains_key(self.user) && merged.intervals < MERGED_INTERVALS_MAX {
             let keys = RoleKeys {
                 read: KeySet::union(self.roles().map(|role| &role.read)),

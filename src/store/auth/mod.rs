@@ -35,10 +35,10 @@ pub mod role;
 pub use book::{AuthStore, Password, State, User};
 pub use caller::{Caller, UserIdentity};
 pub use change::{Change, Touched};
-pub use grant::{Access, Grant, Permission};
+pub use grant::Grant;
 pub use key_set::KeySet;
 pub use refusal::Refusal;
-pub use role::{Role, RoleNames};
+pub use role::{Access, Permission, Role, RoleNames};
 
 /// The name of the user that must exist before authentication can be enabled, and of the role with full access.
 pub const ROOT: &str = "root";

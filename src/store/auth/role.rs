@@ -1,10 +1,54 @@
-//! Roles, and the keys that they give access to.
+//! Roles, their permissions, and the keys that they give access to.
 
+use super::KeySet;
 use super::chunked_list::{ChunkedList, Item};
-use super::{Access, KeySet, Permission};
 use quorate_base::types::KeyRange;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
+
+/// etcd's three kinds of permission.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    Write,
+    ReadWrite,
+}
+
+impl Access {
+    /// The number used on disk and in the log. It is the same as etcd's.
+    pub fn number(self) -> u8 {
+        match self {
+            Self::Read => 0,
+            Self::Write => 1,
+            Self::ReadWrite => 2,
+        }
+    }
+
+    /// The reverse of [`Self::number`].
+    pub fn from_number(number: u8) -> Option<Self> {
+        match number {
+            0 => Some(Self::Read),
+            1 => Some(Self::Write),
+            2 => Some(Self::ReadWrite),
+            _ => None,
+        }
+    }
+
+    fn reads(self) -> bool {
+        matches!(self, Self::Read | Self::ReadWrite)
+    }
+
+    fn writes(self) -> bool {
+        matches!(self, Self::Write | Self::ReadWrite)
+    }
+}
+
+/// What a role allows on one range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permission {
+    pub access: Access,
+    pub range: KeyRange,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Role {
