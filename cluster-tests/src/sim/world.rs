@@ -141,7 +141,11 @@ fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
 
 impl World {
     /// Creates the world, and starts the cluster's initial members.
-    pub fn new(setup: Setup, set_clock: fn(u64)) -> Result<Self> {
+    pub fn new(mut setup: Setup, set_clock: fn(u64)) -> Result<Self> {
+        // The bucket fails from the first moment, and a run's faults are timed from the cluster's start.
+        setup
+            .flags
+            .extend(setup.archive.map(|_| "--archive-start-empty".to_owned()));
         let trace = Trace::default();
         let mut random = StdRng::seed_from_u64(setup.seed);
         let (least, most) = setup.latency_us;

@@ -163,6 +163,8 @@ pub struct Config {
     pub archive_key_file: Option<PathBuf>,
     /// Whether the members restore the archive on their own if all of them start without data.
     pub archive_auto_restore: bool,
+    /// Whether an empty cluster is founded without checking that the archive is empty and writable.
+    pub archive_start_empty: bool,
     /// The codes of the newer data that the operator has chosen to give up. A waiting member prints them.
     pub keep_own_data: Vec<String>,
     /// Whether membership changes that would lose the quorum are rejected.

@@ -11,6 +11,7 @@
 //! | nothing | `--archive-auto-restore`, and the archive has data | [restores it](super::auto_restore) with the others, or waits |
 //! | nothing | `startFromSnapshot` | restores the file and bootstraps a cluster |
 //! | nothing | a member's files are elsewhere in it | says where, and exits |
+//! | nothing | the archive has data, or cannot be written to | [waits](super::empty_start) |
 //! | nothing | | bootstraps an empty cluster |
 //!
 //! New data is assembled in [staging](super::staging) and moved into place by one rename. So even if the process is
@@ -24,6 +25,7 @@
 //! it decides again ([`prepare_to_join`]).
 
 use super::auto_restore::{self, Outcome};
+use super::empty_start::{self, Next};
 use super::staging::Staging;
 use super::{Start, discovery, from_etcd, join, restore, stateful_set};
 use anyhow::{Context, bail, ensure};
@@ -158,6 +160,7 @@ async fn without_data(
     let is_pod = !Deployment::of(start.config).has_fixed_list() && start.config.discovery.is_none();
     loop {
         let (initial, state) = listed(start, Some(incarnation)).await?;
+        let mut can_restore = false;
         let running = match auto_restore::archive(start)? {
             None => None,
             // The leader has already admitted this pod.
@@ -168,7 +171,10 @@ async fn without_data(
             Some(archive) => {
                 match Box::pin(auto_restore::run(start, archive, &initial, peers)).await? {
                     Outcome::Restored(cluster) => return Ok(StartMode::Bootstrap(cluster)),
-                    Outcome::FirstStart => None,
+                    Outcome::FirstStart => {
+                        can_restore = true;
+                        None
+                    }
                     Outcome::Running(_) if is_pod => {
                         sleep(ADMISSION_PAUSE).await;
                         continue;
@@ -177,7 +183,17 @@ async fn without_data(
                 }
             }
         };
-        return join_or_bootstrap(start, &initial, state, running).await;
+        let mode = join_or_bootstrap(start, &initial, state, running).await?;
+        if let StartMode::Bootstrap(new) = &mode
+            && start.snapshot.is_none()
+            && running.is_none()
+        {
+            let next = empty_start::wait(start, &initial, new.cluster, can_restore, peers);
+            if Box::pin(next).await? == Next::DecideAgain {
+                continue;
+            }
+        }
+        return Ok(mode);
     }
 }
 

@@ -8,6 +8,7 @@
 //! | [`join`] | finds a running cluster, and this member in it |
 //! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
+//! | [`empty_start`] | an empty cluster waits while its archive has data |
 //! | [`rescue`] `rescue_losses` | builds a backup from damaged data directories; reports what the backup lacks |
 //! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
 //! | [`mod@fetch`] [`peer_http`] | an HTTP request; HTTP between members that have no ID yet |
@@ -19,6 +20,7 @@ mod auto_restore;
 mod context;
 mod decide;
 mod discovery;
+mod empty_start;
 mod fetch;
 pub mod first_user;
 pub mod from_archive;

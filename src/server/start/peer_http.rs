@@ -41,6 +41,15 @@ pub(super) trait Pages: Send + Sync + 'static {
     fn page(&self, path: &str) -> impl Future<Output = io::Result<Option<Reply>>> + Send;
 }
 
+/// For a member that only waits. The others then get an error at once, instead of a timeout.
+pub(super) struct NoPages;
+
+impl Pages for NoPages {
+    fn page(&self, _: &str) -> impl Future<Output = io::Result<Option<Reply>>> + Send {
+        std::future::ready(Ok(None))
+    }
+}
+
 pub(super) fn json(value: &impl Serialize) -> io::Result<Reply> {
     let body = Full::from(serde_json::to_vec(value)?);
     Ok(Response::new(body.map_err(io::Error::other).boxed_unsync()))

@@ -5,7 +5,7 @@ use super::plan::{Peer, Plan, Tip};
 use super::protocol::{self, Answer, Status};
 use super::source::{Rebuilt, Source};
 use super::workspace::Workspace;
-use crate::start::{Start, stateful_set};
+use crate::start::{Start, empty_start, stateful_set};
 use anyhow::{Context, ensure};
 use quorate_base::config::ArchiveSettings;
 use quorate_base::telemetry::time_text;
@@ -210,6 +210,22 @@ impl<'a> Attempt<'a> {
         answers
     }
 
+    /// With `--archive-start-empty`, an archive that was never readable counts as empty.
+    async fn has_timelines(&self) -> anyhow::Result<bool> {
+        let config = self.start.config;
+        match self.source.has_timelines().await {
+            Err(error) if !self.has_seen_timelines => {
+                let setting = empty_start::setting(config);
+                ensure!(
+                    config.archive_start_empty,
+                    "{error:#}. If this is a new cluster, {setting} starts it anyway"
+                );
+                Ok(false)
+            }
+            listed => listed,
+        }
+    }
+
     /// One round of a member that holds no plan.
     async fn find_plan(&mut self) -> anyhow::Result<Step> {
         let answers = self.ask_everyone().await;
@@ -222,14 +238,13 @@ impl<'a> Attempt<'a> {
             return Ok(wait);
         }
         let (offered, is_due) = (offered_plan(&answers), self.take_turn());
-        if offered.is_none() && is_due && !self.source.has_timelines().await? {
+        if offered.is_none() && is_due && !self.has_timelines().await? {
             // A share that is no longer mounted looks like this too.
             ensure!(
                 !self.has_seen_timelines,
                 "the archive's timelines have disappeared: restart this member if you deleted them to start empty"
             );
-            tracing::warn!(archive = %self.source.archive.url,
-"the archive is empty, so there is nothing to restore; unless this is a new cluster, stop it, check the URL or the mount, and delete the new data directories");
+            tracing::warn!(archive = %self.source.archive.url, "the archive is empty, so there is nothing to restore");
             return Ok(Step::Done(Outcome::FirstStart));
         }
         self.has_seen_timelines = true;

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// Members that must wait are watched for this long. An automatic restore from a healthy bucket takes less.
 const DOUBT: Duration = Duration::from_secs(8);
+const AUTO_RESTORE: &str = "--archive-auto-restore";
+const START_EMPTY: &str = "--archive-start-empty";
 
 impl Story {
     pub(super) fn begin_life(&mut self, fate: Fate) -> Result<()> {
@@ -39,7 +41,8 @@ impl Story {
                 }
                 None => {
                     self.tell(format!("life {number} starts empty"));
-                    self.replace_disks(is_automatic && is_unused)?;
+                    let automatic = (is_automatic && is_unused).then_some(AUTO_RESTORE);
+                    self.replace_disks(automatic.into_iter().chain([START_EMPTY]))?;
                     self.start(1..=self.nodes)?;
                     (None, 1..=1)
                 }
@@ -92,7 +95,7 @@ impl Story {
             "life {number} is restored from revision {} of life {}, with --bump-revision {bump}",
             source.revision, source.life
         ));
-        self.replace_disks(false)?;
+        self.replace_disks([])?;
         self.restore_all(source.line, |story, node| {
             story.world.restore_member(node, |config| {
                 (story.restorer).create_data_dir(config, source.line, source.goal, bump)
@@ -106,7 +109,7 @@ impl Story {
             "life {number} must restore itself from revision {} of life {}",
             source.revision, source.life
         ));
-        self.replace_disks(true)?;
+        self.replace_disks([AUTO_RESTORE])?;
         if self.nodes == 1 || self.random.random_bool(0.5) {
             return self.start(1..=self.nodes);
         }
@@ -120,7 +123,7 @@ impl Story {
     fn wait_in_doubt(&mut self) -> Result<()> {
         self.tell("the members start with --archive-auto-restore, and must wait");
         self.bucket.heal_after(0);
-        self.replace_disks(true)?;
+        self.replace_disks([AUTO_RESTORE])?;
         self.start(1..=self.nodes)?;
         self.check_waiting()
     }
@@ -133,9 +136,9 @@ impl Story {
         self.world.check_exits()
     }
 
-    fn replace_disks(&mut self, restores_itself: bool) -> Result<()> {
+    fn replace_disks(&mut self, flags: impl IntoIterator<Item = &'static str>) -> Result<()> {
         self.disks += 1;
-        let flags = restores_itself.then(|| "--archive-auto-restore".to_owned());
+        let flags = flags.into_iter().map(str::to_owned);
         let root = self.root.join(format!("disks-{}", self.disks));
         (self.world).replace_members(self.nodes, Vec::from_iter(flags), root)
     }
