@@ -1,6 +1,7 @@
 //! Chooses which program to run, based on the executable's name and the first argument.
 
 use quorate_base::config::{self, Start};
+use quorate_base::env::private::{self, Handover};
 use quorate_base::env::process::exit_with_parent;
 use quorate_base::env::{Env, user};
 use quorate_base::{canary, commit, telemetry};
@@ -214,6 +215,9 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
             return fail(&error, 1);
         }
     }
+    private::restrict_umask();
+    // Root may run a service's member by hand, for example with `--force-new-cluster`.
+    let _handovers = ["member", "fixtures"].map(|name| Handover::of(&config.data_dir.join(name)));
     let env = Env::real();
     let log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,

@@ -7,6 +7,7 @@
 use super::aligned_buffer::BLOCK;
 use super::disk_direct::{DirectFile, reopen};
 use super::disk_errors::is_unsupported;
+use super::private::{DIR_MODE, FILE_MODE};
 use super::{Disk, DiskFile};
 use rustix::buffer::spare_capacity;
 use rustix::fs::{OFlags, StatVfs};
@@ -39,7 +40,7 @@ impl Disk for RealDisk {
             .create_new(true)
             // Only the owner has access, as in etcd. The file needs its own mode because a backup can be written
             // outside our private directories.
-            .mode(0o600)
+            .mode(FILE_MODE)
             .open(path)?;
         Ok(Box::new(RealFile::from(file)))
     }
@@ -75,7 +76,10 @@ impl Disk for RealDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         // As in etcd, other users have no access.
-        DirBuilder::new().recursive(true).mode(0o700).create(path)
+        DirBuilder::new()
+            .recursive(true)
+            .mode(DIR_MODE)
+            .create(path)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -103,6 +107,7 @@ impl Disk for RealDisk {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(FILE_MODE)
             .open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(Locked(file))),

@@ -13,6 +13,7 @@
     reason = "env is the one home of real files"
 )]
 
+use super::private::{FILE_MODE, Handover};
 use super::{Clock, Threads};
 use chrono::{DateTime, Local, NaiveDateTime, TimeDelta, Utc};
 use flate2::Compression;
@@ -43,10 +44,6 @@ pub struct LogRotation {
 
 /// The timestamp format in a rotated file's name, between the stem and the extension.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-/// The mode of the audit log and, as in etcd, of rotated logs.
-pub(crate) const PRIVATE: u32 = 0o600;
-/// The mode of all other logs, which only the umask restricts.
-pub(crate) const SHARED: u32 = 0o666;
 
 /// Counts the calls of [`reopen_all`]. It is global because signals are.
 static REOPENINGS: AtomicU64 = AtomicU64::new(0);
@@ -59,7 +56,6 @@ pub fn reopen_all() {
 /// A log file that a tool such as logrotate can move, replace or delete.
 pub(crate) struct LogFile {
     path: PathBuf,
-    mode: u32,
     file: File,
     /// Device and inode of `file`.
     identity: (u64, u64),
@@ -70,15 +66,19 @@ pub(crate) struct LogFile {
 }
 
 impl LogFile {
-    /// Opens a file for appending. An existing file keeps its mode.
-    pub(crate) fn open(path: &Path, mode: u32) -> io::Result<Self> {
+    /// Opens a file for appending. A new file is private, because a log names keys and users. An existing one keeps its mode.
+    pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let reopenings = REOPENINGS.load(Ordering::Relaxed);
+        let _handover = (!path.exists()).then(|| Handover::of(path));
         let mut options = OpenOptions::new();
-        let file = options.append(true).create(true).mode(mode).open(path)?;
+        let file = options
+            .append(true)
+            .create(true)
+            .mode(FILE_MODE)
+            .open(path)?;
         let metadata = file.metadata()?;
         Ok(Self {
             path: path.to_owned(),
-            mode,
             file,
             identity: (metadata.dev(), metadata.ino()),
             bytes: metadata.len(),
@@ -102,7 +102,7 @@ impl LogFile {
         if found.is_none() && !is_deleted && reopenings == self.reopenings {
             return Ok(());
         }
-        match Self::open(&self.path, self.mode) {
+        match Self::open(&self.path) {
             Ok(reopened) => *self = reopened,
             Err(error) if is_deleted => return Err(error),
             Err(error) => {
@@ -149,8 +149,9 @@ impl RotatedFile {
         threads: &dyn Threads,
     ) -> io::Result<Self> {
         let names = Names::new(path, rotation.by_local_time);
+        let _handover = (!path.exists()).then(|| Handover::of(path));
         fs::create_dir_all(&names.dir)?;
-        let file = LogFile::open(path, PRIVATE)?;
+        let file = LogFile::open(path)?;
         let (cleaner, calls) = sync_channel(1);
         let (seen, time) = (names.clone(), clock.clone());
         let clean = move || {
@@ -180,7 +181,7 @@ impl RotatedFile {
         let free = aside.take(1000).find(|path| !path.exists());
         let free = free.ok_or(io::ErrorKind::AlreadyExists)?;
         fs::rename(&self.names.path, free)?;
-        self.file = LogFile::open(&self.names.path, PRIVATE)?;
+        self.file = LogFile::open(&self.names.path)?;
         // If the channel is full, a wakeup is already pending.
         self.cleaner.try_send(()).unwrap_or_default();
         Ok(())
@@ -302,7 +303,7 @@ fn compress(path: &Path) -> io::Result<()> {
         .write(true)
         .create(true)
         .truncate(true)
-        .mode(PRIVATE);
+        .mode(FILE_MODE);
     let mut encoder = GzEncoder::new(options.open(&unfinished)?, Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?.sync_all()?;

@@ -23,7 +23,7 @@
 //! | [`directory`] | locks and notes on a directory itself, which add no file to it |
 //! | [`output`] | pipes and devices that the client writes to |
 //! | [`supervisor`] | status notifications to systemd |
-//! | [`user`] | the user that the process runs as |
+//! | [`user`] [`private`] | the user that the process runs as; the modes and owners of new files |
 //! | `log_file` | log files and their rotation |
 //! | [`mirrored_file`] | small files with a checksum and a second copy |
 //! | `settings_file` | reads configuration and certificate files |
@@ -60,6 +60,8 @@ pub mod network_tcp;
 mod network_unix;
 #[doc(hidden)]
 pub mod output;
+#[doc(hidden)]
+pub mod private;
 pub mod process;
 mod race;
 mod send_file;

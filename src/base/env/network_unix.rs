@@ -24,8 +24,10 @@ pub(super) async fn connect(path: &Path) -> io::Result<Stream> {
 }
 
 pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
+    let listener = bind(path).await?;
+    super::private::share_socket(path)?;
     Ok(Box::new(Accept {
-        listener: bind(path).await?,
+        listener,
         path: path.to_owned(),
         owner: None,
         accepted: 0,

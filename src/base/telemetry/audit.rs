@@ -12,7 +12,7 @@ use super::metrics::Counter;
 use super::writer::{self, Guard, Queue};
 use super::{open, time_text};
 use crate::config::LogOutput;
-use crate::env::{Clock, Env, log_file};
+use crate::env::{Clock, Env};
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::io::{self, Write};
@@ -63,7 +63,7 @@ impl AuditLog {
     pub fn open(output: &LogOutput, env: &Env) -> anyhow::Result<Self> {
         let lost = Arc::<Counter>::default();
         let output = Watched {
-            output: open(output, log_file::PRIVATE, None, env)?,
+            output: open(output, None, env)?,
             lost: lost.clone(),
             fails: false,
         };

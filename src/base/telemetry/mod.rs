@@ -22,7 +22,7 @@ pub use writer::Guard;
 
 use crate::config::{Config, LogOutput, LogRotation};
 use crate::env::Env;
-use crate::env::log_file::{LogFile, RotatedFile, SHARED};
+use crate::env::log_file::{LogFile, RotatedFile};
 use anyhow::Context;
 use std::io::{self, Write};
 use tracing::Level;
@@ -33,7 +33,7 @@ use tracing_subscriber::layer::SubscriberExt;
 /// still queued, for a bounded time. Fails if tracing is already set up.
 pub fn start(config: &Config, env: &Env) -> anyhow::Result<Guard> {
     let outputs = config.log_outputs.iter();
-    let outputs = outputs.map(|output| open(output, SHARED, config.log_rotation, env));
+    let outputs = outputs.map(|output| open(output, config.log_rotation, env));
     let outputs = Outputs(outputs.collect::<anyhow::Result<_>>()?);
     let (queue, guard) = writer::start(outputs, env.threads.as_ref())
         .context("cannot start the log writer thread")?;
@@ -51,19 +51,14 @@ pub fn start(config: &Config, env: &Env) -> anyhow::Result<Guard> {
 
 type Output = Box<dyn Write + Send>;
 
-fn open(
-    output: &LogOutput,
-    mode: u32,
-    rotation: Option<LogRotation>,
-    env: &Env,
-) -> anyhow::Result<Output> {
+fn open(output: &LogOutput, rotation: Option<LogRotation>, env: &Env) -> anyhow::Result<Output> {
     let path = match output {
         LogOutput::Stderr => return Ok(Box::new(io::stderr())),
         LogOutput::Stdout => return Ok(Box::new(io::stdout())),
         LogOutput::File(path) => path,
     };
     let opened = match rotation {
-        None => LogFile::open(path, mode).map(|file| Box::new(file) as Output),
+        None => LogFile::open(path).map(|file| Box::new(file) as Output),
         Some(rotation) => {
             let file = RotatedFile::open(path, rotation, env.clock.clone(), env.threads.as_ref());
             file.map(|file| Box::new(file) as Output)
@@ -119,7 +114,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let env = Env::real();
         let path = |name: &str| dir.path().join(name);
-        let file = |name: &str| open(&LogOutput::File(path(name)), SHARED, None, &env).unwrap();
+        let file = |name: &str| open(&LogOutput::File(path(name)), None, &env).unwrap();
         let mut both = Outputs(vec![file("a"), file("b")]);
         both.write_all(b"one\n").unwrap();
         let mut again = Outputs(vec![file("a")]);
@@ -134,10 +129,7 @@ mod tests {
             (b"one\ntwo\n".into(), b"one\n".into())
         );
         let nowhere = LogOutput::File(path("missing/a"));
-        let error = open(&nowhere, SHARED, None, &env)
-            .err()
-            .unwrap()
-            .to_string();
+        let error = open(&nowhere, None, &env).err().unwrap().to_string();
         assert!(error.starts_with("cannot open log file"), "{error}");
     }
 

@@ -6,6 +6,7 @@ use super::staging::Staging;
 pub use super::staging::{Filled, Made};
 use anyhow::{Context, ensure};
 use quorate_base::config::Config;
+use quorate_base::env::private::Handover;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
 use quorate_base::memory::Budget;
 use quorate_base::types::Revision;
@@ -169,7 +170,10 @@ pub fn make_with_bump<T>(
         let names = disk.list(data_dir).with_context(occupied)?;
         ensure!(names.iter().all(|name| name == RESTORING), occupied());
     }
+    let handovers = ["member", RESTORING].map(|name| Handover::of(&data_dir.join(name)));
     let staging = Staging::open(data_dir, env)?;
+    // If this restore is killed, the next one must not find a directory that belongs to root.
+    handovers.iter().flatten().for_each(Handover::apply);
     if is_new {
         sync_parent(disk, data_dir)?;
     }

@@ -1,9 +1,10 @@
 //! Sends requests to the object store: retries them, limits stalls, and rebuilds the client after a failure.
 
 use super::error::{BucketError, Kind, Result};
-use crate::archive::stores::{Recipe, Store};
+use crate::archive::stores::{Recipe, Store, directory};
 use parking_lot::Mutex;
 use quorate_base::config::BucketKind;
+use quorate_base::env::private::Handover;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -65,6 +66,12 @@ impl Client {
     pub(super) fn is_directory(&self) -> bool {
         let kind = self.recipe.as_ref().map(|it| &it.url.kind);
         kind == Some(&BucketKind::Directory)
+    }
+
+    /// Must be called before an object is written. Drop the result once it is complete.
+    pub(super) async fn prepare(&self, object: &str) -> Option<Handover> {
+        let root = self.recipe.as_ref().and_then(Recipe::directory);
+        directory::prepare(root.as_deref(), object).await
     }
 
     pub(super) fn store(&self) -> Result<Store> {

@@ -166,6 +166,7 @@ impl Bucket {
     }
 
     async fn put_once(&self, store: Store, path: &Path, bytes: &Bytes) -> Result<()> {
+        let _handover = self.client.prepare(path.as_ref()).await;
         let request = store.objects.put(path, bytes.clone().into());
         let Err(error) = self.client.send(bytes.len(), request).await else {
             return Ok(());

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{MultipartId, MultipartUpload, ObjectStoreExt};
+use quorate_base::env::private::Handover;
 use std::sync::Arc;
 
 /// A large object that is being written. It is invisible until it is complete.
@@ -17,6 +18,7 @@ pub struct Upload<'b> {
     bytes: u64,
     /// Whether a part failed or was cancelled. Completing the upload would then create an object with a hole.
     lacks_part: bool,
+    _handover: Option<Handover>,
 }
 
 enum Parts {
@@ -28,7 +30,7 @@ enum Parts {
 
 impl<'b> Upload<'b> {
     pub(super) async fn begin(client: &'b Client, path: Path) -> Result<Self> {
-        let at = &path;
+        let (at, handover) = (&path, client.prepare(path.as_ref()).await);
         let attempt = |store: Store| async move {
             Ok(match store.parts {
                 Some(parts) => Parts::Numbered {
@@ -45,6 +47,7 @@ impl<'b> Upload<'b> {
             parts,
             bytes: 0,
             lacks_part: false,
+            _handover: handover,
         })
     }
 

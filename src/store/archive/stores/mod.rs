@@ -1,6 +1,7 @@
 //! Builds the client for a bucket, with the settings and credentials that its cloud's own tools would find.
 
 mod aws;
+pub(super) mod directory;
 mod ini;
 mod variables;
 
@@ -19,6 +20,7 @@ use object_store::{ObjectStore, RetryConfig, path};
 use quorate_base::config::{BucketKind, BucketUrl};
 use quorate_base::env::{Env, Network};
 use quorate_base::tls::{ClientTls, ClientTlsSettings};
+use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::{Arc, OnceLock};
 
@@ -68,6 +70,11 @@ pub(super) fn network(
 }
 
 impl Recipe {
+    /// The archive's directory, unless it is in a bucket.
+    pub(super) fn directory(&self) -> Option<PathBuf> {
+        (self.url.kind == BucketKind::Directory).then(|| format!("/{}", self.url.prefix).into())
+    }
+
     pub(super) fn build(&self) -> anyhow::Result<Store> {
         let mut variables = self.checked_variables()?;
         let signer = Arc::new(OnceLock::new());
