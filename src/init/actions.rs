@@ -11,7 +11,10 @@ use crate::settings::{self, Archive};
 use crate::steps;
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, NaiveDate, Utc};
+use quorate_base::env::private::Handover;
 use std::path::{Path, PathBuf};
+
+const ARCHIVE_KEY: &str = "archive.key";
 
 /// Does what `options` ask for, and returns the remaining steps to print.
 pub fn run(options: &Options) -> Result<String> {
@@ -68,10 +71,12 @@ fn create(dir: String, options: &Options, now: DateTime<Utc>) -> Result<String> 
     };
     let Cluster { dir, members, .. } = &cluster;
     let shared = settings::shared(&random_text::<16>()?, archive.as_ref());
+    let key = archive.is_some().then(settings::archive_key);
     let mut machines = Folder::default();
     for member in members {
         let settings = settings::for_member(member, members, "new", &shared);
-        machines = machines.folder(&member.name, cluster.member_folder(member, settings)?);
+        let folder = cluster.member_folder(member, settings, key.as_deref())?;
+        machines = machines.folder(&member.name, folder);
     }
     let authorities = Folder::default()
         .file("peer-ca.crt", &cluster.peer_ca.certificate)
@@ -143,7 +148,12 @@ impl Cluster {
         end.date_naive()
     }
 
-    fn member_folder(&self, member: &Member, settings: String) -> Result<Folder> {
+    fn member_folder(
+        &self,
+        member: &Member,
+        settings: String,
+        archive_key: Option<&str>,
+    ) -> Result<Folder> {
         let (server_key, peer_key) = (new_key()?, new_key()?);
         let server = self
             .client_ca
@@ -151,7 +161,9 @@ impl Cluster {
         let peer = self
             .peer_ca
             .issue(authority::for_peer(member)?, &peer_key)?;
-        Ok(Folder::default()
+        let folder = archive_key.map(|key| Folder::default().secret(ARCHIVE_KEY, key));
+        Ok(folder
+            .unwrap_or_default()
             .file("address", format!("{member}\n"))
             .secret("settings", settings)
             .file("install.sh", settings::INSTALL_SCRIPT)
@@ -201,7 +213,10 @@ impl Cluster {
         let shared = settings::inherited(&read(&self.path("members", source).join("settings"))?);
         let all = [&self.members[..], std::slice::from_ref(member)].concat();
         let settings = settings::for_member(member, &all, "existing", &shared);
-        self.member_folder(member, settings)?.create(&path)?;
+        let key = self.path("members", source).join(ARCHIVE_KEY);
+        let key = exists(&key).then(|| read(&key)).transpose()?;
+        let _handover = Handover::of(&path);
+        (self.member_folder(member, settings, key.as_deref())?).create(&path)?;
         Ok(steps::added_member(
             &self.dir,
             member,
@@ -214,6 +229,7 @@ impl Cluster {
     fn add_client(&self, name: &str, is_user: bool) -> Result<String> {
         check_name(name)?;
         let path = self.unused_path("clients", name)?;
+        let _handover = Handover::of(&path);
         self.client_folder(name, is_user)?.create(&path)?;
         Ok(steps::added_client(
             &self.dir,
@@ -250,6 +266,7 @@ impl Cluster {
                 folder.join("client.crt"),
             )?;
         }
+        let _handovers = Vec::from_iter(renewed.iter().map(|it| Handover::of(&it.0)));
         folder::replace(&renewed)?;
         Ok(steps::renewed(&self.dir, &self.members, self.expiry()))
     }

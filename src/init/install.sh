@@ -21,6 +21,10 @@ put() {
 
 [ "$(id -u)" = 0 ] || fail "run this as root"
 id quorate > /dev/null 2>&1 || fail "there is no user named quorate: install the Debian package first, or use serve.sh"
+# A renewal leaves the archive's key alone, because it may have been rotated on this machine.
+if [ -e archive.key ] && ! { [ -e "$certificates/archive.key" ] && cmp -s peer.key "$certificates/peer.key"; }; then
+    files="archive.key $files"
+fi
 for file in $files settings address; do
     [ -s "$file" ] || fail "$PWD/$file is missing or empty: copy the whole folder again"
 done
@@ -55,8 +59,10 @@ if $installed; then
     echo "If it isn't running, start it with: systemctl start quorate"
     exit
 fi
-# The settings can contain a bucket's credentials.
-put settings "$settings" root 600
+# The settings can contain a bucket's credentials. Shells load them too, and fail on Windows line ends.
+rm -f "$settings.new"
+(umask 077 && tr -d '\r' < settings > "$settings.new")
+mv -f "$settings.new" "$settings"
 systemctl enable quorate
 # The first start waits for the other members.
 systemctl start --no-block quorate

@@ -31,7 +31,7 @@ pub struct Options {
     /// The cluster's folder. For a new cluster, it must not exist yet
     #[arg(long, value_name = "FOLDER", default_value = "quorate-cluster")]
     pub(crate) dir: String,
-    /// Copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///
+    /// Copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///, encrypted with a new key
     #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "add_client", "renew"])]
     pub(crate) archive: Option<String>,
     /// Write a folder for a member that will join the running cluster

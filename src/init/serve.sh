@@ -3,10 +3,13 @@
 # The data goes into this folder, unless you pass --data-dir with an absolute path.
 set -eu
 CDPATH='' cd -- "$(dirname -- "$0")"
+# An editor may have saved the file with Windows line ends.
+text=$(tr -d '\r' < settings)
 set -a
-# shellcheck source=/dev/null
-. ./settings
+eval "$text"
 set +a
+[ "${QUORATE_ARCHIVE_KEY_FILE-}" != /etc/quorate/archive.key ] || [ ! -e archive.key ] \
+    || export QUORATE_ARCHIVE_KEY_FILE="$PWD/archive.key"
 export ETCD_CERT_FILE="$PWD/server.crt"
 export ETCD_KEY_FILE="$PWD/server.key"
 export ETCD_TRUSTED_CA_FILE="$PWD/client-ca.crt"

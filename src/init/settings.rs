@@ -1,6 +1,7 @@
 //! The text of a member's settings and of a client's variables.
 
 use crate::member::Member;
+use age::secrecy::ExposeSecret;
 use anyhow::{Result, ensure};
 use quorate_base::shell::{setting, word};
 
@@ -75,12 +76,21 @@ impl Archive {
     }
 }
 
+/// A new key for the archive, as `age-keygen` writes it.
+pub(crate) fn archive_key() -> String {
+    #[expect(deprecated, reason = "a post-quantum key adds 1.6 kB to every upload")]
+    let key = age::x25519::Identity::generate();
+    let (public, secret) = (key.to_public(), key.to_string());
+    format!("# public key: {public}\n{}\n", secret.expose_secret())
+}
+
 /// The settings that are the same on every member.
 pub(crate) fn shared(token: &str, archive: Option<&Archive>) -> String {
     let mut text = setting("ETCD_INITIAL_CLUSTER_TOKEN", token) + TLS + COMPACTION;
     if let Some(archive) = archive {
         text += "\n";
         text += &setting("QUORATE_ARCHIVE", &archive.url);
+        text += "QUORATE_ARCHIVE_KEY_FILE=/etc/quorate/archive.key\n";
         text.extend(archive.credentials.iter().map(|name| format!("#{name}=\n")));
     }
     text

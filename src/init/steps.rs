@@ -81,8 +81,11 @@ pub(crate) fn created(
         }
         _ => String::new(),
     };
+    let key = archive.map_or("", |_| {
+        "The archive is encrypted, and cannot be restored without archive.key from a member's folder.\n"
+    });
     format!(
-        "Wrote {dir}. Keep it private and back it up, because it has the keys of the cluster's CAs.\n{warning}{}\n\
+        "Wrote {dir}. Keep it private and back it up, because it has the keys of the cluster's CAs.\n{key}{warning}{}\n\
          The certificates expire on {expiry}. Before then, run: {}\n",
         numbered(&steps),
         command(&Target::NONE, ["init", "--renew", "--dir", dir])

@@ -23,7 +23,7 @@ fn shell(dir: &Path, script: &str) -> Command {
 }
 
 #[test]
-fn the_printed_steps_give_a_cluster_with_tls_and_users() {
+fn the_printed_steps_give_a_cluster_with_tls_users_and_an_encrypted_archive() {
     let dir = tempfile::tempdir().unwrap();
     let run = |script: &str| {
         let output = shell(dir.path(), script).output().unwrap();
@@ -36,7 +36,13 @@ fn the_printed_steps_give_a_cluster_with_tls_and_users() {
     };
     let names = ["n1", "n2", "n3"];
     let members = names.map(|name| format!("{name}=127.0.0.1:{}:{}", free_port(), free_port()));
-    let printed = run(&format!("quorate init {}", members.join(" "))).unwrap();
+    let printed = run(&format!(
+        r#"mkdir archive; quorate init {} --archive "file://$PWD/archive""#,
+        members.join(" ")
+    ))
+    .unwrap();
+    // An editor saves one file with Windows line ends.
+    run(r"sed -i 's/$/\r/' quorate-cluster/members/n2/settings").unwrap();
     let _running = names.map(|name| {
         let script = format!("exec sh quorate-cluster/members/{name}/serve.sh");
         Running(
@@ -62,6 +68,16 @@ fn the_printed_steps_give_a_cluster_with_tls_and_users() {
     }
     as_root(enable_users).unwrap();
     as_root("quorate put k v").unwrap();
+
+    run("quorate init --add-member n4=127.0.0.4").unwrap();
+    let restore = r#"quorate snapshot restore "file://$PWD/archive""#;
+    let key = "--archive-key-file quorate-cluster/members/n4/archive.key";
+    while let Err(report) = run(&format!("{restore} {key} --data-dir with-key")) {
+        assert!(Instant::now() < deadline + TIMEOUT, "{report}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    let refused = run(restore).unwrap_err();
+    assert!(refused.contains("encrypted"), "{refused}");
 
     run("quorate init --add-client app").unwrap();
     let as_app = format!(". quorate-cluster/clients/app/env; {first}; quorate put k v");
