@@ -54,7 +54,6 @@ pub(super) async fn upload(
     keys: &Keys,
 ) -> anyhow::Result<u64> {
     let bytes = send(bucket, &names::base(line, chapter), backup, keys).await?;
-    // A lifecycle rule expires objects by age, and the origin must outlive the timeline's bases.
     if let Err(error) = bucket.renew_origin(line, chapter).await {
         tracing::warn!(%error, "cannot upload the timeline's origin again");
     }

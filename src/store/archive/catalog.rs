@@ -9,6 +9,7 @@ use super::names::{self, BASE, LogName};
 use super::object::{LogObject, ObjectError};
 use super::origin::Origin;
 use crate::mvcc::{ArchiveLine, Point};
+use bytes::Bytes;
 use std::collections::BTreeSet;
 
 type Result<T> = std::result::Result<T, BucketError>;
@@ -84,21 +85,36 @@ impl Bucket {
         }))
     }
 
-    /// Uploads the origin again, unchanged, unless it was written for this very `chapter`.
+    /// Copies the origin into `chapter`, and uploads it again unless it was written for this very chapter. A lifecycle rule
+    /// expires objects by age, and a store that refuses overwrites keeps the first date. So only the copies are sure to
+    /// last as long as the bases.
     pub async fn renew_origin(&self, line: ArchiveLine, chapter: Point) -> Result<()> {
-        let path = names::origin(line);
-        match self.get(&path).await? {
-            Some(bytes) if Origin::decode(&bytes).is_some_and(|it| it.start != chapter) => {
-                self.put(&path, bytes).await
-            }
-            _ => Ok(()),
+        let Some(bytes) = self.origin_bytes(line).await? else {
+            return Ok(());
+        };
+        (self.put(&names::origin_copy(line, chapter), bytes.clone())).await?;
+        match Origin::decode(&bytes).is_some_and(|it| it.start != chapter) {
+            true => self.put(&names::origin(line), bytes).await,
+            false => Ok(()),
         }
     }
 
     /// Returns `None` if the timeline has no origin that this version can read.
     pub async fn origin(&self, line: ArchiveLine) -> Result<Option<Origin>> {
-        let bytes = self.get(&names::origin(line)).await?;
+        let bytes = self.origin_bytes(line).await?;
         Ok(bytes.and_then(|bytes| Origin::decode(&bytes)))
+    }
+
+    async fn origin_bytes(&self, line: ArchiveLine) -> Result<Option<Bytes>> {
+        if let Some(bytes) = self.get(&names::origin(line)).await? {
+            return Ok(Some(bytes));
+        }
+        for chapter in self.chapters(line).await?.into_iter().rev() {
+            if let Some(bytes) = self.get(&names::origin_copy(line, chapter)).await? {
+                return Ok(Some(bytes));
+            }
+        }
+        Ok(None)
     }
 
     /// Finds a time in the names of a timeline's objects.

@@ -4,9 +4,10 @@
 //! ```text
 //! PREFIX/LINE/origin.json                          where the timeline came from
 //! PREFIX/LINE/CHAPTER/base                         a backup in Quorate's own format
+//! PREFIX/LINE/CHAPTER/origin.json                  a copy of the origin, in case that expires
 //! PREFIX/LINE/CHAPTER/LAST-FIRST-rREVISION-TIME    the log entries FIRST to LAST
 //! PREFIX/LINE/proof/TIME-OUTCOME.json              the result of `archive verify`
-//! PREFIX/LINE/request/REASON-ENTRY-RANDOM          a request for a new base
+//! PREFIX/LINE/request/REASON-ENTRY-RANDOM          a request for a new base or entry
 //! PREFIX/revisions/REVISION-GROUP-MEMBER           the revision at which a restored cluster began
 //! ```
 //!

@@ -71,6 +71,10 @@ pub fn origin(line: ArchiveLine) -> String {
     format!("{line}/origin.json")
 }
 
+pub fn origin_copy(line: ArchiveLine, base: Point) -> String {
+    format!("{}/origin.json", chapter(line, base))
+}
+
 pub fn requests(line: ArchiveLine) -> String {
     format!("{line}/request")
 }
