@@ -19,7 +19,7 @@ use super::usage;
 use super::verify;
 use clap::{Args, Parser, Subcommand};
 use quorate_base::config::{BucketUrl, Config};
-use quorate_base::env::Env;
+use quorate_base::env::{Env, private};
 use quorate_base::telemetry::time_text;
 use quorate_base::types::Revision;
 use quorate_server::start::from_archive::{self, Reached, RestoreError};
@@ -48,8 +48,9 @@ enum ArchiveCommand {
     List(Source),
     /// Restores the newest moment into a temporary directory, and checks it
     ///
-    /// If you pass --endpoints, it also compares the result with the running cluster. The outcome is saved in the bucket, where members
-    /// read it. Exits with 0 if the restore is proven, 1 if it cannot be tried now, and 2 if the archive is damaged.
+    /// If you pass --endpoints, it compares the result with the running cluster. Otherwise the leader must confirm through the bucket
+    /// that the archive has its newest writes. The outcome is saved in the bucket, where members read it. Exits with 0 if the restore
+    /// is proven, 1 if it cannot be tried now, 2 if the archive is damaged, and 6 if the restore works but the proof is incomplete.
     Verify {
         #[command(flatten)]
         source: Source,
@@ -112,6 +113,7 @@ pub(super) fn described() -> clap::Command {
 
 /// `arguments` are the words after `archive`.
 pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
+    private::restrict_umask();
     let mut words = with_environment(arguments, |name| std::env::var_os(name));
     words[0] = "quorate archive".into();
     let has_endpoints = words
@@ -139,7 +141,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
                 // directory, which contains the cluster's secrets.
                 let mut signals = Signals::listen()?;
                 tokio::select! {
-                    done = Box::pin(verify::run(&bucket, line, has_endpoints.then_some(session), env)) => done,
+                    done = Box::pin(verify::run(&bucket, line, session, has_endpoints, env)) => done,
                     () = signals.next() => Err(Failure::error("interrupted")),
                 }
             }

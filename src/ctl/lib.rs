@@ -16,7 +16,7 @@
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
 //! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
-//! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] | the archive in a bucket |
+//! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] [`verify_newest`] | the archive in a bucket |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -66,6 +66,7 @@ mod terminal;
 mod txn;
 mod users;
 mod verify;
+mod verify_newest;
 mod watch;
 
 pub use archive::run as run_archive;

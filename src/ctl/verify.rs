@@ -4,6 +4,7 @@ use super::archive_progress::Meter;
 use super::outcome::{Done, Failure};
 use super::print::counted;
 use super::session::Session;
+use super::verify_newest;
 use anyhow::{Context, anyhow};
 use quorate_base::env::{Env, disk};
 use quorate_base::types::ClusterId;
@@ -20,8 +21,12 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The exit code for a damaged archive. All other failures exit with 1.
+/// The exit code for a damaged archive.
 const DAMAGED: u8 = 2;
+/// The exit code for a restore that works, but may lack writes or earlier moments. All other failures exit with 1.
+const PARTIAL: u8 = 6;
+const UNCONFIRMED: &str = "the proof is incomplete: no leader has confirmed that the archive has its newest writes. If the \
+    cluster is running, check that it still archives to this URL, or compare with it by passing --endpoints";
 /// How long the archive gets to catch up with the cluster, unless `--command-timeout` says otherwise.
 const WAIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
@@ -47,14 +52,16 @@ struct Proof {
 pub(super) async fn run(
     bucket: &Bucket,
     wanted: Option<ArchiveLine>,
-    cluster: Option<&Session>,
+    session: &Session,
+    compares: bool,
     env: &Env,
 ) -> Result<Done, Failure> {
     let impossible = |error: RestoreError| Failure::error(error.to_string());
     let all = from_archive::timelines(bucket, wanted).await;
     let all = all.map_err(impossible)?;
-    let (line, outcome) = match cluster {
-        Some(session) => {
+    let mut is_newest = compares;
+    let (line, outcome) = match compares {
+        true => {
             let limit = session.global.command_timeout.unwrap_or(WAIT);
             let cluster_state = read_cluster_state(session, limit)
                 .await
@@ -66,8 +73,11 @@ pub(super) async fn run(
             let proven = prove_cluster(bucket, &all, &cluster_state, limit, env);
             Box::pin(proven).await.map_err(impossible)?
         }
-        None => {
+        false => {
             let line = newest_line(bucket, &all).await.map_err(impossible)?;
+            let limit = (session.global.command_timeout).unwrap_or(verify_newest::WAIT);
+            let confirmed = verify_newest::is_confirmed(bucket, line, limit, env).await;
+            is_newest = confirmed.map_err(impossible)?;
             (line, Box::pin(prove(bucket, line, None, env)).await)
         }
     };
@@ -81,15 +91,24 @@ pub(super) async fn run(
         // `--line` must work even if another timeline is unreadable.
         Some(_) => left_behind(line, &bucket.timelines().await.unwrap_or_default()),
     };
-    let saved = save(bucket, line, &outcome, cluster.is_some(), env).await;
+    // Members would take a saved success for a proof of their newest writes.
+    let saved = match is_newest || outcome.is_err() {
+        true => save(bucket, line, &outcome, compares, env).await,
+        false => Ok(()),
+    };
     let unsaved = saved
         .err()
         .map(|error| format!("cannot save the outcome in the bucket: {error}"));
     Ok(match outcome {
         Ok(Proof { text, gaps }) => Done {
-            stderr: warnings(line, &gaps, &all) + left.as_str() + lost.as_str(),
-            failure: unsaved.map(Failure::error),
-            ..Done::text(format!("proven: {text}\n"))
+            stderr: rivals(line, &all) + left.as_str() + lost.as_str(),
+            failure: unsaved
+                .map(Failure::error)
+                .or_else(|| shortcoming(is_newest, &gaps)),
+            ..Done::text(match is_newest {
+                true => format!("proven: {text}\n"),
+                false => format!("{text}\n"),
+            })
         },
         Err(damage) => Done {
             stderr: unsaved.map(|text| text + "\n").unwrap_or_default(),
@@ -138,11 +157,18 @@ async fn check_has_base(bucket: &Bucket, line: ArchiveLine) -> Result<(), Restor
     })
 }
 
-/// What a successful proof of `line` doesn't cover.
-fn warnings(line: ArchiveLine, gaps: &[Gap], all: &[Timeline]) -> String {
-    let mut text = String::from_iter(gaps.iter().map(|gap| {
-        format!("warning: the newest moment is proven, but an earlier gap remains: {gap}\n")
-    }));
+/// Why a successful restore is only a partial proof.
+fn shortcoming(is_newest: bool, gaps: &[Gap]) -> Option<Failure> {
+    let gaps = gaps.iter();
+    let gaps = gaps.map(|gap| format!("an earlier gap remains: {gap}"));
+    let unconfirmed = (!is_newest).then(|| UNCONFIRMED.to_owned());
+    let all = Vec::from_iter(unconfirmed.into_iter().chain(gaps));
+    (!all.is_empty()).then(|| Failure::new(all.join("; "), PARTIAL))
+}
+
+/// A warning if a restore would have to choose between `line` and other timelines.
+fn rivals(line: ArchiveLine, all: &[Timeline]) -> String {
+    let mut text = String::new();
     let mut others = descent::current(all);
     others.retain(|it| it.line != line);
     if !others.is_empty() {

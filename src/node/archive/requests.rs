@@ -1,4 +1,4 @@
-//! Looks in the bucket for reasons to upload a base early: an operator's request, or a failed proof.
+//! Looks in the bucket for reasons to upload early: an operator's request, a failed proof, or a proof that is under way.
 //!
 //! The bucket itself shows which of them a base has answered, so a leader change neither loses nor repeats one.
 
@@ -17,6 +17,14 @@ const POLL_PAUSE_MIN: Duration = Duration::from_secs(1);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The longest pause between two bases for failed proofs. It is short enough that every nightly proof gets one.
 const PROOF_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// A new base, for this reason.
+    Base(&'static str),
+    /// Any new entry, which shows a proof where the cluster is.
+    Entry,
+}
 
 pub(super) struct Requests {
     poll_pause: Duration,
@@ -38,12 +46,12 @@ impl Requests {
         }
     }
 
-    /// Waits for the next listing, and returns the reason if it calls for a base. Safe to cancel.
+    /// Waits for the next listing, and returns what it calls for. Safe to cancel.
     pub(super) async fn next(
         &mut self,
         archiver: &Arc<Archiver>,
         line: ArchiveLine,
-    ) -> Option<&'static str> {
+    ) -> Option<Wanted> {
         if self.poll.is_empty() {
             let (archiver, pause) = (archiver.clone(), self.poll_pause);
             self.poll.spawn(async move {
@@ -66,12 +74,13 @@ impl Requests {
         self.poll = JoinSet::new();
     }
 
-    fn accept(&mut self, listed: BTreeSet<String>, now: Instant) -> Option<&'static str> {
+    fn accept(&mut self, listed: BTreeSet<String>, now: Instant) -> Option<Wanted> {
         // Older versions of `archive verify` leave only their result, and no request.
         let is_proof =
             |name: &String| name.starts_with("proof-") || names::parse_proof(name).is_some();
-        let (proofs, requests): (Vec<_>, Vec<_>) =
-            (listed.difference(&self.answered)).partition(|name| is_proof(name));
+        let (entries, bases): (Vec<_>, Vec<_>) = (listed.difference(&self.answered).cloned())
+            .partition(|name| name.starts_with("newest-"));
+        let (proofs, requests): (Vec<_>, Vec<_>) = bases.into_iter().partition(is_proof);
         let reason = if requests.iter().any(|name| name.starts_with("operator-")) {
             "an operator asked for it"
         } else if !requests.is_empty() {
@@ -79,10 +88,13 @@ impl Requests {
         } else if !proofs.is_empty() && self.admit_proof(now) {
             "a proof failed"
         } else {
-            return None;
+            let wanted = (!entries.is_empty()).then_some(Wanted::Entry);
+            (self.answered).retain(|name| !name.starts_with("newest-") || listed.contains(name));
+            self.answered.extend(entries);
+            return wanted;
         };
         self.answered = listed;
-        Some(reason)
+        Some(Wanted::Base(reason))
     }
 
     /// A proof can fail for a reason that no new base fixes, so each further failure has to wait longer.
@@ -127,7 +139,7 @@ mod tests {
         assert_eq!(bases, [0, 40, 200, 840, 3400, 13_640]);
         assert_eq!(
             requests.accept(["operator-1-0".to_owned()].into(), at(33_000)),
-            Some("an operator asked for it")
+            Some(Wanted::Base("an operator asked for it"))
         );
     }
 }

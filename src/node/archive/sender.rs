@@ -3,7 +3,7 @@
 
 use super::archiver::{Archiver, DAY, Held, announce};
 use super::base::{self, Upload};
-use super::requests::Requests;
+use super::requests::{Requests, Wanted};
 use super::takeover::{self, Continuation};
 use super::{entries, origin};
 use crate::{Backup, NodeError};
@@ -130,11 +130,11 @@ impl Sender {
             tokio::select! {
                 biased;
                 Some(uploaded) = upload.ended() => self.base_ended(uploaded).await,
-                reason = self.requests.next(&self.archiver, line), if can_poll => {
-                    if let Some(reason) = reason {
-                        self.want_base(reason);
-                    }
-                }
+                wanted = self.requests.next(&self.archiver, line), if can_poll => match wanted {
+                    Some(Wanted::Base(reason)) => self.want_base(reason),
+                    Some(Wanted::Entry) => self.send_new_entry().await?,
+                    None => {}
+                },
                 _ = ticks.tick() => is_tick = true,
             }
             if !upload.is_running() {
@@ -180,6 +180,13 @@ impl Sender {
             ensure!(!is_ahead, takeover::AHEAD);
         }
         Ok(())
+    }
+
+    /// An announcement is a log entry, so even an idle cluster has something to send afterward.
+    async fn send_new_entry(&mut self) -> anyhow::Result<()> {
+        let Archived { line, chapter, .. } = self.archived.context("no timeline has begun")?;
+        self.announce(self.progress(line, chapter)).await?;
+        self.send_applied().await
     }
 
     /// Sends everything that is applied now.

@@ -19,6 +19,8 @@ pub enum Reason {
     OtherTimeline,
     /// Another cluster has started a timeline, and the request's name ends like that timeline's.
     Successor,
+    /// A proof asks whether the timeline has the newest writes. Any new entry answers that, so it gets no base.
+    Newest,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +37,7 @@ impl Reason {
             Self::FailedProof => "proof",
             Self::OtherTimeline => "timeline",
             Self::Successor => "successor",
+            Self::Newest => "newest",
         }
     }
 }
@@ -47,6 +50,7 @@ impl Request {
             Reason::FailedProof,
             Reason::OtherTimeline,
             Reason::Successor,
+            Reason::Newest,
         ];
         Some(Self {
             name: name.to_owned(),
