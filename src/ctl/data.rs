@@ -20,7 +20,7 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use quorate_base::config::{
     self, BucketUrl, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start,
 };
-use quorate_base::env::Env;
+use quorate_base::env::{Env, private};
 use quorate_base::types::HexId;
 use quorate_node::data_dir::is_etcds;
 use quorate_server::start::from_etcd::EtcdDataDir;
@@ -104,8 +104,8 @@ struct RestoreOptions {
     /// Ignore the SHA-256 at the end of the backup. Its other checksums are still verified.
     #[arg(long)]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after restore. With an archive, 1000000000000 counts from the highest
-    /// revision that the archive knows of, so that no revision is used twice.
+    /// How much to increase the latest revision after restore. An archive needs no such flag: the restore then
+    /// continues far above every revision that the archive knows of, and marks the earlier ones as compacted.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 40))]
     bump_revision: i64,
     /// Mark all earlier revisions as compacted (required if --bump-revision > 0, disallowed
@@ -116,6 +116,9 @@ struct RestoreOptions {
     /// prints it for the other members.
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..REVISION_MAX))]
     continue_at: Option<i64>,
+    /// Keep the archive's revisions and history, for a copy to look at. Never let the old cluster's clients use it.
+    #[arg(long, conflicts_with_all = ["bump_revision", "continue_at", "archive_url"])]
+    keep_revisions: bool,
     /// For a snapshot file: the cluster's archive, which knows the revisions that clients have seen.
     #[arg(long = "archive", value_name = "URL")]
     archive_url: Option<BucketUrl>,
@@ -262,6 +265,7 @@ fn answer(done: Result<Done, Failure>) -> ExitCode {
 }
 
 fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failure> {
+    private::restrict_umask();
     let format = Format::parse(format)?;
     match command {
         DataCommand::Restore(options) => run_restore(*options, env),
@@ -315,6 +319,7 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
     let asked = Asked {
         bump: options.bump_revision,
         continue_at: options.continue_at,
+        keeps_revisions: options.keep_revisions,
     };
     let config = member(&options)?;
     let mut progress = Progress::new();

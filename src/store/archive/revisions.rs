@@ -7,7 +7,7 @@ use super::bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use quorate_base::types::{NodeId, Revision};
 
-/// The `--bump-revision` that we print and document. It counts from the highest revision that the archive knows of.
+/// How far a restore continues above the highest revision that the archive knows of.
 pub const ADVISED_BUMP: Revision = 1_000_000_000_000;
 /// More writes than an archive can have missed.
 pub const MARGIN: Revision = 1_000_000_000;
@@ -55,6 +55,8 @@ pub struct UsedRevisions {
     /// The highest revision in any timeline.
     pub archived: Revision,
     reserved: Vec<Reservation>,
+    /// The first archived revisions of restored clusters. A restore without write access leaves only this trace.
+    restored: Vec<Revision>,
 }
 
 impl UsedRevisions {
@@ -67,6 +69,14 @@ impl UsedRevisions {
     pub fn last_of(&self, group: u64) -> Option<Revision> {
         let own = self.reserved.iter().filter(|it| it.group == group);
         own.map(|it| it.revision).max()
+    }
+
+    /// Whether an earlier restore in `group` can have begun at `first`.
+    pub fn has_restore_at(&self, first: Revision, group: u64) -> bool {
+        let is_reserved = |it: &Reservation| (it.revision, it.group) == (first, group);
+        let soon_after = first..first.saturating_add(MARGIN);
+        self.reserved.iter().any(is_reserved)
+            || self.restored.iter().any(|it| soon_after.contains(it))
     }
 
     /// The first revision of a cluster that is restored from a backup of the revision `restored`.
@@ -95,7 +105,10 @@ impl Bucket {
         let timelines = self.timelines().await?;
         let listed = self.list(DIRECTORY, "").await?;
         let ends = timelines.iter().map(|it| it.end.revision);
+        let origins = timelines.iter().filter_map(|it| it.origin.as_ref());
+        let restored = origins.filter(|it| it.restoration.is_some());
         Ok(UsedRevisions {
+            restored: restored.map(|it| it.start.revision).collect(),
             archived: ends.filter(|it| *it < REVISION_MAX).max().unwrap_or(0),
             reserved: Vec::from_iter(listed.iter().filter_map(|it| Reservation::parse(it.name()))),
         })
@@ -124,6 +137,7 @@ mod tests {
         let name = include_str!("../../../tests/data/origin/reservation.txt");
         let used = UsedRevisions {
             archived: 9,
+            restored: Vec::new(),
             reserved: vec![Reservation::parse(name.trim()).unwrap()],
         };
         let first = |group, member| used.continue_at(9, Restorer::ByHand { group, member });

@@ -3,7 +3,6 @@
 use crate::Deployment;
 use crate::lifecycle::progress::Successor;
 use quorate_base::config::Config;
-use quorate_store::archive::revisions::ADVISED_BUMP;
 use quorate_store::archive::succession::{Heir, Shortfall};
 
 pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
@@ -48,8 +47,8 @@ pub(super) fn behind(config: &Config, shortfall: Shortfall) -> String {
     format!(
         "--force-new-cluster would lose writes: this member is at about revision {own}, but the archive reaches \
          {archived}. To keep them, move this data directory aside, remove the flag, and restore the archive, either \
-         automatically or with `quorate snapshot restore URL --line {line} --bump-revision {ADVISED_BUMP} \
-         --mark-compacted`. To lose them and reuse their revisions, add {}",
+         automatically or with `quorate snapshot restore URL --line {line}`. To lose them and reuse their revisions, \
+         add {}",
         keep_own_setting(config, shortfall_code(shortfall))
     )
 }
