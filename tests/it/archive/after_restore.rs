@@ -2,7 +2,7 @@
 
 use super::auto_restore::Site;
 use super::{Archive, QUICK, between, caught_up, metric, succeeded};
-use crate::harness::process::Server;
+use crate::harness::process::{Server, failure};
 use crate::harness::{eventually, http};
 use quorate::config::Config;
 use quorate_store::archive::origin::Origin;
@@ -164,7 +164,7 @@ async fn revisions_rise_through_restores_that_never_upload() {
     site.put_and_archive("k").await;
     site.lose(&[0]);
     let by_hand = |site: &Site, flags: &[&str]| -> i64 {
-        let report = succeeded(site.archive.try_restore(flags));
+        let report = succeeded(site.archive.try_restore_with(flags));
         between(&report, "restored revision ", " ").parse().unwrap()
     };
     let (first, second) = (by_hand(&site, &ADVISED), by_hand(&site, &ADVISED));
@@ -173,12 +173,17 @@ async fn revisions_rise_through_restores_that_never_upload() {
         by_hand(&site, &["--continue-at", &second.to_string()]),
         second
     );
-    let plain = site.archive.try_restore(&[]);
-    assert!(String::from_utf8_lossy(&plain.stderr).contains("the revision goes back to 2,"));
+    let plain = by_hand(&site, &[]);
+    let small = by_hand(&site, &["--bump-revision=5", "--mark-compacted"]);
+    assert!(small > plain && plain > second);
+    let back = site
+        .archive
+        .try_restore_with(&["--continue-at", &first.to_string()]);
+    assert!(failure(&back).0.contains("would make revisions go back"));
     let before = site.timelines();
     site.start(&[0]);
     let (_, automatic) = site.has(0, "k").await;
-    assert!(automatic > second);
+    assert!(automatic > small);
     site.lose(&[0]);
     for timeline in site.timelines().difference(&before) {
         fs::remove_dir_all(timeline).unwrap();
@@ -199,10 +204,7 @@ async fn snapshot_file_continues_above_the_archive_and_a_failed_attempt_reserves
     member.kill();
     let restore = |name: &str| {
         let data_dir = format!("--data-dir={}", dir.path().join(name).display());
-        archive.run(
-            &["snapshot", "restore", &file, &data_dir, "--archive"],
-            &ADVISED,
-        )
+        archive.run(&["snapshot", "restore", &file, &data_dir, "--archive"], &[])
     };
     // This directory isn't empty, because it holds the backup.
     assert!(!restore(".").status.success());

@@ -38,3 +38,20 @@ async fn each_request_to_an_idle_cluster_gets_a_base_with_a_new_name() {
     caught_up(&member).await;
     archive.assert_matches(&member);
 }
+
+#[tokio::test]
+async fn expired_origin_stays_readable_and_returns_with_the_next_base() {
+    let archive = Archive::in_directory();
+    let mut member = Server::start(archive.member(), &[QUICK]);
+    member.wait_for_log("uploaded a base");
+    member.kill();
+    let base = &archive.objects(|name| name == "base")[0];
+    let origin = base.parent().unwrap().with_file_name("origin.json");
+    let (bytes, list) = (std::fs::read(&origin).unwrap(), archive.list());
+    std::fs::remove_file(&origin).unwrap();
+    assert_eq!(archive.list(), list);
+    member.spawn_again(archive.member(), &[QUICK]);
+    succeeded(archive.run(&["archive", "base"], &[]));
+    member.wait_for_log("uploaded a base");
+    assert_eq!(std::fs::read(&origin).unwrap(), bytes);
+}

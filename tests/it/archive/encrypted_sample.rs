@@ -29,7 +29,7 @@ fn archive_written_by_commit_651d2e4_restores() {
 fn assert_restores(commit: &str) {
     let archive = unpacked(commit);
     let key = format!("--archive-key-file={}.key", archive.files.display());
-    let proof = succeeded(archive.verify(&[&key]));
+    let proof = format!("proven: {}", archive.verify_stopped(&[&key]));
     assert!(proof.contains("revision 50"), "{proof}");
     succeeded(archive.try_restore(&[&key]));
 }
@@ -44,7 +44,10 @@ fn archive_encrypted_by_the_age_program_restores_only_with_its_key() {
         (&[][..], "pass its key with --archive-key-file"),
         (&[wrong.as_str()], "no secret key in --archive-key-file"),
     ] {
-        for output in [archive.verify(flags), archive.try_restore(flags)] {
+        for output in [
+            archive.verify(&[flags, &[super::NO_LEADER]].concat()),
+            archive.try_restore(flags),
+        ] {
             // Exit code 2 would mean damage.
             assert_eq!(output.status.code(), Some(1), "{output:?}");
             let error = String::from_utf8_lossy(&output.stderr);
@@ -55,6 +58,9 @@ fn archive_encrypted_by_the_age_program_restores_only_with_its_key() {
     assert!(failed_proofs.is_empty(), "{failed_proofs:?}");
 
     let proof = std::fs::read_to_string(data.join("level-8/proof.txt")).unwrap();
-    assert_eq!(succeeded(archive.verify(&[&right])), proof);
+    assert_eq!(
+        format!("proven: {}", archive.verify_stopped(&[&right])),
+        proof
+    );
     succeeded(archive.try_restore(&[&right]));
 }

@@ -95,7 +95,7 @@ async fn new_cluster_without_the_key_waits_until_the_marker_is_deleted() {
     let lost = Server::start(archive.member(), &[QUICK, &flag(&key)]);
     put_secret(&lost).await;
     drop(lost);
-    let mut member = Server::start(archive.member(), &[QUICK]);
+    let mut member = Server::start(archive.member(), &[QUICK, super::START_EMPTY]);
     member.text(&["put", "k", SECRET]);
     let error = member.wait_for_log("cannot write to the archive");
     assert!(error.contains("--archive none"), "{error}");

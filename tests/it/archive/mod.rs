@@ -4,19 +4,24 @@ mod after_restore;
 mod auto_restore;
 mod bases;
 mod disaster;
+mod empty_start;
 mod encrypted_sample;
 mod encryption;
 mod outages;
+mod owners;
 mod restoring;
 mod s3;
 mod stop;
 
 use crate::harness::eventually;
-use crate::harness::process::{BINARY, Server, command};
+use crate::harness::process::{BINARY, Server, command, failure};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
 const QUICK: &str = "--archive-interval=50ms";
+const START_EMPTY: &str = "--archive-start-empty";
+/// For a proof that no leader will answer.
+const NO_LEADER: &str = "--command-timeout=1ms";
 const BEHIND: &str = "quorate_archive_behind_seconds";
 
 /// An archive in a directory. The S3 server keeps its objects as files too.
@@ -74,8 +79,24 @@ impl Archive {
         assert!(proof.ends_with("as in the cluster\n"), "{proof}");
     }
 
-    /// Runs a restore into a temporary directory, and returns the command's output.
+    /// Proves an archive whose cluster has stopped, and returns what was restored.
+    fn verify_stopped(&self, flags: &[&str]) -> String {
+        let output = self.verify(&[flags, &[NO_LEADER]].concat());
+        let (sentence, code) = failure(&output);
+        assert!(
+            sentence.contains("no leader has confirmed") && code == 6,
+            "{sentence}"
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Restores a copy that keeps its revisions, so that the output shows which moment it has.
     fn try_restore(&self, flags: &[&str]) -> Output {
+        self.try_restore_with(&[flags, &["--keep-revisions"]].concat())
+    }
+
+    /// Runs a restore into a temporary directory, and returns the command's output.
+    fn try_restore_with(&self, flags: &[&str]) -> Output {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = format!("--data-dir={}", dir.path().display());
         self.run(&["snapshot", "restore"], &[flags, &[&data_dir]].concat())

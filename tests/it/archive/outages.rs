@@ -3,7 +3,8 @@
 use super::disaster::fill;
 use super::s3::{S3, SECRET};
 use super::{
-    Archive, BEHIND, QUICK, between, caught_up, leads, metric, succeeded, wait_for_metric,
+    Archive, BEHIND, QUICK, START_EMPTY, between, caught_up, leads, metric, succeeded,
+    wait_for_metric,
 };
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, failure, on_small_disk, serve};
@@ -145,7 +146,7 @@ async fn member_reports_wrong_s3_credentials_until_they_are_corrected() {
         .env_remove("AWS_ACCESS_KEY_ID")
         .env_remove("AWS_SECRET_ACCESS_KEY");
     program.env("AWS_SHARED_CREDENTIALS_FILE", &file);
-    let member = Server::start(program, &[QUICK]);
+    let member = Server::start(program, &[QUICK, START_EMPTY]);
     let line = member.wait_for_log("cannot write to the archive");
     assert!(
         line.contains("SignatureDoesNotMatch") && !line.contains("withdrawn"),
@@ -177,7 +178,7 @@ async fn leader_without_the_archive_flag_reports_lag_until_the_archive_is_disabl
     let archive = Archive::in_directory();
     // The member must start even if the archive's directory is missing, as when a network share is mounted late.
     std::fs::remove_dir(&archive.files).unwrap();
-    let mut member = Server::start(archive.member(), &[QUICK]);
+    let mut member = Server::start(archive.member(), &[QUICK, START_EMPTY]);
     member.wait_for_log("create or mount it");
     std::fs::create_dir(&archive.files).unwrap();
     caught_up(&member).await;
@@ -217,7 +218,7 @@ async fn archive_stays_restorable_after_expired_chapters_are_deleted() {
     .await;
     member.wait_for_log("deleting an expired base and its log");
     drop(member);
-    assert!(archive.verify(&[]).status.success(), "{}", archive.list());
+    archive.verify_stopped(&[]);
 }
 
 #[tokio::test]
@@ -234,7 +235,7 @@ async fn cluster_that_restarts_empty_does_not_delete_the_expired_archive() {
         let age = std::time::Duration::from_secs(32 * 24 * 3600);
         file.set_modified(written - age).unwrap();
     }
-    let empty = Server::start(archive.member(), &[QUICK]);
+    let empty = Server::start(archive.member(), &[QUICK, START_EMPTY]);
     empty.wait_for_log("keeping the last backup of another");
     let restored = succeeded(archive.try_restore(&["--line", &line]));
     assert!(restored.starts_with("restored revision 2 "), "{restored}");

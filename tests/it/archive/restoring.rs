@@ -1,6 +1,8 @@
 //! Restoring from the archive: choosing the point in time, and reporting damage.
 
-use super::{Archive, QUICK, between, caught_up, succeeded, wait_for_metric};
+use super::{
+    Archive, NO_LEADER, QUICK, START_EMPTY, between, caught_up, succeeded, wait_for_metric,
+};
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, TIMEOUT, failure, serve};
 use futures_util::future::join_all;
@@ -31,7 +33,10 @@ fn restored_as(program: Command, archive: &Archive, flags: &[&str]) -> (Server, 
         "--initial-advertise-peer-urls",
         &place.peer_url,
     ];
-    let report = succeeded(archive.run(&["snapshot", "restore"], &[&own, flags].concat()));
+    let mut flags = [&own, flags].concat();
+    flags.retain(|it| *it != "--keep-revisions");
+    flags.push("--keep-revisions");
+    let report = succeeded(archive.run(&["snapshot", "restore"], &flags));
     let member = Server::spawn(program, place, &[]);
     member.becomes_ready();
     (member, report)
@@ -175,7 +180,7 @@ async fn verification_reports_a_missing_or_damaged_object() {
         let before =
             succeeded(archive.try_restore(&["--entry", between(&sentence, "--entry ", ",")]));
         assert!(before.starts_with("restored revision 3 "), "{before}");
-        assert_eq!(failure(&archive.verify(&[])).1, 2);
+        assert_eq!(failure(&archive.verify(&[NO_LEADER])).1, 2);
     };
     bytes[12] ^= 1;
     std::fs::write(third, &bytes).unwrap();
@@ -194,7 +199,7 @@ async fn verification_reports_a_missing_or_damaged_object() {
     let sum = crc_fast::crc32_iscsi(&bytes[..length]);
     bytes[length..].copy_from_slice(&sum.to_le_bytes());
     std::fs::write(third, &bytes).unwrap();
-    let (sentence, code) = failure(&archive.verify(&[]));
+    let (sentence, code) = failure(&archive.verify(&[NO_LEADER]));
     assert!(
         sentence.contains("a newer version of Quorate") && code == 1,
         "{sentence}"
@@ -205,7 +210,7 @@ async fn verification_reports_a_missing_or_damaged_object() {
 async fn two_clusters_that_share_an_archive_url_write_separate_timelines() {
     let archive = Archive::in_directory();
     let first = four_keys(&archive).await;
-    let second = Server::start(archive.member(), &[QUICK]);
+    let second = Server::start(archive.member(), &[QUICK, START_EMPTY]);
     caught_up(&second).await;
     first.text(&["put", "first", "v"]);
     second.text(&["put", "second", "v"]);
@@ -286,11 +291,11 @@ async fn member_with_a_rolled_back_volume_starts_a_new_timeline() {
 async fn restore_names_both_timelines_if_the_cluster_has_restarted_empty() {
     let archive = Archive::in_directory();
     drop(four_keys(&archive).await);
-    let empty = Server::start(archive.member(), &[QUICK]);
+    let empty = Server::start(archive.member(), &[QUICK, START_EMPTY]);
     caught_up(&empty).await;
     let (sentence, _) = failure(&archive.try_restore(&[]));
     assert!(sentence.ends_with("which began empty"), "{sentence}");
-    assert_eq!(failure(&archive.verify(&[])).1, 1);
+    assert_eq!(failure(&archive.verify(&[NO_LEADER])).1, 1);
     let proof = archive.verify(&["--endpoints", &empty.place.endpoint]);
     let warning = String::from_utf8_lossy(&proof.stderr).into_owned();
     assert!(
@@ -307,7 +312,7 @@ async fn restore_names_both_timelines_if_the_cluster_has_restarted_empty() {
     // The old timeline is intact, but the running cluster no longer writes to it, so it doesn't back up that cluster.
     drop(empty);
     std::fs::remove_file(&archive.objects(|name| name == "base")[1]).unwrap();
-    let (sentence, _) = failure(&archive.verify(&[]));
+    let (sentence, _) = failure(&archive.verify(&[NO_LEADER]));
     assert!(sentence.contains("has no complete base yet"), "{sentence}");
 
     let deleted = &timelines(&archive)[1];
@@ -336,12 +341,12 @@ async fn base_with_a_damaged_header_is_skipped_and_fails_the_proof_as_does_losin
     let report = succeeded(archive.try_restore(&[&key]));
     assert!(report.starts_with("restored revision 2 "), "{report}");
     assert!(report.contains("warning: skipped "), "{report}");
-    assert_eq!(failure(&archive.verify(&[&key])).1, 2);
+    assert_eq!(failure(&archive.verify(&[&key, NO_LEADER])).1, 2);
 
     for base in bases {
         std::fs::remove_file(base).unwrap();
     }
-    let (sentence, code) = failure(&archive.verify(&[&key]));
+    let (sentence, code) = failure(&archive.verify(&[&key, NO_LEADER]));
     assert!(sentence.contains("every base") && code == 2, "{sentence}");
 }
 
@@ -398,7 +403,7 @@ async fn drill_does_not_replace_an_idle_cluster_and_each_is_verified_by_its_endp
         (timelines(&archive)[0]["current"] == true).then_some(())
     })
     .await;
-    let (sentence, code) = failure(&archive.verify(&[]));
+    let (sentence, code) = failure(&archive.verify(&[NO_LEADER]));
     assert!(
         sentence.contains("choose one with --line") && code == 1,
         "{sentence}"
@@ -408,7 +413,7 @@ async fn drill_does_not_replace_an_idle_cluster_and_each_is_verified_by_its_endp
 }
 
 #[tokio::test]
-async fn proof_succeeds_again_after_a_new_base_and_names_the_remaining_gap() {
+async fn proof_is_partial_after_a_new_base_and_names_the_remaining_gap() {
     let archive = Archive::in_directory();
     let mut member = four_keys(&archive).await;
     let is_lost = |name: &str| name.starts_with("000") && name.contains("-r3-");
@@ -416,7 +421,7 @@ async fn proof_succeeds_again_after_a_new_base_and_names_the_remaining_gap() {
         std::fs::remove_file(lost).unwrap();
     }
     member.kill();
-    assert_eq!(failure(&archive.verify(&[])).1, 2);
+    assert_eq!(failure(&archive.verify(&[NO_LEADER])).1, 2);
     let unanswered = archive.run(&["archive", "base"], &["--command-timeout=1ms"]);
     let (sentence, _) = failure(&unanswered);
     assert!(sentence.contains("has no new base"), "{sentence}");
@@ -427,17 +432,25 @@ async fn proof_succeeds_again_after_a_new_base_and_names_the_remaining_gap() {
     let answer = succeeded(archive.run(&["archive", "base"], &[]));
     assert!(answer.contains("has a new base at"), "{answer}");
     let proof = archive.verify(&[]);
-    let warning = String::from_utf8_lossy(&proof.stderr).into_owned();
-    assert!(warning.contains("an earlier gap remains"), "{warning}");
-    assert!(succeeded(proof).contains("(revision 5)"));
+    let (sentence, code) = failure(&proof);
+    assert!(
+        sentence.contains("an earlier gap remains") && code == 6,
+        "{sentence}"
+    );
+    let proof = String::from_utf8(proof.stdout).unwrap();
+    assert!(
+        proof.starts_with("proven: ") && proof.contains("(revision 5)"),
+        "{proof}"
+    );
+    wait_for_metric(&member, "quorate_archive_proof_failed", |it| it == 0.0).await;
 
     // Damage that no proof has reported fails the next one, although a base bridges it.
     member.kill();
     for lost in archive.objects(|name| name.starts_with("000") && name.contains("-r2-")) {
         std::fs::remove_file(lost).unwrap();
     }
-    assert_eq!(failure(&archive.verify(&[])).1, 2);
-    succeeded(archive.verify(&[]));
+    assert_eq!(failure(&archive.verify(&[NO_LEADER])).1, 2);
+    archive.verify_stopped(&[]);
 }
 
 #[tokio::test]
@@ -445,12 +458,34 @@ async fn restore_fails_if_a_later_timeline_saw_entries_that_are_gone() {
     let archive = Archive::in_directory();
     drop(four_keys(&archive).await);
     let last = archive.logs().pop().unwrap();
-    let empty = Server::start(archive.member(), &[QUICK]);
+    let empty = Server::start(archive.member(), &[QUICK, START_EMPTY]);
     caught_up(&empty).await;
     std::fs::remove_file(last).unwrap();
     let old = &timelines(&archive)[0];
     let (sentence, _) = failure(&archive.try_restore(&["--line", old["line"].as_str().unwrap()]));
     assert!(sentence.contains("are missing"), "{sentence}");
+}
+
+#[tokio::test]
+async fn proof_without_endpoints_notices_that_the_newest_writes_are_missing() {
+    let archive = Archive::in_directory();
+    let _member = four_keys(&archive).await;
+    assert!(succeeded(archive.verify(&[])).starts_with("proven: "));
+    assert_eq!(archive.objects(|name| name == "base").len(), 1);
+    for lost in archive.objects(|name| name.contains("-r5-")) {
+        std::fs::remove_file(lost).unwrap();
+    }
+    let (sentence, code) = failure(&archive.verify(&[]));
+    assert!(sentence.contains("missing") && code == 2, "{sentence}");
+
+    // This member no longer archives.
+    let archive = Archive::in_directory();
+    let mut member = four_keys(&archive).await;
+    member.restart_with(serve(), &[]);
+    member.becomes_ready();
+    member.text(&["put", "k5", "v"]);
+    assert!(archive.verify_stopped(&[]).starts_with("restored "));
+    assert!(archive.list().contains("never proven"));
 }
 
 /// `tests/data/README.md` describes the samples.
@@ -467,7 +502,7 @@ async fn archives_of_every_format_replay_to_the_same_state() {
     let data_dir = archive.files.join("killed/n1");
     archive.url += "/archive";
     let proof = std::fs::read_to_string(sample.join("proof.txt")).unwrap();
-    assert_eq!(succeeded(archive.verify(&[])), proof);
+    assert_eq!(format!("proven: {}", archive.verify_stopped(&[])), proof);
 
     // Also start a member on the sample's data directory. Its state has the archive's row, and its log has the
     // archive's commands.

@@ -59,7 +59,7 @@ fn member_that_stops_before_its_first_base_uploads_one() {
     let archive = Archive::in_directory();
     // The directory appears only just before the stop, between two of the member's attempts.
     std::fs::remove_dir(&archive.files).unwrap();
-    let member = Server::start(slow_member(&archive), &[]);
+    let member = Server::start(slow_member(&archive), &[super::START_EMPTY]);
     member.text(&["put", "k", "v"]);
     std::fs::create_dir(&archive.files).unwrap();
     let mut member = [member];
