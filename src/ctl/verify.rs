@@ -23,8 +23,6 @@ use tokio::time::{Instant, sleep};
 
 /// The exit code for a damaged archive.
 const DAMAGED: u8 = 2;
-/// The exit code for a restore that works, but may lack writes or earlier moments. All other failures exit with 1.
-const PARTIAL: u8 = 6;
 const UNCONFIRMED: &str = "the proof is incomplete: no leader has confirmed that the archive has its newest writes. If the \
     cluster is running, check that it still archives to this URL, or compare with it by passing --endpoints";
 /// How long the archive gets to catch up with the cluster, unless `--command-timeout` says otherwise.
@@ -163,7 +161,7 @@ fn shortcoming(is_newest: bool, gaps: &[Gap]) -> Option<Failure> {
     let gaps = gaps.map(|gap| format!("an earlier gap remains: {gap}"));
     let unconfirmed = (!is_newest).then(|| UNCONFIRMED.to_owned());
     let all = Vec::from_iter(unconfirmed.into_iter().chain(gaps));
-    (!all.is_empty()).then(|| Failure::new(all.join("; "), PARTIAL))
+    (!all.is_empty()).then(|| Failure::partial(all.join("; ")))
 }
 
 /// A warning if a restore would have to choose between `line` and other timelines.
