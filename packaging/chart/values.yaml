@@ -268,6 +268,8 @@ archive:
   machineRole: false
   # If all members start without data, they restore the archive and serve.
   autoRestore: false
+  # Founds an empty cluster although the archive has data or can't be written to. Turn it off once the cluster is running.
+  startEmpty: false
   encryption:
     # A Secret with an age key file, for both the members and the proof. Keep a copy outside this Kubernetes cluster.
     existingSecret: ""

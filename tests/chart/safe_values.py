@@ -36,6 +36,8 @@ RETENTION = "ETCD_AUTO_COMPACTION_RETENTION"
 PASSED: tuple[tuple[str, str, list[str]], ...] = (
     ("initialClusterToken: 20240517", "ETCD_INITIAL_CLUSTER_TOKEN", ["20240517"]),
     ("{autoCompactionMode: revision, autoCompactionRetention: 1000000}", RETENTION, ["1000000"]),
+    ("archive: {url: 's3://b', startEmpty: true}", "QUORATE_ARCHIVE_START_EMPTY", ["true"]),
+    ("archive: {url: 's3://b'}", "QUORATE_ARCHIVE_START_EMPTY", []),
     ("{}", RETENTION, ["1h"]),
     ("autoCompactionRetention: 0", RETENTION, []),
     ("autoCompactionMode: revision", RETENTION, []),

@@ -10,6 +10,7 @@ archive:
   existingSecret: ""
   machineRole: false
   autoRestore: false
+  startEmpty: false
   encryption:
     existingSecret: ""
     keyFilename: key.txt

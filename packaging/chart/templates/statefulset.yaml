@@ -177,6 +177,10 @@ spec:
             - name: QUORATE_ARCHIVE_AUTO_RESTORE
               value: "true"
             {{- end }}
+            {{- if $archive.startEmpty }}
+            - name: QUORATE_ARCHIVE_START_EMPTY
+              value: "true"
+            {{- end }}
             {{- if .Values.takeOverEtcd }}
             - name: QUORATE_TAKE_OVER_ETCD
               value: "true"
