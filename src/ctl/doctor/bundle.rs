@@ -48,7 +48,7 @@ pub(super) async fn save(
     let is_partial = !members.iter().all(is_complete);
     let mut done = Done::text("");
     done.stderr = message;
-    done.failure = is_partial.then(|| Failure::new("the bundle is partial", 6));
+    done.failure = is_partial.then(|| Failure::partial("the bundle is partial"));
     Ok(done)
 }
 
