@@ -95,6 +95,7 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     };
     let endpoint = endpoints.into_iter().find(is_healthy);
     let endpoint = endpoint.ok_or("no member is healthy")?;
+    ctl::partial_file::remove_abandoned(&*env.disk, &directory, |it| it.starts_with("db-"));
     // Not under its final name, which a better snapshot from the same minute may have.
     let new = directory.join(format!("{name}{NEW}"));
     let shown = new.to_string_lossy();

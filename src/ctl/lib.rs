@@ -31,6 +31,9 @@ pub mod print;
 pub mod session;
 pub mod usage;
 
+// The chart's backup job names each file differently, so it has to clean up by itself.
+pub mod partial_file;
+
 mod adopt;
 mod alarm;
 mod archive;
@@ -53,7 +56,6 @@ mod maintenance;
 mod manual;
 mod member;
 mod mirror;
-mod partial_file;
 mod repl;
 mod rescue;
 mod restore_revision;
