@@ -6,7 +6,7 @@ use super::fetch::{Fetched, fetch};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::header::{CONNECTION, HOST};
-use http::{Request, Response, StatusCode};
+use http::{Request, Response, StatusCode, Uri};
 use http_body::Frame;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full};
@@ -38,14 +38,14 @@ pub(super) type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
 pub(super) trait Pages: Send + Sync + 'static {
     /// Returns `None` for an unknown path. An error only closes the connection, because the other member will retry.
-    fn page(&self, path: &str) -> impl Future<Output = io::Result<Option<Reply>>> + Send;
+    fn page(&self, uri: &Uri) -> impl Future<Output = io::Result<Option<Reply>>> + Send;
 }
 
 /// For a member that only waits. The others then get an error at once, instead of a timeout.
 pub(super) struct NoPages;
 
 impl Pages for NoPages {
-    fn page(&self, _: &str) -> impl Future<Output = io::Result<Option<Reply>>> + Send {
+    fn page(&self, _: &Uri) -> impl Future<Output = io::Result<Option<Reply>>> + Send {
         std::future::ready(Ok(None))
     }
 }
@@ -90,9 +90,9 @@ async fn serve_connection(stream: Stream, pages: Arc<impl Pages>) {
         let (pages, progress) = (pages.clone(), progress.clone());
         async move {
             let reply = pages
-                .page(request.uri().path())
+                .page(request.uri())
                 .await?
-                .unwrap_or_else(not_found);
+                .unwrap_or_else(|| empty(StatusCode::NOT_FOUND));
             let sent = move |_: &Frame<Bytes>| progress.notify_one();
             io::Result::Ok(reply.map(|body| body.inspect_frame(sent)))
         }
@@ -110,9 +110,9 @@ async fn serve_connection(stream: Stream, pages: Arc<impl Pages>) {
     }
 }
 
-fn not_found() -> Reply {
+pub(super) fn empty(status: StatusCode) -> Reply {
     let mut reply = Reply::default();
-    *reply.status_mut() = StatusCode::NOT_FOUND;
+    *reply.status_mut() = status;
     reply
 }
 

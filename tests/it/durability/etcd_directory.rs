@@ -2,17 +2,20 @@
 //!
 //! Tests that need a real etcd are ignored by default, and use the one that `scripts/test` installs.
 
-use crate::harness::process::{BINARY, Place, Server, command, etcd, old_etcd, serve};
+use crate::harness::process::{BINARY, Place, Server, command, etcd, http, old_etcd, serve};
 use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, RangeRequest,
 };
+use quorate_base::sha256::Sha256;
 use quorate_server::start::from_etcd::{EtcdDataDir, Moved};
 use quorate_server::start::restore::{Made, make};
 use serde_json::Value;
 use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -401,4 +404,50 @@ fn takeover_waits_for_all_members_and_uses_the_newest_data() {
         servers[1].text(&["get", "after", "--print-value-only"]),
         "1\n"
     );
+}
+
+/// The test plays a second member that never finishes copying, so the first keeps offering its state.
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn takeover_gives_its_state_only_to_a_member() {
+    let place = Place::new();
+    let (flags, peer_url) = (cluster_flags(&place), place.peer_url.clone());
+    let mut server = Server::spawn(command(&etcd()), place, &words(&flags));
+    server.becomes_ready();
+    server.run(&["put", "password", "hunter2"]);
+    server.kill();
+    let second = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = second.local_addr().unwrap();
+    let cluster = format!("--initial-cluster=default={peer_url},second=http://{address}");
+    server.spawn_again(serve(), &[&cluster, "--take-over-etcd"]);
+    let get = |path: &str| http(peer_url.strip_prefix("http://").unwrap(), "GET", path, "");
+    let body = |path: &str| {
+        let response = get(path);
+        serde_json::from_str::<Value>(response.split_once("\r\n\r\n").unwrap().1).unwrap()
+    };
+    // Its first call shows that the member is listening.
+    drop(second.accept().unwrap());
+    let mut status = body("/quorate/founder/0");
+    status["end"] = serde_json::json!([0, 0]);
+    status["ticket_hash"] = Sha256::digest(b"ticket").to_vec().into();
+    std::thread::spawn(move || {
+        for mut stream in second.incoming().map_while(Result::ok) {
+            let head = BufReader::new(&stream).lines().map_while(Result::ok);
+            head.take_while(|line| !line.is_empty()).for_each(drop);
+            write!(stream, "HTTP/1.0 200 OK\r\n\r\n{status}").ok();
+        }
+    });
+    eventually("the converted state", async || {
+        body("/quorate/founder/0")["origin"].as_u64()
+    })
+    .await;
+    let names = body("/quorate/state?ticket");
+    let file = format!("/quorate/state/{}", names[0].as_str().unwrap());
+    for path in ["/quorate/state", &file] {
+        assert!(get(&format!("{path}?ticket")).starts_with("HTTP/1.1 200"));
+        for query in ["", "?", "?another"] {
+            let response = get(&format!("{path}{query}"));
+            assert!(response.starts_with("HTTP/1.1 403"), "{path}{query}");
+        }
+    }
 }

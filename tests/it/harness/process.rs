@@ -158,15 +158,11 @@ impl Server {
 
     /// Sends an HTTP GET for `path`, and returns the whole response.
     pub fn page(&self, path: &str) -> String {
-        let mut stream = TcpStream::connect(&self.place.endpoint).unwrap();
-        write!(
-            stream,
-            "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
-        )
-        .unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        response
+        http(&self.place.endpoint, "GET", path, "")
+    }
+
+    pub fn post(&self, path: &str, body: &str) -> String {
+        http(&self.place.endpoint, "POST", path, body)
     }
 
     /// Starts a new process with the same directory and addresses. The previous one must have exited.
@@ -300,6 +296,18 @@ impl Server {
         drop(stdin);
         client.wait_with_output().unwrap()
     }
+}
+
+/// Sends an HTTP request, and returns the whole response.
+pub fn http(address: &str, method: &str, path: &str, body: &str) -> String {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let length = body.len();
+    let head = format!("host: localhost\r\nconnection: close\r\ncontent-length: {length}");
+    let request = format!("{method} {path} HTTP/1.1\r\n{head}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 /// The one-line error message and the exit code of a failed command, without hints or the log's first line.

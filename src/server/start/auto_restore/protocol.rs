@@ -9,7 +9,7 @@ use crate::start::peer_http::{self, Pages, Reply, TIMEOUT};
 use anyhow::ensure;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use http::StatusCode;
+use http::{StatusCode, Uri};
 use quorate_base::types::ClusterId;
 use quorate_proto::peer::InspectRequest;
 use serde::{Deserialize, Serialize};
@@ -49,9 +49,9 @@ impl Answer {
 }
 
 impl Pages for watch::Receiver<Status> {
-    fn page(&self, path: &str) -> impl Future<Output = io::Result<Option<Reply>>> + Send {
+    fn page(&self, uri: &Uri) -> impl Future<Output = io::Result<Option<Reply>>> + Send {
         ready(
-            (path == PATH)
+            (uri.path() == PATH)
                 .then(|| peer_http::json(&*self.borrow()))
                 .transpose(),
         )

@@ -2,11 +2,15 @@
 //! etcd that is still running there also responds to that.
 //!
 //! ```text
-//! GET /quorate/founder/ID       this member's progress; ID is the caller's member ID
-//! GET /quorate/state            the names of the new state's files
-//! GET /quorate/state/FILE       the file's bytes, then their CRC-32C
-//! GET /version                  only an etcd answers this
+//! GET /quorate/founder/ID           this member's progress; ID is the caller's member ID
+//! GET /quorate/state?TICKET         the names of the new state's files
+//! GET /quorate/state/FILE?TICKET    the file's bytes, then their CRC-32C
+//! GET /version                      only an etcd answers this
 //! ```
+//!
+//! The ticket proves that the caller is a member, even without TLS. Each process draws a random one, and publishes its
+//! hash with its progress. A member accepts only the tickets whose hashes it has fetched itself, from the peer URLs in
+//! its own `--initial-cluster`. A secret from etcd's data wouldn't do, because a member that lags can lack it.
 
 use crate::start::Start;
 use crate::start::fetch::Fetched;
@@ -16,17 +20,19 @@ use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use futures_util::{TryStreamExt, stream};
 use http::header::CONTENT_LENGTH;
-use http::{Response, StatusCode};
+use http::{Response, StatusCode, Uri};
 use http_body::{Body, Frame};
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use quorate_base::env::{Disk, Env, Worker};
+use quorate_base::sha256::Sha256;
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_node::NewCluster;
 use quorate_proto::peer::InspectRequest;
 use quorate_raft::{MemberNode, StateWriter, ask, file_pieces, state_files};
 use quorate_store::storage::StateFile;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,6 +52,8 @@ pub(super) struct TakeoverStatus {
     pub end: (u64, u64),
     /// Identifies the new state, once it is complete.
     pub origin: Option<u64>,
+    /// The SHA-256 of the member's ticket.
+    pub ticket_hash: Option<[u8; 32]>,
 }
 
 /// Serves the other initial members.
@@ -53,14 +61,25 @@ pub(super) struct TakeoverServer {
     standing: Mutex<TakeoverStatus>,
     /// The directory of the new state, once it is complete.
     state: Mutex<Option<PathBuf>>,
+    /// This member's own ticket.
+    pub ticket: String,
+    /// The hashes of the other members' tickets.
+    admitted: Mutex<BTreeMap<NodeId, [u8; 32]>>,
     disk: Arc<dyn Disk>,
     worker: Worker,
 }
 
 impl TakeoverServer {
     pub(super) fn new(standing: TakeoverStatus, env: &Env) -> io::Result<Arc<Self>> {
+        let random = || env.randomness.next_u64();
+        let ticket = format!("{:016x}{:016x}", random(), random());
         Ok(Arc::new(Self {
-            standing: Mutex::new(standing),
+            standing: Mutex::new(TakeoverStatus {
+                ticket_hash: Some(Sha256::digest(ticket.as_bytes())),
+                ..standing
+            }),
+            ticket,
+            admitted: Mutex::default(),
             state: Mutex::default(),
             disk: env.disk.clone(),
             worker: env.threads.worker("founders")?,
@@ -74,6 +93,16 @@ impl TakeoverServer {
     /// Sets the origin and the directory of the state that the others can copy.
     pub(super) fn offer(&self, state: Option<(u64, PathBuf)>) {
         (self.standing.lock().origin, *self.state.lock()) = state.unzip();
+    }
+
+    /// Lets a member copy the state. The hash must come from that member's peer URL.
+    pub(super) fn admit(&self, member: NodeId, ticket_hash: [u8; 32]) {
+        self.admitted.lock().insert(member, ticket_hash);
+    }
+
+    fn is_admitted(&self, ticket: &str) -> bool {
+        let hash = Sha256::digest(ticket.as_bytes());
+        self.admitted.lock().values().any(|it| *it == hash)
     }
 
     fn state(&self) -> io::Result<PathBuf> {
@@ -108,10 +137,13 @@ impl TakeoverServer {
 }
 
 impl Pages for TakeoverServer {
-    async fn page(&self, path: &str) -> io::Result<Option<Reply>> {
-        let segments: Vec<_> = path.split('/').skip(1).collect();
+    async fn page(&self, uri: &Uri) -> io::Result<Option<Reply>> {
+        let segments: Vec<_> = uri.path().split('/').skip(1).collect();
         Ok(Some(match segments[..] {
             ["quorate", "founder", _] => json(&self.standing())?,
+            ["quorate", "state", ..] if !uri.query().is_some_and(|it| self.is_admitted(it)) => {
+                peer_http::empty(StatusCode::FORBIDDEN)
+            }
             ["quorate", "state"] => json(&Vec::from_iter(
                 self.files().await?.iter().map(|it| it.0.name()),
             ))?,
@@ -192,13 +224,17 @@ impl<'a> TakeoverPeer<'a> {
     }
 
     /// Copies the files of its new state into a directory.
-    pub(super) async fn copy_state(&self, into: &Path) -> anyhow::Result<()> {
+    pub(super) async fn copy_state(&self, into: &Path, ticket: &str) -> anyhow::Result<()> {
         let (disk, worker) = (self.start.env.disk.clone(), self.start.worker.clone());
         let mut writer = StateWriter::new(disk, worker, into.to_owned());
         let names = self
-            .get("/quorate/state")
+            .get(&format!("/quorate/state?{ticket}"))
             .await
             .map_err(anyhow::Error::msg)?;
+        ensure!(
+            names.status != StatusCode::FORBIDDEN,
+            "it has not reached this member's peer URL yet"
+        );
         let names: Vec<String> = read_json(names).await?;
         ensure!(!names.is_empty(), "it has no data to copy");
         let mut report = self
@@ -206,14 +242,19 @@ impl<'a> TakeoverPeer<'a> {
             .reporter("copying etcd's data from the newest member");
         for (done, name) in (0..).zip(&names) {
             report(done * 1000 / names.len() as u64)?;
-            let copied = self.copy_file(name, &mut writer).await;
+            let copied = self.copy_file(name, ticket, &mut writer).await;
             copied.with_context(|| format!("cannot copy {name}"))?;
         }
         writer.finish().await.context("cannot verify the copy")
     }
 
-    async fn copy_file(&self, name: &str, writer: &mut StateWriter) -> anyhow::Result<()> {
-        let answer = self.get(&format!("/quorate/state/{name}")).await;
+    async fn copy_file(
+        &self,
+        name: &str,
+        ticket: &str,
+        writer: &mut StateWriter,
+    ) -> anyhow::Result<()> {
+        let answer = self.get(&format!("/quorate/state/{name}?{ticket}")).await;
         let mut answer = answer.map_err(anyhow::Error::msg)?;
         let bytes = answer
             .body

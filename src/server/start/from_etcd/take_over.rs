@@ -62,6 +62,7 @@ pub(in crate::start) async fn take_over(
         etcd: etcd_dir.cluster(),
         end: (etcd_dir.end().term, etcd_dir.end().index),
         origin: None,
+        ticket_hash: None,
     };
     let others = new_cluster
         .members
@@ -124,7 +125,15 @@ impl Takeover<'_> {
         let (mut met, mut missing) = (Vec::new(), Vec::new());
         for other_member in &self.others {
             match other_member.ask().await {
-                Ok(theirs) => met.push((other_member, check(other_member, theirs, mine)?)),
+                Ok(theirs) => {
+                    met.push((other_member, check(other_member, theirs, mine)?));
+                    match theirs.ticket_hash {
+                        Some(hash) => self.server.admit(other_member.id, hash),
+                        None => missing.push(format!(
+                            "{other_member} (it cannot prove that it is a member: upgrade it)"
+                        )),
+                    }
+                }
                 // That member has already finished the takeover, so it must have seen that all members have the data.
                 Err(_) if mine.origin.is_some() && other_member.has_finished().await => {
                     return Ok(None);
@@ -206,7 +215,7 @@ impl Takeover<'_> {
             .worker
             .run(move || staging.start_over())
             .await??;
-        newest.copy_state(&state).await?;
+        newest.copy_state(&state, &self.server.ticket).await?;
         self.staging
             .seal(self.new_cluster, origin, Some(self.server.standing().end))?;
         self.offer_staged()
