@@ -46,6 +46,8 @@ pub use quorate_base::types::prefix_end;
 pub use reason::{BEHIND, Reason};
 pub use retry::Client;
 pub use session::Session;
+#[doc(hidden)]
+pub use snapshot::STALE_BACKUP;
 pub use watch::Watch;
 
 #[cfg(test)]

@@ -9,26 +9,36 @@ use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Streaming};
 
+/// The metadata key with which a client accepts a backup from a member that has had no quorum since it started.
+pub const STALE_BACKUP: &str = "quorate-stale-backup";
+
 impl Client {
     /// Streams a backup in Quorate's own format, without a deadline.
     pub async fn snapshot(&self) -> Result<Streaming<SnapshotResponse>, ClientError> {
-        self.backup(true).await
+        self.backup(true, false).await
     }
 
     /// Streams a backup in etcd's format, unless some members are too old to support it.
     pub async fn etcd_snapshot(&self) -> Result<Streaming<SnapshotResponse>, ClientError> {
-        self.backup(false).await
+        self.backup(false, false).await
     }
 
-    async fn backup(&self, is_own: bool) -> Result<Streaming<SnapshotResponse>, ClientError> {
+    #[doc(hidden)]
+    pub async fn backup(
+        &self,
+        is_own: bool,
+        accepts_stale: bool,
+    ) -> Result<Streaming<SnapshotResponse>, ClientError> {
         let mut refusals = 0;
         loop {
             let identity = self.wait_for_identity().await?;
             let (connection, channel) = self.reach().await;
             let mut request = identity.signed(SnapshotRequest {});
-            if is_own {
-                let metadata = request.metadata_mut();
-                metadata.insert(OWN_FORMAT, MetadataValue::from_static("1"));
+            for (key, is_set) in [(OWN_FORMAT, is_own), (STALE_BACKUP, accepts_stale)] {
+                if is_set {
+                    let metadata = request.metadata_mut();
+                    metadata.insert(key, MetadataValue::from_static("1"));
+                }
             }
             match maintenance(channel)
                 .max_decoding_message_size(self.response_bytes_max)
@@ -37,14 +47,12 @@ impl Client {
             {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if !is_from_member(&status) => connection.forget(),
-                Err(status) if status.code() == Code::Unavailable => {
-                    self.observe(connection, &status);
-                }
                 Err(status) => {
+                    self.observe(connection, &status);
                     refusals += 1;
-                    if refusals == READ_TRIES_MAX
-                        || !self.has_another(&identity, Reason::parse(status.message()))
-                    {
+                    let may_pass = status.code() == Code::Unavailable
+                        || self.has_another(&identity, Reason::parse(status.message()));
+                    if refusals == READ_TRIES_MAX || !may_pass {
                         return Err(connection.refusal(status));
                     }
                 }

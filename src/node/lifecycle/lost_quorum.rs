@@ -72,8 +72,8 @@ fn text(voters: usize, silent: &[String], is_pod: bool) -> String {
         ),
         false => "If their addresses have changed, restart the members with the new peer URLs in \
              --initial-advertise-peer-urls and --initial-cluster. If they are gone for good: back \
-             up this member (`quorate snapshot save`), stop all remaining members, and start the \
-             one with the highest revision with --force-new-cluster (if that flag is still set, \
+             up this member (`quorate snapshot save --consistency s`), stop all remaining members, \
+             and start the one with the highest revision with --force-new-cluster (if that flag is still set, \
              first start it once without the flag). It keeps all its data and becomes the only \
              member, and you can then add new ones. Alternatively, create a new cluster from the \
              backup (`quorate snapshot restore`)"

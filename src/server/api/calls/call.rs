@@ -43,6 +43,8 @@ pub(in crate::api) struct Call {
     pub(super) record: AuditEntry,
     /// Whether the client wants a snapshot in Quorate's format instead of etcd's.
     pub(in crate::api) wants_own_format: bool,
+    /// Whether the client accepts a snapshot from a member that has had no quorum since it started.
+    pub(super) accepts_stale_backup: bool,
 }
 
 impl Call {
@@ -138,6 +140,7 @@ impl Call {
         let Some(credentials) = &self.credentials else {
             return Ok(self.caller.clone());
         };
+        self.check_users_are_current(credentials).await?;
         let caller = self.node().auth.identify(credentials, deadline.at).await;
         caller.map_err(|error| status::failed(error, deadline))
     }
@@ -150,6 +153,7 @@ impl Call {
     ) -> Result<(), Status> {
         let common_name = self.service.inner.common_name.as_ref();
         let shown = credentials::extract(headers, common_name);
+        self.check_users_are_current(&shown).await?;
         let caller = self.node().auth.identify(&shown, self.deadline.at).await;
         self.caller =
             caller.map_err(|error| rule.convert_error(status::failed(error, self.deadline)))?;

@@ -14,6 +14,7 @@
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`login`] | keeps a failed login from ending the stream that needs it |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
+//! | [`withheld`] | when a member serves no data, whatever the caller's permissions |
 //! | [`audit_entry`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
 //! | [`response_memory`] | counts large responses until they are sent |
@@ -33,6 +34,7 @@ pub(super) mod rpc;
 mod service;
 mod streamed;
 mod unary;
+mod withheld;
 mod writers;
 
 pub(super) use call::{Call, host};

@@ -21,6 +21,7 @@ use http::{Request, Response};
 use http_body::Body;
 use quorate_base::memory::Pool;
 use quorate_base::types::OWN_FORMAT;
+use quorate_client::STALE_BACKUP;
 use quorate_node::{Availability, NodeError};
 use quorate_store::state_machine::Caller;
 use std::future::Future;
@@ -145,6 +146,7 @@ impl EtcdService {
                 .then(|| Arc::new(head.headers.clone())),
             record: AuditEntry::default(),
             wants_own_format: head.headers.contains_key(OWN_FORMAT),
+            accepts_stale_backup: head.headers.contains_key(STALE_BACKUP),
             service: self,
             rpc,
         };

@@ -133,6 +133,7 @@ impl EtcdService {
                 headers_for_holding: None,
                 record: AuditEntry::default(),
                 wants_own_format: false,
+                accepts_stale_backup: false,
             },
             bytes,
             upload,
@@ -184,6 +185,7 @@ impl Call {
             }
             answer => answer,
         };
+        let answer = answer.and_then(|answer| self.check_response().map(|()| answer));
         // A held call makes many attempts.
         if !(answer.as_ref().is_err_and(status::is_unserved) && gives_up(headers)) {
             request_log::answered(self, &answer);

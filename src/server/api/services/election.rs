@@ -96,6 +96,7 @@ pub(in crate::api) async fn observe(
 ) -> Result<(), Status> {
     loop {
         let (revision, first) = lock_queue::read(&call, lock_queue::first(&request.name)).await?;
+        call.check_not_filling()?;
         call.audit_allowed();
         let first = match first {
             Some(first) => Some((revision, first)),
@@ -189,6 +190,7 @@ fn watch(call: &Call, range: KeyRange, start: Revision) -> Result<WatchStream, S
 async fn next(call: &Call, stream: &mut WatchStream, range: &KeyRange) -> Result<Notice, Status> {
     let next = stream.next().await;
     let notice = next.map_err(|error| lock_queue::passed_on(&status::failed(error, call.deadline)));
+    call.check_not_filling()?;
     if call.node().replica.is_auth_enabled() {
         let judged = verdict::may_read(&call.node().replica.auth(), &call.caller, range);
         judged.map_err(|refusal| lock_queue::passed_on(&status::refused(refusal.into())))?;

@@ -25,6 +25,8 @@ pub(in crate::api) async fn range(
         return Err(status::not_for_learners());
     }
     let is_list = !request.range_end.is_empty();
+    // `adopt` reads this key only to wait until the member is up to date.
+    let is_barrier = !is_list && *request.key == [0];
     let query = convert::range_query(request).map_err(status::invalid)?;
     // A list is encoded in pieces, also by the gateway.
     let limits = ReadLimits {
@@ -39,7 +41,11 @@ pub(in crate::api) async fn range(
         Ok(((revision, result), reservation)) => {
             call.info.memory.keep(reservation);
             let header = header::at(call.node(), revision);
-            Ok(convert::range_response(header, result))
+            let response = convert::range_response(header, result);
+            match is_barrier && response.kvs.is_empty() {
+                true => Ok(response),
+                false => call.check_not_filling().map(|()| response),
+            }
         }
         Err(error) => Err(status::failed(error, call.deadline)),
     };

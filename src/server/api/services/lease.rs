@@ -91,6 +91,9 @@ pub(in crate::api) async fn time_to_live(
         .time_to_live(&call.caller, request.id, request.keys, call.deadline.at)
         .await;
     let found = asked.map_err(|error| status::failed(error, call.deadline))?;
+    if request.keys {
+        call.check_not_filling()?;
+    }
     let (ttl, granted_ttl) = found.left.unwrap_or((-1, 0));
     Ok(LeaseTimeToLiveResponse {
         header: Some(header::at(call.node(), found.revision)),

@@ -43,6 +43,7 @@ pub(in crate::api) async fn range_stream(
             .reads
             .range(&call.caller, query, serializable, call.read_limits(2));
         let ((revision, result), reservation) = read.await.map_err(failed)?;
+        call.check_not_filling()?;
         call.count_list(
             result
                 .kvs
@@ -69,6 +70,7 @@ pub(in crate::api) async fn range_stream(
         deadline.at,
     );
     let mut range = begun.await.map_err(failed)?;
+    call.check_not_filling()?;
     while let Some((piece, reservation)) = range.next_piece().await.map_err(failed)? {
         call.audit_allowed();
         call.count_list(

@@ -92,6 +92,7 @@ pub(in crate::api) async fn watch(
         .recovered()
         .await
         .map_err(|error| status::failed(error, call.deadline))?;
+    call.check_not_filling()?;
     let interval = call.limits().watch_progress_interval;
     let interval = call.node().watches.jittered(interval);
     let mut progress_ticks = interval_at(Instant::now() + interval, interval);
@@ -120,6 +121,7 @@ pub(in crate::api) async fn watch(
             notice = session.stream.next() => {
                 // If this member stops, clients reopen the stream on another one.
                 let notice = notice.map_err(|error| status::failed(error, session.call.deadline))?;
+                session.call.check_not_filling()?;
                 // Check permissions first, so that no event written after a revocation is delivered.
                 let judged = match session.changes.has_changed() {
                     Ok(true) => {

@@ -84,7 +84,7 @@ pub(super) fn unrepaired(cluster: Cluster<'_>) -> Option<Finding> {
     Some(Finding {
         headline,
         evidence: each(cluster, &members, |it| it.state_damage.clone()),
-        next: "A member copies a peer's state by itself. Bring back or upgrade the other members, and make room for a second state. Without a peer, try `quorate snapshot save --format etcd` or `quorate snapshot rescue`, or restore a backup or the archive.".to_owned(),
+        next: "A member copies a peer's state by itself. Bring back or upgrade the other members, and make room for a second state. Without a peer, try `quorate snapshot save --consistency s --format etcd` or `quorate snapshot rescue`, or restore a backup or the archive.".to_owned(),
         ..cluster.finding(Kind::StateDamaged, severity, &members)
     })
 }

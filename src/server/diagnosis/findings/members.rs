@@ -121,7 +121,7 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
             "Add new members with empty data directories.",
         ];
         finding.steps = steps.map(str::to_owned).into();
-        finding.commands = vec!["snapshot save backup.db".to_owned()];
+        finding.commands = vec!["snapshot save --consistency s survivor.db".to_owned()];
     }
     if may_be_lost {
         finding.steps.push(LOST_MAJORITY.to_owned());

@@ -1,0 +1,90 @@
+//! When a member keeps its data to itself, whatever the caller's permissions.
+//!
+//! * While `adopt` fills the cluster, its data is incomplete.
+//! * A member that has had no quorum since it started can have missed any number of writes. Its backup could replace a
+//!   newer one, and it may not know that a user was deleted.
+
+use super::call::Call;
+use super::relay::SNAPSHOT;
+use super::rpc::Rpc;
+use crate::api::messages::status;
+use quorate_node::Credentials;
+use quorate_store::state_machine::command::FILLED;
+use tonic::Status;
+
+impl Rpc {
+    /// Whether a response can show keys, values or their hashes. A new service does, until it is listed here.
+    /// `LeaseTimeToLive` shows keys only on request, so its handler decides.
+    pub(super) fn shows_data(&self) -> bool {
+        match self.names() {
+            ("etcdserverpb.Maintenance", method) => {
+                matches!(method, "Snapshot" | "Hash" | "HashKV")
+            }
+            ("quorate.v1.Insight", method) => !matches!(method, "Diagnose" | "Bundle" | "Writers"),
+            (service, _) => !matches!(
+                service,
+                "etcdserverpb.Auth"
+                    | "etcdserverpb.Cluster"
+                    | "etcdserverpb.Lease"
+                    | "quorate.adoption.v1.Adoption"
+                    | "grpc.health.v1.Health"
+            ),
+        }
+    }
+}
+
+impl Call {
+    /// Call this between reading data and sending it. Before the read, this member may not know of the alarm yet.
+    pub(in crate::api) fn check_not_filling(&self) -> Result<(), Status> {
+        match self.node().replica.alarms().contains(FILLED) {
+            true => Err(Status::failed_precondition(
+                "quorate: this cluster serves no data until `adopt` has filled it. If `adopt` has \
+                 stopped, run it again",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// [`Self::check_not_filling`] for the response to any unary call. `Range` checks for itself.
+    pub(super) fn check_response(&self) -> Result<(), Status> {
+        self.check_not_filling().or_else(|refusal| {
+            match self.rpc.shows_data() && self.rpc.names().1 != "Range" {
+                true => Err(refusal),
+                false => Ok(()),
+            }
+        })
+    }
+
+    pub(in crate::api) fn check_backup_is_current(&self) -> Result<(), Status> {
+        let has_started = self.node().availability.now().has_started();
+        match has_started || self.service.inner.is_operator || self.accepts_stale_backup {
+            true => Ok(()),
+            false => Err(status::not_serving(
+                "it is waiting for a quorum, so its backup could be out of date. To save it \
+                 anyway, use `quorate snapshot save --consistency s` or the admin socket",
+            )),
+        }
+    }
+
+    /// Rejects a user who wants data from a member that has had no quorum since it started.
+    pub(super) async fn check_users_are_current(&self, shown: &Credentials) -> Result<(), Status> {
+        let (node, service) = (self.node(), &self.service);
+        if node.availability.now().has_started() {
+            return Ok(());
+        }
+        // The permission check rejects an anonymous caller, the leader checks the callers of a frozen member, and a
+        // sole member has missed nothing.
+        let is_checked = shown.is_empty()
+            || !node.replica.is_auth_enabled()
+            || service.is_frozen()
+            || node.replica.is_stuck_alone();
+        // A certificate is the only way to rescue a survivor's data from another machine.
+        let is_rescue =
+            self.rpc.path == SNAPSHOT && self.accepts_stale_backup && shown.token.is_none();
+        if is_checked || is_rescue || service.inner.is_operator || !self.rpc.shows_data() {
+            return Ok(());
+        }
+        let serves = node.availability.can_serve().await;
+        serves.map_err(|error| status::failed(error, self.deadline))
+    }
+}
