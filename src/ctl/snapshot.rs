@@ -1,6 +1,7 @@
 //! `snapshot save`: downloads a member's backup to a file or a pipe.
 
 use super::go;
+use super::kv::is_serializable;
 use super::options::{SnapshotCommand, SnapshotFormat};
 use super::outcome::{Done, Failure};
 use super::partial_file::{Partial, part};
@@ -12,6 +13,8 @@ use bytes::Bytes;
 use quorate_base::env::output::Output;
 use quorate_base::env::{DiskFile, Worker};
 use quorate_base::sha256::Sha256;
+use quorate_client::{Client, ClientError, Reason};
+use quorate_proto::etcdserverpb::{RangeRequest, StatusRequest};
 use quorate_store::backup::begins_as_ours;
 use std::ffi::OsString;
 use std::io;
@@ -22,15 +25,48 @@ use std::sync::Arc;
 /// A backup ends with the SHA-256 of all preceding bytes.
 const TRAILER_BYTES: usize = 32;
 
+/// The kind of backup to download.
+#[derive(Clone, Copy)]
+pub(super) struct Wanted {
+    pub(super) format: SnapshotFormat,
+    pub(super) consistency: Consistency,
+}
+
+/// How old a backup can be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Consistency {
+    /// It has every acknowledged write, so the member needs a quorum.
+    Linearizable,
+    /// The member must have had a quorum since it started, unless this is its admin socket.
+    AsInEtcd,
+    Serializable,
+}
+
 pub(super) async fn run(session: &Session, command: &SnapshotCommand) -> Result<Done, Failure> {
     match command {
-        SnapshotCommand::Save { arguments, format } => {
+        SnapshotCommand::Save {
+            arguments,
+            format,
+            consistency,
+        } => {
+            let is_etcdctl = own_name() == "etcdctl";
             // Scripts that call etcdctl probably read their backups with etcd's tools.
-            let usual = match own_name().as_str() {
-                "etcdctl" => SnapshotFormat::Etcd,
-                _ => SnapshotFormat::Quorate,
+            let format = format.unwrap_or(match is_etcdctl {
+                true => SnapshotFormat::Etcd,
+                false => SnapshotFormat::Quorate,
+            });
+            let endpoints = &session.global.endpoints;
+            let is_on_socket = endpoints.iter().any(|it| it.ends_with("admin.sock"));
+            let consistency = match consistency.as_deref().map(is_serializable).transpose()? {
+                Some(true) => Consistency::Serializable,
+                None if is_etcdctl || is_on_socket => Consistency::AsInEtcd,
+                None | Some(false) => Consistency::Linearizable,
             };
-            save(session, arguments, format.unwrap_or(usual)).await
+            let wanted = Wanted {
+                format,
+                consistency,
+            };
+            save(session, arguments, wanted).await
         }
         SnapshotCommand::Rescue(_) => Err(elsewhere("`snapshot rescue` and `restore`")),
         SnapshotCommand::Restore(_) | SnapshotCommand::Status(_) | SnapshotCommand::Hashkv(_) => {
@@ -39,11 +75,7 @@ pub(super) async fn run(session: &Session, command: &SnapshotCommand) -> Result<
     }
 }
 
-async fn save(
-    session: &Session,
-    arguments: &[OsString],
-    format: SnapshotFormat,
-) -> Result<Done, Failure> {
+async fn save(session: &Session, arguments: &[OsString], wanted: Wanted) -> Result<Done, Failure> {
     let [path] = arguments else {
         return Err(Failure::bad_arguments("snapshot save expects one argument"));
     };
@@ -55,7 +87,7 @@ async fn save(
             endpoints.join(" ")
         )));
     }
-    let saving = save_to(session, Path::new(path), format);
+    let saving = save_to(session, Path::new(path), wanted);
     match session.global.command_timeout {
         // A backup has no deadline unless the user sets one.
         None => saving.await,
@@ -65,7 +97,7 @@ async fn save(
     }
 }
 
-async fn save_to(session: &Session, path: &Path, format: SnapshotFormat) -> Result<Done, Failure> {
+async fn save_to(session: &Session, path: &Path, wanted: Wanted) -> Result<Done, Failure> {
     let worker = session.env.threads.worker("snapshot").map_err(failed)?;
     let owned = path.to_owned();
     let output = worker
@@ -80,16 +112,16 @@ async fn save_to(session: &Session, path: &Path, format: SnapshotFormat) -> Resu
         false => [b"Snapshot saved at ", path.as_os_str().as_bytes(), b"\n"].concat(),
     };
     match output {
-        Some(output) => stream(session, &worker, output, format).await?,
+        Some(output) => stream(session, &worker, output, wanted).await?,
         // Don't catch signals in `quorate shell`, which handles Ctrl-C itself.
-        None if input::is_shell() => fetch(session, path, format).await?,
+        None if input::is_shell() => fetch(session, path, wanted).await?,
         None => {
             // Create the client before catching signals. Creating it can prompt for a password, and Ctrl-C must still
             // be able to end that prompt.
             session.client_of_all(&session.global.endpoints)?;
             let signal = fatal_signal()?;
             tokio::select! {
-                fetched = fetch(session, path, format) => fetched?,
+                fetched = fetch(session, path, wanted) => fetched?,
                 () = signal => return Err(Failure::interrupted("interrupted")),
             }
         }
@@ -101,7 +133,7 @@ async fn stream(
     session: &Session,
     worker: &Worker,
     output: Output,
-    format: SnapshotFormat,
+    wanted: Wanted,
 ) -> Result<(), Failure> {
     if output.is_terminal() || (output.is_stdout && input::is_shell()) {
         return Err(Failure::bad_arguments(
@@ -113,19 +145,15 @@ async fn stream(
         // descriptor, so it still writes to the original stdout.
         rustix::stdio::dup2_stdout(io::stderr()).map_err(|it| failed(it.into()))?;
     }
-    write(session, worker, Sink::Stream(output), format).await
+    write(session, worker, Sink::Stream(output), wanted).await
 }
 
 /// Downloads a backup. The file gets its final name only once it is complete and durable.
-pub(super) async fn fetch(
-    session: &Session,
-    path: &Path,
-    format: SnapshotFormat,
-) -> Result<(), Failure> {
+pub(super) async fn fetch(session: &Session, path: &Path, wanted: Wanted) -> Result<(), Failure> {
     let worker = session.env.threads.worker("snapshot").map_err(failed)?;
     let created = Partial::create(&session.env, path);
     let (mut partial, file) = created.map_err(|error| not_opened(&part(path, ""), &error))?;
-    write(session, &worker, Sink::File(file), format).await?;
+    write(session, &worker, Sink::File(file), wanted).await?;
     let path = path.to_owned();
     let rename = move || {
         partial.keep_as(&path).map_err(|error| {
@@ -176,14 +204,22 @@ async fn write(
     session: &Session,
     worker: &Worker,
     sink: Sink,
-    format: SnapshotFormat,
+    wanted: Wanted,
 ) -> Result<(), Failure> {
     let sink = Arc::new(sink);
     let client = session.client().await?;
-    let opened = match format {
-        SnapshotFormat::Quorate => client.snapshot().await,
-        SnapshotFormat::Etcd => client.etcd_snapshot().await,
-    };
+    if wanted.consistency == Consistency::Linearizable
+        && let Err(error) = catch_up(client).await
+    {
+        session.advise(
+            "a backup needs a quorum, because it could otherwise lack acknowledged writes. To save what \
+             the member has, add --consistency s and use a new file name.",
+        );
+        return Err(interrupted(error));
+    }
+    let is_own = wanted.format == SnapshotFormat::Quorate;
+    let accepts_stale = wanted.consistency == Consistency::Serializable;
+    let opened = client.backup(is_own, accepts_stale).await;
     let mut blobs = opened.map_err(interrupted)?;
     let mut check = Check::default();
     let mut length: u64 = 0;
@@ -192,7 +228,7 @@ async fn write(
         let Some(answer) = answer.map_err(|status| interrupted(status.into()))? else {
             break;
         };
-        if length == 0 && format == SnapshotFormat::Etcd && begins_as_ours(&answer.blob) {
+        if length == 0 && wanted.format == SnapshotFormat::Etcd && begins_as_ours(&answer.blob) {
             return Err(Failure::error(
                 "a member runs an older version that cannot restore etcd's format: upgrade all \
                  members first",
@@ -214,8 +250,33 @@ async fn write(
         .map_err(failed)
 }
 
+/// Returns once the member has every acknowledged write. This needs only etcd's API, so it works with any server.
+async fn catch_up(client: &Client) -> Result<(), ClientError> {
+    let read = RangeRequest {
+        key: Bytes::from_static(&[0]),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    match client.range(read).await {
+        // A learner serves backups, but no linearizable reads.
+        Err(error) if error.reason() == Reason::Learner => {
+            match client.status(StatusRequest {}).await?.leader {
+                0 => Err(tonic::Status::unavailable("etcdserver: no leader").into()),
+                _ => Ok(()),
+            }
+        }
+        // The backup fails for the same reason, and reports it.
+        Err(error)
+            if error.reason() == Reason::PermissionDenied || error.reason().is_about_token() =>
+        {
+            Ok(())
+        }
+        read => read.map(drop),
+    }
+}
+
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn interrupted(error: quorate_client::ClientError) -> Failure {
+fn interrupted(error: ClientError) -> Failure {
     Failure::interrupted(error.to_string())
 }
 

@@ -14,6 +14,7 @@ use quorate::proto::etcdserverpb::{
 };
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
@@ -380,4 +381,97 @@ async fn killed_lone_survivor_allows_reads_backups_and_force_new_cluster() {
         survivor.text(&["--user", "root:secret", "get", "a"]),
         "a\n1\n"
     );
+}
+
+/// Waits until a member that has lost its peers rejects linearizable reads.
+async fn misses_its_quorum(server: &Server) {
+    eventually("the member to miss its quorum", async || {
+        let mut read = server.client();
+        let read = read.args(["get", "a", "--command-timeout=2s"]).output();
+        let said = String::from_utf8(read.unwrap().stderr).unwrap();
+        said.contains("waiting for a quorum").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn member_without_a_quorum_replaces_no_backup_unless_asked_to() {
+    let (mut servers, flags) = Server::three(serve);
+    let mut survivor = servers.remove(0);
+    survivor.gets_all_features();
+    survivor.run(&["put", "a", "1"]);
+    let backup = survivor.place.data_dir.with_extension("db");
+    let replaces = |server: &Server, name: &str, flag: &str| {
+        fs::write(&backup, "newer").unwrap();
+        let mut save = server.client();
+        save.arg0(name).args(["snapshot", "save", flag]);
+        let output = save.arg(&backup).output().unwrap();
+        let is_replaced = fs::read(&backup).unwrap() != b"newer";
+        assert_eq!(output.status.success(), is_replaced, "{output:?}");
+        is_replaced.then_some(()).ok_or(output)
+    };
+    let (patient, brief) = ("--command-timeout=30s", "--command-timeout=2s");
+    replaces(&survivor, "quorate", patient).unwrap();
+    drop(servers);
+    misses_its_quorum(&survivor).await;
+    replaces(&survivor, "quorate", brief).unwrap_err();
+    replaces(&survivor, "etcdctl", patient).unwrap();
+    replaces(&survivor, "quorate", "--consistency=s").unwrap();
+
+    survivor.restart_with(serve(), &[&flags[0][0], &flags[0][1]]);
+    survivor.wait_for_log("waiting for a quorum");
+    replaces(&survivor, "quorate", "--consistency=s").unwrap();
+    replaces(&survivor, "quorate", brief).unwrap_err();
+    replaces(&survivor, "etcdctl", brief).unwrap_err();
+    let refusal = survivor.post("/v3/maintenance/snapshot", "{}");
+    assert!(refusal.contains("--consistency s"), "{refusal}");
+}
+
+#[tokio::test]
+async fn member_restarted_without_a_quorum_shows_no_data_to_a_user_deleted_meanwhile() {
+    let (mut servers, flags) = Server::three(serve);
+    let mut survivor = servers.remove(0);
+    // Unlike `run`, this accepts the warnings about retries during an election or a start.
+    let succeeds = |server: &Server, words: &[&str]| {
+        let output = server.client().args(words).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    survivor.gets_all_features();
+    for words in [
+        "put a hunter2",
+        "user add root:secret",
+        "user add ann:secret",
+        "user grant-role ann root",
+        "auth enable",
+    ] {
+        succeeds(&survivor, &Vec::from_iter(words.split(' ')));
+    }
+    let login = r#"{"name":"ann","password":"secret"}"#;
+    let login = survivor.post("/v3/auth/authenticate", login);
+    let token = login.split(r#""token":""#).nth(1).unwrap();
+    let token = format!("--auth-jwt-token={}", token.split('"').next().unwrap());
+    assert_eq!(survivor.text(&[&token, "get", "a"]), "a\nhunter2\n");
+    survivor.signal(rustix::process::Signal::TERM);
+    survivor.child.wait().unwrap();
+    succeeds(
+        &servers[0],
+        &["--user=root:secret", "user", "delete", "ann"],
+    );
+    drop(servers);
+    survivor.spawn_again(serve(), &[&flags[0][0], &flags[0][1]]);
+    survivor.wait_for_log("waiting for a quorum");
+
+    // This waits until the member answers clients.
+    succeeds(&survivor, &[&token, "endpoint", "status"]);
+    for words in [
+        &["get", "a", "--consistency=s"][..],
+        &["get", "a", "--consistency=s", "--stream"],
+        &["snapshot", "save", "-", "--consistency=s"],
+    ] {
+        let mut client = survivor.client();
+        client.args([&token, "--command-timeout=1s"]).args(words);
+        let output = client.output().unwrap();
+        assert!(!output.status.success(), "{words:?}");
+        assert_eq!(output.stdout, b"", "{words:?}");
+    }
 }

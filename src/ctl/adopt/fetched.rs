@@ -1,50 +1,64 @@
-//! A snapshot of the old cluster in a temporary file, which is removed on drop.
+//! A snapshot of the old cluster in a temporary file. The file loses its name once it is complete, so even a killed
+//! process leaves no copy of the data. The next run removes an unfinished one.
 
 use crate::options::SnapshotFormat;
 use crate::outcome::{Failure, complain};
+use crate::partial_file::remove_abandoned;
 use crate::session::Session;
-use crate::snapshot;
+use crate::snapshot::{self, Consistency, Wanted};
 use bytes::Bytes;
-use quorate_base::env::{Disk, DiskFile};
+use quorate_base::env::{DiskFile, Env};
 use quorate_proto::adoption::Row;
-use quorate_store::backup::etcd::EtcdError;
+use quorate_store::backup::etcd::{EtcdError, open, sum};
 use quorate_store::bbolt::{self, Rows};
-use std::path::PathBuf;
+use std::io;
 use std::sync::Arc;
 
-pub(super) struct Fetched {
-    path: PathBuf,
-    disk: Arc<dyn Disk>,
-}
+const PREFIX: &str = "quorate-adopt-";
+
+pub(super) struct Fetched(Arc<dyn DiskFile>);
 
 impl Fetched {
     /// Downloads a snapshot of the old cluster. Prints the reason `why` first, because the download can take a long
     /// time.
     pub(super) async fn from(old: &Session, why: &str) -> Result<Self, Failure> {
-        let name = format!("quorate-adopt-{}.db", std::process::id());
-        let fetched = Self {
-            path: std::env::temp_dir().join(name),
-            disk: Arc::clone(&old.env.disk),
-        };
-        let path = fetched.path.display();
+        let (disk, dir) = (&*old.env.disk, std::env::temp_dir());
+        remove_abandoned(disk, &dir, |name| name.starts_with(PREFIX));
+        let path = dir.join(format!("{PREFIX}{}.db", std::process::id()));
         complain(&format!(
-            "{why}: saving a snapshot of the old cluster to {path}"
+            "{why}: saving a snapshot of the old cluster to {}",
+            path.display()
         ));
-        snapshot::fetch(old, &fetched.path, SnapshotFormat::Etcd).await?;
-        Ok(fetched)
+        // An older snapshot is fine, because `adopt` compares the clusters and copies the later changes.
+        let wanted = Wanted {
+            format: SnapshotFormat::Etcd,
+            consistency: Consistency::AsInEtcd,
+        };
+        snapshot::fetch(old, &path, wanted).await?;
+        let file = disk.open_to_read(&path);
+        let file = disk.remove_file(&path).and(file);
+        Ok(Self(file.map_err(|error| failed(&error))?.into()))
     }
 
-    pub(super) fn open(&self) -> Result<Box<dyn DiskFile>, Failure> {
-        let file = self.disk.open_to_read(&self.path);
-        file.map_err(|error| Failure::error(error.to_string()))
+    /// Checks the file's checksum. That takes long, so it needs a thread, or the leases and the lock would expire.
+    pub(super) async fn verify(&self, env: &Env) -> Result<(), Failure> {
+        let file = Arc::clone(&self.0);
+        let verify = move || -> Result<(), Failure> {
+            sum(file.as_ref(), &open(file.as_ref())?, true)?;
+            Ok(())
+        };
+        let worker = env.threads.worker("checksum");
+        let worker = worker.map_err(|error| failed(&error))?;
+        worker.run(verify).await.map_err(|error| failed(&error))?
+    }
+
+    pub(super) fn file(&self) -> &dyn DiskFile {
+        self.0.as_ref()
     }
 }
 
-impl Drop for Fetched {
-    fn drop(&mut self) {
-        // Ignore errors, because the file doesn't exist if the download failed.
-        self.disk.remove_file(&self.path).unwrap_or_default();
-    }
+fn failed(error: &io::Error) -> Failure {
+    Failure::error(error.to_string())
 }
 
 /// Converts the cursor's current row to the format of the `Fill` call.

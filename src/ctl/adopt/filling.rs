@@ -1,23 +1,25 @@
 //! Fills an empty new cluster with a snapshot of the old one, in batches that go through the new cluster's log.
 //!
-//! Meanwhile an alarm rejects other clients. If `adopt` is interrupted and restarted, the alarm also shows that the
+//! The users come first, so the data is never less protected than in the old cluster. Then an alarm makes the cluster
+//! reject reads and writes until the last batch. If `adopt` is interrupted and restarted, the alarm also shows that the
 //! import is incomplete. The cluster then skips the rows that it already has.
 
 use super::compare::revision;
 use super::fetched::{Fetched, row};
-use super::leases::Leases;
+use super::follower_lock::{self, Lock};
+use super::interrupts::Interrupts;
 use super::side::Side;
-use super::{follower_lock, users};
+use super::{Run, users};
 use crate::outcome::{Failure, complain};
-use crate::session::Session;
-use crate::session::retry::{PAUSE, retry};
+use crate::session::retry::retry;
+use quorate_base::env::Env;
 use quorate_client::{Client, ClientError, Reason};
-use quorate_proto::adoption::{FillRequest, Row};
+use quorate_proto::adoption::{FillRequest, Last, Row};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_store::backup::etcd::contents::Contents;
+use quorate_store::backup::etcd::open;
 use quorate_store::backup::etcd::row::{BUCKET, place};
-use quorate_store::backup::etcd::{open, sum};
 use quorate_store::bbolt::{self, Database, Rows};
 use quorate_store::state_machine::command::FILLED;
 use std::time::Duration;
@@ -27,6 +29,8 @@ use tonic::Code;
 /// The target size of one request. A request is larger only if that avoids splitting a revision. The server's default
 /// request limit is 1.5 MiB.
 const STEP_BYTES: usize = 1 << 20;
+/// The longest pause between two attempts to get the lock. The pause is random, so two processes don't keep colliding.
+const LOCK_PAUSE_MAX_MS: u64 = 400;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the new cluster is empty or only partly filled.
@@ -35,38 +39,75 @@ pub(super) async fn is_needed(old: &Side, new: &Side) -> Result<bool, Failure> {
     Ok(alarms || (revision(&new.client).await? <= 1 && revision(&old.client).await? > 1))
 }
 
-/// Like [`follower_lock::acquire`], but also works on a partly filled cluster. Such a cluster has an alarm that rejects
-/// new leases, and the lock is a lease.
-pub(super) async fn acquire_lock(new: &Client) -> Result<(), Failure> {
-    while alarm(new, AlarmAction::Get).await? {
+/// Waits until the lock is free, and takes it. This also works on a partly filled cluster, whose alarm rejects the
+/// lock's lease.
+pub(super) async fn acquire_lock<'c>(
+    new: &'c Side,
+    env: &'c Env,
+    interrupts: &Interrupts,
+) -> Result<Lock<'c>, Failure> {
+    let mut is_reported = false;
+    loop {
         if follower_lock::is_held(new).await? {
-            // Another `adopt` is filling the cluster, so its alarm must stay raised.
-            sleep(PAUSE).await;
-            continue;
+            if !std::mem::replace(&mut is_reported, true) {
+                complain("another `adopt` is running: waiting for it to stop");
+            }
+            follower_lock::ask_for(&new.client).await?;
+        } else {
+            let attempt = Box::pin(Lock::try_acquire(new, env));
+            let lock = match alarm(&new.client, AlarmAction::Get).await? {
+                true => without_alarm(&new.client, interrupts, attempt).await?,
+                false => attempt.await?,
+            };
+            if let Some(lock) = lock {
+                return Ok(lock);
+            }
         }
-        alarm(new, AlarmAction::Deactivate).await?;
-        let acquired = follower_lock::acquire(new).await;
-        alarm(new, AlarmAction::Activate).await?;
-        return acquired;
+        let pause_ms = env.randomness.next_u64() % LOCK_PAUSE_MAX_MS;
+        sleep(Duration::from_millis(pause_ms)).await;
     }
-    follower_lock::acquire(new).await
 }
 
-/// Copies the old cluster's current data into the new one. Returns the auth state of that copy.
-pub(super) async fn fill(
-    from: &Session,
-    new: &Side,
-    leases: &Leases<'_>,
-) -> Result<users::State, Failure> {
-    let fetched = Fetched::from(from, "filling the empty new cluster").await?;
-    let file = fetched.open()?;
-    let database = open(file.as_ref())?;
-    sum(file.as_ref(), &database, true)?;
+/// Clears the alarm for `work` that grants leases. Raises it afterward, even after an error or a signal.
+async fn without_alarm<T>(
+    new: &Client,
+    interrupts: &Interrupts,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let whole = async {
+        alarm(new, AlarmAction::Deactivate).await?;
+        let done = work.await;
+        let raised = alarm(new, AlarmAction::Activate).await;
+        let done = done?;
+        raised?;
+        Ok(done)
+    };
+    Box::pin(interrupts.postpone(whole)).await
+}
+
+/// Copies the old cluster's current data into the new one. If that includes the users, it returns their state.
+pub(super) async fn fill(run: Run<'_>) -> Result<Option<users::State>, Failure> {
+    let new = run.new;
+    let fetched = Fetched::from(run.from, "filling the empty new cluster").await?;
+    fetched.verify(&run.from.env).await?;
+    let database = open(fetched.file())?;
     let contents = Contents::read(&database)?;
-    // Clear the alarm while the leases are copied, because it also rejects lease grants.
-    alarm(&new.client, AlarmAction::Deactivate).await?;
-    leases.compare().await?;
-    alarm(&new.client, AlarmAction::Activate).await?;
+    let all = users::rows(&database)?;
+    // An import cannot delete users, so it is only for a cluster that has none.
+    let is_blank = users::has_no_users_or_roles(&new.client).await?;
+    let state = is_blank.then(|| users::State::read(&all.auth));
+    let users_and_leases = async {
+        if is_blank && contents.auth.is_some() {
+            alarm(&new.client, AlarmAction::Activate).await?;
+            send(&new.client, last_step(-1, all)).await?;
+            users::check_login(&new.client).await?;
+        }
+        run.leases.compare().await
+    };
+    if !is_blank {
+        users::protect(run).await?;
+    }
+    without_alarm(&new.client, run.interrupts, users_and_leases).await?;
     let mut steps = Steps::new(&database, contents.compacted)?;
     let mut reported = Instant::now();
     while let Some(step) = steps.next()? {
@@ -76,16 +117,17 @@ pub(super) async fn fill(
             complain(&format!("{}% copied", steps.progress() / 10));
         }
     }
-    let all = users::rows(&database)?;
-    let state = users::State::read(&all.auth);
-    let last = FillRequest {
-        compacted: contents.compacted,
-        rows: Vec::new(),
-        // From here on, the new cluster authenticates callers against these users.
-        last: Some(all),
-    };
-    send(&new.client, last).await?;
+    send(&new.client, last_step(contents.compacted, Last::default())).await?;
     Ok(state)
+}
+
+/// A step without rows. It imports the users, if there are any, and clears the alarm.
+fn last_step(compacted: i64, users: Last) -> FillRequest {
+    FillRequest {
+        compacted,
+        rows: Vec::new(),
+        last: Some(users),
+    }
 }
 
 /// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe.

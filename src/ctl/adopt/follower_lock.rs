@@ -2,66 +2,164 @@
 //!
 //! A duplicate transaction is harmless as long as its sender waits for it ([`follower`](super::follower)). Two `adopt`
 //! processes don't wait for each other's transactions, so one could recreate a key that the other has since deleted.
-//! The lock is a lease in the new cluster, because granting a lease doesn't change the revision. A new process asks for
-//! the lock by granting a second lease. It then waits until the holder has received all its responses or is gone.
+//!
+//! The lock consists of leases in the new cluster, because granting a lease doesn't change the revision. A process
+//! grants one with a random reserved ID, and holds the lock if it then finds no other. No ID is used twice, so a late
+//! renewal or release cannot affect the next holder. A waiting process asks for the lock by granting [`WANTED`].
 
-use crate::outcome::{Failure, complain};
-use crate::session::retry::{PAUSE, ignore, retry};
+use super::leases::{self, time_to_live};
+use super::side::Side;
+use crate::outcome::Failure;
+use crate::session::retry::{ignore, retry};
+use quorate_base::env::Env;
 use quorate_base::types::LeaseId;
-use quorate_client::{Client, Reason};
-use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
+use quorate_client::{Client, ClientError, Reason};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
+use tonic::Code;
 
-/// The ID of the lease that exists while an `adopt` holds the lock. Clients get random lease IDs, so this ID and the
-/// next won't collide with theirs.
-pub(super) const HELD: LeaseId = 0x5175_6f72_6174_6501;
+/// The first reserved lease ID. Clients get random IDs, so theirs won't fall into this small range.
+const RESERVED: LeaseId = 0x5175_6f72_6100_0000;
+const RESERVED_BITS: u32 = 24;
 /// The ID of the lease that exists while another `adopt` is waiting for the lock.
 const WANTED: LeaseId = 0x5175_6f72_6174_6502;
-/// The TTL of the lock's lease. It is longer than a request's timeout, so a killed holder has no request in flight when
-/// the lease expires.
-pub(super) const SECONDS: i64 = 10;
+/// The TTL of the lock's leases.
+const SECONDS: i64 = 10;
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the holder works after its last renewal. The rest of the TTL is longer than a request's timeout, so it has
+/// no request in flight when the lease expires.
+const TRUSTED_FOR: Duration = Duration::from_secs(4);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(super) fn is_ours(lease: LeaseId) -> bool {
-    [HELD, WANTED].contains(&lease)
+pub(super) struct Lock<'c> {
+    new: &'c Client,
+    env: &'c Env,
+    id: LeaseId,
+    /// When the last successful renewal was sent, on both clocks. The monotonic one stops while a laptop sleeps.
+    renewed: Cell<(Instant, u64)>,
 }
 
-/// Waits until the lock is free, and takes it.
-pub(super) async fn acquire(new: &Client) -> Result<(), Failure> {
-    let mut reported = false;
-    while !grant(new, HELD).await? {
-        if !reported {
-            complain("another `adopt` is running: waiting for it to stop");
-            reported = true;
+impl<'c> Lock<'c> {
+    /// Returns `None` if another process holds the lock, or tries to take it at the same time.
+    pub(super) async fn try_acquire(new: &'c Side, env: &'c Env) -> Result<Option<Self>, Failure> {
+        let random = env.randomness.next_u64() >> (u64::BITS - RESERVED_BITS);
+        let lock = Self {
+            new: &new.client,
+            env,
+            // `WANTED` is even.
+            id: RESERVED | random.cast_signed() | 1,
+            renewed: Cell::new(now(env)),
+        };
+        grant(lock.new, lock.id).await?;
+        for other in holders(new).await?.filter(|id| *id != lock.id) {
+            if is_live(lock.new, other).await? {
+                revoke(lock.new, lock.id).await?;
+                return Ok(None);
+            }
+            // An alarm keeps an expired lease from being revoked, and a new leader would revive it.
+            revoke(lock.new, other).await?;
         }
-        grant(new, WANTED).await?;
-        sleep(PAUSE).await;
+        revoke(lock.new, WANTED).await?;
+        Ok(Some(lock))
     }
-    revoke(new, WANTED).await
+
+    /// A number that no other `adopt` has.
+    pub(super) fn owner(&self) -> u64 {
+        self.id.cast_unsigned()
+    }
+
+    /// Runs `work` and renews the lock. After a stall, `work` continues only once a renewal has succeeded.
+    pub(super) async fn while_held<T>(
+        &self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let mut work = pin!(work);
+        // This needs no waker, because it is polled again after every step of the renewal.
+        let work = poll_fn(|context| match self.is_trusted() {
+            true => work.as_mut().poll(context),
+            false => Poll::Pending,
+        });
+        tokio::select! {
+            biased;
+            failure = self.keep_renewing() => Err(failure),
+            done = work => done,
+        }
+    }
+
+    fn is_trusted(&self) -> bool {
+        let (instant, unix_ms) = self.renewed.get();
+        let by_date = Duration::from_millis(self.env.clock.unix_ms().saturating_sub(unix_ms));
+        instant.elapsed().max(by_date) < TRUSTED_FOR
+    }
+
+    async fn keep_renewing(&self) -> Failure {
+        loop {
+            sleep_until(self.renewed.get().0 + RENEWAL_INTERVAL).await;
+            let sent = now(self.env);
+            match leases::renew(self.new, self.id).await {
+                Ok(_) => self.renewed.set(sent),
+                Err(error) if error.reason() == Reason::LeaseNotFound => {
+                    return Failure::interrupted(
+                        "this `adopt` was paused or cut off for too long, and lost its lock. \
+                         Unless another `adopt` has taken over, run the same command to resume",
+                    );
+                }
+                Err(error) => return error.into(),
+            }
+        }
+    }
+
+    /// Errors are ignored, because the lease will expire anyway.
+    pub(super) async fn release(self) {
+        let revoked = revoke(self.new, self.id);
+        timeout(RELEASE_TIMEOUT, revoked).await.ok();
+    }
 }
 
-/// Releases the lock. Errors are ignored, because the lock's lease will expire anyway.
-pub(super) async fn release(new: &Client) {
-    timeout(RELEASE_TIMEOUT, revoke(new, HELD)).await.ok();
+fn now(env: &Env) -> (Instant, u64) {
+    (Instant::now(), env.clock.unix_ms())
 }
 
-pub(super) async fn is_held(cluster: &Client) -> Result<bool, Failure> {
-    exists(cluster, HELD).await
+pub(super) fn is_ours(lease: LeaseId) -> bool {
+    lease >> RESERVED_BITS == RESERVED >> RESERVED_BITS
+}
+
+/// Whether an `adopt` is replicating into this cluster.
+pub(super) async fn is_held(cluster: &Side) -> Result<bool, Failure> {
+    for id in holders(cluster).await? {
+        if is_live(&cluster.client, id).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Asks the holder to stop. That has no effect while it is filling the cluster, because its alarm rejects new leases.
+pub(super) async fn ask_for(new: &Client) -> Result<(), Failure> {
+    match grant(new, WANTED).await {
+        Err(ClientError::Status(status)) if status.code() == Code::DataLoss => Ok(()),
+        granted => Ok(granted?),
+    }
 }
 
 pub(super) async fn is_wanted(new: &Client) -> Result<bool, Failure> {
-    exists(new, WANTED).await
+    is_live(new, WANTED).await
 }
 
-/// Returns `false` if the lease exists already.
-async fn grant(new: &Client, id: LeaseId) -> Result<bool, Failure> {
+async fn holders(cluster: &Side) -> Result<impl Iterator<Item = LeaseId>, Failure> {
+    let all = leases::ids(cluster).await?.into_iter();
+    Ok(all.filter(|id| is_ours(*id) && *id != WANTED))
+}
+
+async fn grant(new: &Client, id: LeaseId) -> Result<(), ClientError> {
     let request = LeaseGrantRequest { ttl: SECONDS, id };
-    match retry(|| new.lease_grant(request)).await {
-        Ok(_) => Ok(true),
-        Err(error) if error.reason() == Reason::LeaseExists => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+    let granted = retry(|| new.lease_grant(request)).await;
+    ignore(granted, Reason::LeaseExists)
 }
 
 async fn revoke(new: &Client, id: LeaseId) -> Result<(), Failure> {
@@ -69,11 +167,6 @@ async fn revoke(new: &Client, id: LeaseId) -> Result<(), Failure> {
     Ok(ignore(revoked, Reason::LeaseNotFound)?)
 }
 
-async fn exists(cluster: &Client, id: LeaseId) -> Result<bool, Failure> {
-    let request = LeaseTimeToLiveRequest { id, keys: false };
-    match retry(|| cluster.lease_time_to_live(request)).await {
-        Ok(answer) => Ok(answer.ttl > 0),
-        Err(error) if error.reason() == Reason::LeaseNotFound => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+async fn is_live(cluster: &Client, id: LeaseId) -> Result<bool, Failure> {
+    Ok(time_to_live(cluster, id, false).await?.ttl > 0)
 }

@@ -54,9 +54,7 @@ impl<'c> Leases<'c> {
 
     /// Starts renewing every lease that the new cluster has.
     pub(super) async fn hold_existing(&self) -> Result<(), Failure> {
-        let mut there = ids(self.new).await?;
-        there.retain(|id| !follower_lock::is_ours(*id));
-        self.renew(there).await
+        self.renew(of_clients(self.new).await?).await
     }
 
     /// Runs `work`, and renews the leases until it finishes.
@@ -94,17 +92,11 @@ impl<'c> Leases<'c> {
 
     async fn renew(&self, ids: BTreeSet<LeaseId>) -> Result<(), Failure> {
         let new = &self.new.client;
-        let renewals = stream::iter(ids).map(|id| async move {
-            let renewed = retry(|| async move {
-                let renewal = timeout(RENEWAL_TIMEOUT, new.lease_keep_alive_once(id));
-                renewal.await.unwrap_or(Err(ClientError::TimedOut))
-            });
-            (id, renewed.await)
-        });
+        let renewals = stream::iter(ids).map(|id| async move { (id, renew(new, id).await) });
         let mut renewals = renewals.buffer_unordered(CONCURRENCY);
         while let Some((id, renewed)) = renewals.next().await {
             match renewed {
-                Ok(answer) => self.hold(id, answer.ttl),
+                Ok(ttl) => self.hold(id, ttl),
                 // The lease has expired in the new cluster. If the old cluster still has it, the next change or the
                 // hash comparison detects any keys that the expiry deleted.
                 Err(error) if error.reason() == Reason::LeaseNotFound => self.forget(id),
@@ -115,7 +107,7 @@ impl<'c> Leases<'c> {
     }
 
     /// Schedules the lease's next renewal.
-    pub(super) fn hold(&self, id: LeaseId, ttl: i64) {
+    fn hold(&self, id: LeaseId, ttl: i64) {
         let ttl = Duration::from_secs(ttl.unsigned_abs().max(1));
         self.held.lock().insert(id, Instant::now() + ttl / 3);
     }
@@ -153,10 +145,10 @@ impl<'c> Leases<'c> {
 
     /// Grants and revokes leases to match the old cluster.
     pub(super) async fn compare(&self) -> Result<(), Failure> {
-        let there = ids(self.old).await?;
+        let there = of_clients(self.old).await?;
         self.grant_missing(there.iter().copied()).await?;
         let mut over: Vec<LeaseId> = self.held.lock().keys().copied().collect();
-        over.retain(|id| !there.contains(id) && !follower_lock::is_ours(*id));
+        over.retain(|id| !there.contains(id));
         all(over.into_iter().map(|id| self.end(id))).await
     }
 
@@ -174,6 +166,22 @@ impl<'c> Leases<'c> {
     }
 }
 
+/// Renews a lease, and returns its TTL.
+pub(super) async fn renew(client: &Client, id: LeaseId) -> Result<i64, ClientError> {
+    let renewed = retry(|| async move {
+        let renewal = timeout(RENEWAL_TIMEOUT, client.lease_keep_alive_once(id));
+        renewal.await.unwrap_or(Err(ClientError::TimedOut))
+    });
+    Ok(renewed.await?.ttl)
+}
+
+/// All leases except those of the lock.
+async fn of_clients(side: &Side) -> Result<BTreeSet<LeaseId>, Failure> {
+    let mut all = ids(side).await?;
+    all.retain(|id| !follower_lock::is_ours(*id));
+    Ok(all)
+}
+
 /// Runs the requests concurrently, because a busy cluster has thousands of leases.
 async fn all<Work>(work: impl Iterator<Item = Work>) -> Result<(), Failure>
 where
@@ -185,13 +193,14 @@ where
 
 /// Lists the leases, including all that were granted before this call. A member lists only what it has applied, so this
 /// first sends the same member a linearizable read.
-async fn ids(side: &Side) -> Result<BTreeSet<LeaseId>, Failure> {
+pub(super) async fn ids(side: &Side) -> Result<BTreeSet<LeaseId>, Failure> {
     let attempts = AtomicUsize::new(0);
     let all = retry(|| async {
         let attempt = attempts.fetch_add(1, Ordering::Relaxed);
         let member = &side.members[attempt % side.members.len()];
         let read = RangeRequest {
             key: Bytes::from_static(&[0]),
+            count_only: true,
             ..RangeRequest::default()
         };
         member.range(read).await?;

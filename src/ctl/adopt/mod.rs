@@ -8,20 +8,22 @@
 //! * [`filling`]: imports a snapshot into an empty cluster.
 //! * [`follower`]: applies each revision exactly once. [`writer`]: chooses the member to send it to.
 //! * [`leases`]: keeps leases alive in the new cluster while the old one has them.
-//! * [`users`]: copies users and roles at the cutover. [`fetched`]: a snapshot of the old cluster.
-//! * [`follower_lock`]: only one `adopt` runs at a time.
+//! * [`users`]: copies users and roles, before the data and at the cutover. [`fetched`]: a snapshot of the old cluster.
+//! * [`follower_lock`]: only one `adopt` runs at a time. [`interrupts`]: when a signal stops it.
 //! * [`compare`]: checks that the new cluster is a copy of the old one.
 //!
-//! **The cutover.** A CORRUPT alarm fences the old cluster. The alarm is a log entry, and every member rejects all
+//! **The cutover.** A CORRUPT alarm [fences](fence) the old cluster. The alarm is a log entry, and every member rejects all
 //! writes after it, while reads and watches continue. Every acknowledged write precedes that entry, so the new cluster
 //! has them all once it reaches the old one's revision. If anything fails before then, the alarm is cleared and the old
 //! cluster continues as before.
 
 mod compare;
+mod fence;
 mod fetched;
 mod filling;
 mod follower;
 mod follower_lock;
+mod interrupts;
 mod leases;
 mod side;
 mod users;
@@ -31,14 +33,12 @@ use super::options::{Adopt, Global};
 use super::outcome::{Done, Failure, complain, write_out};
 use super::session::Session;
 use super::session::dial_log::DialLog;
-use super::session::retry::retry;
-use super::signal::Signals;
+use fence::Fence;
 use follower::Follower;
+use follower_lock::Lock;
+use interrupts::Interrupts;
 use leases::Leases;
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError};
-use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use side::Side;
 use std::future::Future;
 use std::time::Duration;
@@ -55,8 +55,6 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often to reconcile the leases of both clusters.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
-/// The member ID under which the fencing alarm is listed.
-const FENCE_MEMBER: u64 = 1;
 
 pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Failure> {
     let from = Session::open(
@@ -73,124 +71,131 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
     let old = Side::new(&from, &from.global.endpoints)?;
     let new = Side::new(session, to)?;
     old.client.authenticate().await?;
-    let mut signals = Signals::listen()?;
-    tokio::select! {
-        there = new.wait_until_up() => there?,
-        () = signals.next() => return Err(Failure::interrupted("interrupted")),
-    }
+    let interrupts = Interrupts::listen()?;
+    let is_up = interrupts.or_cancel(new.wait_until_up()).await?;
+    is_up.ok_or_else(interrupted)?;
     let leases = Leases::begin(&old, &new).await?;
-    tokio::select! {
-        taken = leases.keep(filling::acquire_lock(&new.client)) => taken?,
-        () = signals.next() => return Err(Failure::interrupted("interrupted")),
-    }
-    leases.hold(follower_lock::HELD, follower_lock::SECONDS);
-    // The previous `adopt` may have granted more leases while this one waited.
-    Box::pin(leases.keep(leases.hold_existing())).await?;
-    let done = match Box::pin(leases.keep(follower_lock::is_held(&old.client))).await? {
-        true => Err(Failure::error(
-            "--from points to the new cluster itself, or to a cluster that is following another \
-             one",
-        )),
-        false => {
-            let sides = [&old, &new];
-            let moving = take_over(options, [&from, session], sides, &leases, &mut signals);
-            Box::pin(moving).await
-        }
+    let lock = leases.keep(filling::acquire_lock(&new, &session.env, &interrupts));
+    let lock = Box::pin(interrupts.or_cancel(lock)).await?;
+    let lock = lock.ok_or_else(interrupted)?;
+    let run = Run {
+        from: &from,
+        to: session,
+        old: &old,
+        new: &new,
+        leases: &leases,
+        lock: &lock,
+        interrupts: &interrupts,
     };
+    let done = Box::pin(run.take_over(options.cut_over)).await;
     // After a signal, requests in flight could still be applied. In that case, don't release the lock, but let its
     // lease expire.
-    if !signals.came() {
-        follower_lock::release(&new.client).await;
+    if !interrupts.came().await {
+        lock.release().await;
     }
-    done
-}
-
-/// Fills the new cluster, follows the old one, and cuts over if requested.
-async fn take_over(
-    options: &Adopt,
-    [from, to]: [&Session; 2],
-    [old, new]: [&Side; 2],
-    leases: &Leases<'_>,
-    signals: &mut Signals,
-) -> Result<Done, Failure> {
-    let prepared = async {
-        let mut filled = None;
-        if filling::is_needed(old, new).await? {
-            filled = Some(filling::fill(from, new, leases).await?);
-        }
-        let adoption = Adoption::begin(old, new, leases).await?;
-        let users = match options.cut_over {
-            true => Some(CopiedAuth::over(from, old, to, new, filled).await?),
-            false => {
-                users::warn_if_cut_over_would_fail(old, to, new).await?;
-                None
-            }
-        };
-        Ok((adoption, users))
-    };
-    let (mut adoption, users) = tokio::select! {
-        prepared = leases.keep(prepared) => prepared?,
-        () = signals.next() => {
-            return Err(Failure::interrupted("interrupted: run the same command to resume"));
-        }
-    };
-    let Some(users) = users else {
-        tokio::select! {
-            ended = leases.keep(adoption.follow(Until::Interrupted)) => ended?,
-            () = signals.next() => {}
-        }
-        return Ok(Done::text(format!(
-            "copied changes up to revision {}. Run the same command to resume\n",
-            adoption.follower.revision()
-        )));
-    };
-    tokio::select! {
-        caught_up = leases.keep(adoption.follow(Until::CaughtUp)) => caught_up?,
-        () = signals.next() => return Err(Failure::interrupted("interrupted")),
+    let text = done?;
+    if !options.cut_over {
+        return Ok(Done::text(text));
     }
-    let begun = Instant::now();
-    let closed = tokio::select! {
-        closed = leases.keep(adoption.cut_over(&users)) => closed,
-        () = signals.next() => Err(Failure::interrupted("interrupted")),
-    };
-    let (revision, hash) = match closed {
-        Ok(same) => same,
-        Err(failure) => return Err(unfence(old, failure).await),
-    };
-    let pause = begun.elapsed().as_secs_f64();
-    // Release the lock now: this process may keep renewing leases, but another `adopt` can already start.
-    follower_lock::release(&new.client).await;
-    let text = format!(
-        "the new cluster has everything: revision {revision}, HashKV {hash} in both. Writes were \
-         paused for {pause:.1} s.\nPoint your clients at the new cluster and stop the old one, \
-         which rejects writes and would serve stale reads.\n"
-    );
     write_out(text.as_bytes())?;
     complain("to undo this, run `alarm disarm` on the old cluster, which has a CORRUPT alarm");
     if !options.keep_leases.is_zero() {
         complain(
             "renewing leases until the old cluster stops or --keep-leases runs out; don't wait for that",
         );
-        let until_old_stops = leases.keep(old.wait_until_stopped());
-        tokio::select! {
-            stopped = timeout(options.keep_leases, until_old_stops) => stopped.unwrap_or(Ok(()))?,
-            () = signals.next() => {}
-        }
+        let until_old_stops = interrupts.or_cancel(leases.keep(old.wait_until_stopped()));
+        let stopped = timeout(options.keep_leases, Box::pin(until_old_stops)).await;
+        stopped.unwrap_or(Ok(None))?;
     }
     Ok(Done::default())
 }
 
-/// Lets the old cluster accept writes again after a failed cutover, and adds the outcome to the error message.
-async fn unfence(old: &Side, failure: Failure) -> Failure {
-    let text = match fence(&old.client, AlarmAction::Deactivate).await {
-        Ok(()) => format!("{} (the old cluster accepts writes again)", failure.text),
-        Err(error) => format!(
-            "{} (the old cluster still rejects writes, because its alarm could not be cleared: \
-             {error}; run `alarm disarm` on it)",
-            failure.text
-        ),
-    };
-    Failure { text, ..failure }
+fn interrupted() -> Failure {
+    Failure::interrupted("interrupted")
+}
+
+/// What an `adopt` works with while it holds the lock.
+#[derive(Clone, Copy)]
+struct Run<'c> {
+    from: &'c Session,
+    to: &'c Session,
+    old: &'c Side,
+    new: &'c Side,
+    leases: &'c Leases<'c>,
+    lock: &'c Lock<'c>,
+    interrupts: &'c Interrupts,
+}
+
+impl<'c> Run<'c> {
+    /// Fills the new cluster, follows the old one, and cuts over if requested. Returns the text to print.
+    async fn take_over(self, cuts_over: bool) -> Result<String, Failure> {
+        let Some((mut adoption, users)) = self.step(self.prepare(cuts_over)).await? else {
+            let text = "interrupted: run the same command to resume";
+            return Err(Failure::interrupted(text));
+        };
+        let Some(users) = users else {
+            self.step(adoption.follow(Until::Interrupted)).await?;
+            return Ok(format!(
+                "copied changes up to revision {}. Run the same command to resume\n",
+                adoption.follower.revision()
+            ));
+        };
+        let caught_up = self.step(adoption.follow(Until::CaughtUp)).await?;
+        caught_up.ok_or_else(interrupted)?;
+        let begun = Instant::now();
+        let fence = Fence {
+            old: &self.old.client,
+            member_id: self.lock.owner(),
+        };
+        let cut_over = async {
+            // The request that clears the alarm must not overtake this one.
+            self.interrupts.postpone(fence.raise()).await?;
+            adoption.cut_over(&users).await
+        };
+        let closed = self.step(cut_over).await;
+        let (revision, hash) = match closed.and_then(|same| same.ok_or_else(interrupted)) {
+            Ok(same) => same,
+            Err(failure) => return Err(fence.clear(failure).await),
+        };
+        let pause = begun.elapsed().as_secs_f64();
+        Ok(format!(
+            "the new cluster has everything: revision {revision}, HashKV {hash} in both. Writes were \
+             paused for {pause:.1} s.\nPoint your clients at the new cluster and stop the old one, \
+             which rejects writes and would serve stale reads.\n"
+        ))
+    }
+
+    /// Runs `work` under the lock, and renews the leases meanwhile. Returns `None` after a signal.
+    fn step<T>(
+        self,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> impl Future<Output = Result<Option<T>, Failure>> {
+        let work = self.leases.keep(self.lock.while_held(Box::pin(work)));
+        Box::pin(self.interrupts.or_cancel(work))
+    }
+
+    /// Gets the new cluster ready to follow the old one. For a cutover, it also copies the current users.
+    async fn prepare(self, cuts_over: bool) -> Result<(Adoption<'c>, Option<CopiedAuth>), Failure> {
+        // The previous `adopt` may have granted more leases while this one waited.
+        self.leases.hold_existing().await?;
+        if follower_lock::is_held(self.old).await? {
+            return Err(Failure::error(
+                "--from points to the new cluster itself, or to a cluster that is following \
+                 another one",
+            ));
+        }
+        let mut filled = None;
+        if filling::is_needed(self.old, self.new).await? {
+            filled = filling::fill(self).await?;
+        }
+        let adoption = Adoption::begin(self).await?;
+        if cuts_over {
+            return Ok((adoption, Some(CopiedAuth::over(self, filled).await?)));
+        }
+        users::protect(self).await?;
+        users::warn_if_cut_over_would_fail(self.old, self.to, self.new).await?;
+        Ok((adoption, None))
+    }
 }
 
 impl Adopt {
@@ -217,16 +222,6 @@ impl Adopt {
     }
 }
 
-/// Raises or clears the alarm that makes a cluster reject writes.
-async fn fence(old: &Client, action: AlarmAction) -> Result<(), ClientError> {
-    let request = AlarmRequest {
-        action: action.into(),
-        member_id: FENCE_MEMBER,
-        alarm: AlarmType::Corrupt.into(),
-    };
-    retry(|| old.alarm(request)).await.map(drop)
-}
-
 /// When to stop following.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Until {
@@ -237,29 +232,25 @@ enum Until {
 }
 
 struct Adoption<'c> {
-    old: &'c Side,
-    new: &'c Side,
+    run: Run<'c>,
     follower: Follower<'c>,
-    leases: &'c Leases<'c>,
 }
 
 impl<'c> Adoption<'c> {
-    async fn begin(old: &'c Side, new: &'c Side, leases: &'c Leases<'c>) -> Result<Self, Failure> {
-        let revision = compare::check_beginning(old, new).await?;
+    async fn begin(run: Run<'c>) -> Result<Self, Failure> {
+        let revision = compare::check_beginning(run.old, run.new).await?;
         complain(&format!(
             "both clusters match at revision {revision}: following from there"
         ));
-        writer::choose_member(new).await;
+        writer::choose_member(run.new).await;
         Ok(Self {
-            old,
-            new,
-            follower: Follower::new(&old.client, new, revision),
-            leases,
+            run,
+            follower: Follower::new(&run.old.client, run.new, revision),
         })
     }
 
     async fn follow(&mut self, until: Until) -> Result<(), Failure> {
-        let new = self.new;
+        let new = self.run.new;
         tokio::select! {
             ended = Box::pin(self.copy_changes(until)) => ended,
             never = writer::track_leader(new) => match never {},
@@ -271,7 +262,7 @@ impl<'c> Adoption<'c> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut latest = match until {
             Until::Revision(revision) => revision,
-            Until::Interrupted | Until::CaughtUp => compare::revision(&self.old.client).await?,
+            Until::Interrupted | Until::CaughtUp => compare::revision(&self.run.old.client).await?,
         };
         let mut reported = None;
         let from = self.follower.revision();
@@ -284,11 +275,11 @@ impl<'c> Adoption<'c> {
                 // This round was quick, so the writes that arrived during it will be quick to copy too.
                 Until::CaughtUp if has_all && round.elapsed() < BEHIND_MAX => return Ok(()),
                 Until::CaughtUp if has_all => {
-                    latest = compare::revision(&self.old.client).await?;
+                    latest = compare::revision(&self.run.old.client).await?;
                     round = Instant::now();
                 }
                 Until::CaughtUp if begun.elapsed() > CATCH_UP_MAX => {
-                    let latest = compare::revision(&self.old.client).await?;
+                    let latest = compare::revision(&self.run.old.client).await?;
                     return self.check_pause_is_short(latest, begun.elapsed(), from);
                 }
                 _ => {}
@@ -296,22 +287,23 @@ impl<'c> Adoption<'c> {
             tokio::select! {
                 received = self.follower.receive() => {
                     let revisions = received?;
-                    self.follower.apply(revisions, self.leases).await?;
+                    self.follower.apply(revisions, self.run.leases).await?;
                 }
                 _ = comparisons.tick() => {
-                    self.leases.compare().await?;
+                    self.run.leases.compare().await?;
                     // Restart the interval, so that a slow reconciliation cannot starve the copying.
                     comparisons.reset();
                 }
                 _ = ticks.tick() => {
-                    if follower_lock::is_wanted(&self.new.client).await? {
+                    if follower_lock::is_wanted(&self.run.new.client).await? {
                         let revision = self.follower.revision();
                         return Err(Failure::interrupted(format!(
                             "another `adopt` is taking over from revision {revision}"
                         )));
                     }
                     if until == Until::Interrupted {
-                        latest = compare::revision(&self.old.client).await?;
+                        latest = compare::revision(&self.run.old.client).await?;
+                        Box::pin(users::protect_if_enabled(self.run)).await?;
                     }
                     let now = (self.follower.revision(), latest);
                     if reported != Some(now) {
@@ -345,16 +337,15 @@ impl<'c> Adoption<'c> {
         )))
     }
 
-    /// Fences the old cluster, and waits until the new one has every write that the old one acknowledged. Returns the
+    /// Waits until the new cluster has every write that the old one acknowledged before its fence. Returns the
     /// final revision and the hash that both share.
     async fn cut_over(&mut self, users: &CopiedAuth) -> Result<(Revision, u32), Failure> {
-        fence(&self.old.client, AlarmAction::Activate).await?;
-        let last = compare::revision(&self.old.client).await?;
+        let last = compare::revision(&self.run.old.client).await?;
         let caught_up = self.follow(Until::Revision(last));
         with_final_timeout(caught_up).await??;
-        users.check(&self.old.client).await?;
-        let hash = compare::hash(self.old, self.new, last).await?;
-        self.leases.renew_all().await?;
+        users.check(&self.run.old.client).await?;
+        let hash = compare::hash(self.run.old, self.run.new, last).await?;
+        self.run.leases.renew_all().await?;
         Ok((last, hash))
     }
 }

@@ -1,4 +1,4 @@
-//! Gives the new cluster the users and roles that the old one has at the cutover.
+//! Gives the new cluster the old one's users and roles: before any data that they protect, and again at the cutover.
 //!
 //! They arrive with the snapshot that fills the new cluster, but no watch reports later changes. So if there are any
 //! users or roles, the cutover starts with another snapshot, which is the only source of password hashes. They are
@@ -8,6 +8,7 @@
 //! If both clusters have authentication enabled, it stays enabled in the new one throughout: `root` and the caller are
 //! updated in place, and all other users are recreated.
 
+use super::Run;
 use super::fetched::{Fetched, row};
 use super::side::Side;
 use crate::outcome::{Failure, complain};
@@ -85,13 +86,8 @@ pub(super) struct CopiedAuth(Option<State>);
 impl CopiedAuth {
     /// Copies the current users and roles to the new cluster. `filled` is the state that this run has just imported, if
     /// any.
-    pub(super) async fn over(
-        from: &Session,
-        old: &Side,
-        to: &Session,
-        new: &Side,
-        filled: Option<State>,
-    ) -> Result<Self, Failure> {
+    pub(super) async fn over(run: Run<'_>, filled: Option<State>) -> Result<Self, Failure> {
+        let (from, old, to, new) = (run.from, run.old, run.to, run.new);
         let there = State::of(&old.client).await?;
         let is_same = (there.is_some() && there == filled)
             || (has_no_users_or_roles(&old.client).await?
@@ -108,25 +104,14 @@ impl CopiedAuth {
         };
         let why = "comparing users and roles";
         let fetched = Fetched::from(from, why).await?;
-        let file = fetched.open()?;
-        let wanted = Wanted::read(&rows(&open(file.as_ref())?)?)?;
+        let wanted = Wanted::read(&rows(&open(fetched.file())?)?)?;
         let caller = to.user_name()?;
         let random = || to.env.randomness.next_u64();
         let placeholder = format!("{:016x}{:016x}", random(), random());
         wanted
             .apply(&new.client, here, &caller, &placeholder)
             .await?;
-        // Check that the caller can still log in with the copied password.
-        if let Err(error) = State::of(&new.client).await {
-            return Err(Failure {
-                text: format!(
-                    "the new cluster now has the old cluster's users and passwords, but \
-                     the next request to it failed: {}",
-                    error.text
-                ),
-                ..error
-            });
-        }
+        check_login(&new.client).await?;
         Ok(Self(there.and(Some(wanted.state))))
     }
 
@@ -140,6 +125,48 @@ impl CopiedAuth {
             )),
         }
     }
+}
+
+/// Copies the users now, if the new cluster would otherwise serve data that needs a login in the old one.
+pub(super) async fn protect(run: Run<'_>) -> Result<(), Failure> {
+    // etcd 3.4 doesn't tell whether authentication is on, so copy whatever users it has.
+    if State::of(&run.old.client).await?.is_none() && is_open(&run.new.client).await? {
+        return CopiedAuth::over(run, None).await.map(drop);
+    }
+    protect_if_enabled(run).await
+}
+
+/// Like [`protect`], but cheap enough to repeat, because it leaves out etcd 3.4.
+pub(super) async fn protect_if_enabled(run: Run<'_>) -> Result<(), Failure> {
+    if is_open(&run.new.client).await?
+        && (State::of(&run.old.client).await?).is_some_and(|state| state.is_enabled)
+    {
+        CopiedAuth::over(run, None).await?;
+    }
+    Ok(())
+}
+
+/// Whether authentication is known to be off.
+async fn is_open(cluster: &Client) -> Result<bool, Failure> {
+    let state = State::of(cluster).await?;
+    Ok(state.is_some_and(|state| !state.is_enabled))
+}
+
+/// Checks that the caller can log in to the new cluster with a password that was just copied.
+pub(super) async fn check_login(new: &Client) -> Result<(), Failure> {
+    let listed = retry(|| new.role_list(AuthRoleListRequest {})).await;
+    listed.map(drop).map_err(|error| {
+        let failure = Failure::from(error);
+        Failure {
+            text: format!(
+                "the new cluster now has the old cluster's users and passwords, but the next \
+                 request to it failed: {}. Run this again with a --user or --cert that has the \
+                 root role",
+                failure.text
+            ),
+            ..failure
+        }
+    })
 }
 
 /// Warns now if the caller lacks the permissions for the cutover, because replication can run for days before they are
@@ -178,7 +205,7 @@ fn needs_root(caller: &str) -> String {
     )
 }
 
-async fn has_no_users_or_roles(client: &Client) -> Result<bool, ClientError> {
+pub(super) async fn has_no_users_or_roles(client: &Client) -> Result<bool, ClientError> {
     let users = retry(|| client.user_list(AuthUserListRequest {})).await?;
     let roles = retry(|| client.role_list(AuthRoleListRequest {})).await?;
     Ok(users.users.is_empty() && roles.roles.is_empty())

@@ -65,6 +65,10 @@ pub(crate) enum SnapshotCommand {
         /// restore [default: quorate, or etcd when invoked as etcdctl]
         #[arg(long, value_enum)]
         format: Option<SnapshotFormat>,
+        /// Linearizable(l) needs a quorum. Serializable(s) doesn't, but can lack acknowledged writes
+        /// [default: l, except on the admin socket or when invoked as etcdctl]
+        #[arg(long)]
+        consistency: Option<String>,
     },
     /// Creates a new member's data directory from a Quorate or etcd backup
     #[command(disable_help_flag = true)]

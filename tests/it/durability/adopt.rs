@@ -1,4 +1,4 @@
-//! `adopt`: how the new cluster takes over the old cluster's leases and users.
+//! `adopt`: how the new cluster takes over the old cluster's leases and users, and how two runs keep apart.
 
 use crate::harness::authority::Authority;
 use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, serve};
@@ -58,9 +58,19 @@ fn wait_until_following(follower: &mut Child) {
 }
 
 fn stop(mut follower: Child) {
-    let id = rustix::process::Pid::from_child(&follower);
-    rustix::process::kill_process(id, Signal::TERM).unwrap();
+    signal(&follower, Signal::TERM);
     assert!(follower.wait().unwrap().success());
+}
+
+/// The leases with which `adopt` processes hold their lock.
+fn locks(server: &Server) -> Vec<String> {
+    let leases = server.text(&["lease", "list"]);
+    let is_lock = |id: &&str| id.starts_with("51756f7261") && *id != "51756f7261746502";
+    leases.lines().filter(is_lock).map(str::to_owned).collect()
+}
+
+fn signal(child: &Child, signal: Signal) {
+    rustix::process::kill_process(rustix::process::Pid::from_child(child), signal).unwrap();
 }
 
 fn assert_succeeds(child: Child) {
@@ -101,7 +111,7 @@ fn lease_granted_while_adopt_waits_for_another_adopt_is_renewed() {
     let renewal = renewed_key(&new);
     drop(holder);
     new.text(&["lease", "revoke", turn]);
-    wait_until(|| new.text(&["lease", "list"]).contains(turn));
+    wait_until(|| !locks(&new).is_empty());
     drop(renewal);
     assert_key_stays(&new);
 }
@@ -277,7 +287,7 @@ fn adopt_rejects_an_unrelated_cluster_without_changing_it() {
     );
 }
 
-fn wait_until(condition: impl Fn() -> bool) {
+fn wait_until(mut condition: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !condition() {
         assert!(begun.elapsed() < TIMEOUT);
@@ -414,4 +424,160 @@ fn adopt_writes_through_the_leader_until_that_member_fails() {
     assert_eq!(new.each_ref().map(has_txns), [false, false, true]);
     new[2].signal(Signal::KILL);
     copy(["d", "e", "f"]);
+}
+
+fn enable_auth(server: &Server) {
+    server.text(&["user", "add", "root:secret"]);
+    server.text(&["auth", "enable"]);
+}
+
+const LARGE_REQUESTS: &str = "--max-request-bytes=4000000";
+
+/// Returns an old cluster with the key `password`, and that key's lease. A new cluster with the default request limit
+/// gets that key, and then rejects the next batch.
+fn too_large_to_copy() -> (Server, String) {
+    let old = Server::started(&[LARGE_REQUESTS]);
+    let granted = old.text(&["lease", "grant", "3600"]);
+    let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
+    old.text(&["put", "password", "hunter2", "--lease", &lease]);
+    let mut put = old.client();
+    put.args(["put", "large"]).stdin(Stdio::piped());
+    let mut put = put.stdout(Stdio::null()).spawn().unwrap();
+    let value = vec![b'x'; 1_700_000];
+    put.stdin.take().unwrap().write_all(&value).unwrap();
+    assert_succeeds(put);
+    (old, lease)
+}
+
+/// Tries each way to read, and checks that it fails for the reason `why`.
+fn assert_serves_no_data(server: &Server, lease: &str, why: &str) {
+    let backup = server.place.data_dir.with_extension("db");
+    for words in [
+        &["get", "password"][..],
+        &["get", "", "--prefix", "--consistency=s"],
+        &["get", "", "--prefix", "--stream"],
+        &["ls"],
+        &["history", "password"],
+        &["watch", "password", "--rev=1"],
+        &["lease", "timetolive", lease, "--keys"],
+        &["endpoint", "hashkv"],
+        &["snapshot", "save", backup.to_str().unwrap()],
+        &["snapshot", "save", "-", "--consistency=s"],
+    ] {
+        let mut client = server.client();
+        client.args(words).stdout(Stdio::null());
+        let mut client = Background(client.stderr(Stdio::piped()).spawn().unwrap());
+        wait_until(|| client.0.try_wait().unwrap().is_some());
+        let said = std::io::read_to_string(client.0.stderr.take().unwrap()).unwrap();
+        assert!(said.contains(why), "{words:?}: {said}");
+    }
+    let txn = server.txn("\nget password\n\n\n");
+    assert!(String::from_utf8(txn.stderr).unwrap().contains(why));
+    for (path, body) in [
+        ("/v3/kv/range", r#"{"key":"cGFzc3dvcmQ="}"#),
+        ("/v3/maintenance/snapshot", "{}"),
+    ] {
+        let response = server.post(path, body);
+        assert!(response.contains(why), "{path}: {response}");
+    }
+}
+
+#[test]
+fn partly_filled_cluster_serves_no_data_even_after_a_restart() {
+    let ((old, lease), mut new) = (too_large_to_copy(), Server::started(&[]));
+    let failed = adopt(&old, &new, &[]).output().unwrap();
+    let said = String::from_utf8(failed.stderr).unwrap();
+    assert!(said.contains("--max-request-bytes"), "{said}");
+    assert_serves_no_data(&new, &lease, "until `adopt` has filled it");
+    new.restart_with(serve(), &[LARGE_REQUESTS]);
+    new.becomes_ready();
+    assert_serves_no_data(&new, &lease, "until `adopt` has filled it");
+    assert_succeeds(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
+    assert_eq!(new.text(&["get", "password"]), "password\nhunter2\n");
+}
+
+#[test]
+fn users_protect_a_partly_filled_cluster_even_without_its_alarm() {
+    let ((old, lease), mut new) = (too_large_to_copy(), Server::started(&[]));
+    old.text(&["user", "add", "bob:first"]);
+    enable_auth(&old);
+    let failed = adopt(&old, &new, &["--user=root:secret"]).output().unwrap();
+    assert!(!failed.status.success(), "{failed:?}");
+    new.fails(&["alarm", "disarm"]);
+    root(&new, &["alarm", "disarm"]);
+    assert_serves_no_data(&new, &lease, "user name is empty");
+    root(&old, &["user", "delete", "bob"]);
+    new.restart_with(serve(), &[LARGE_REQUESTS]);
+    new.becomes_ready();
+    let flags = ["--cut-over", "--user=root:secret"];
+    assert_succeeds(adopt(&old, &new, &flags).spawn().unwrap());
+    assert_eq!(root(&new, &["get", "password"]), "password\nhunter2\n");
+    assert_eq!(root(&new, &["user", "list"]), "root\n");
+}
+
+#[test]
+fn users_arrive_before_the_changes_of_a_cluster_that_needs_no_fill() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    enable_auth(&old);
+    let mut follower = Background(adopt(&old, &new, &["--user=root:secret"]).spawn().unwrap());
+    wait_until_following(&mut follower.0);
+    root(&old, &["put", "password", "hunter2"]);
+    let (refusal, _) = new.fails(&["get", "password"]);
+    assert!(refusal.contains("user name is empty"), "{refusal}");
+    wait_until(|| root(&new, &["get", "password"]).contains("hunter2"));
+}
+
+#[test]
+fn adopt_that_stalled_until_its_lock_expired_exits_and_leaves_its_successor_alone() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    let mut stalled = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    wait_until_following(&mut stalled.0);
+    signal(&stalled.0, Signal::STOP);
+    new.text(&["lease", "revoke", &locks(&new)[0]]);
+    let mut successor = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    wait_until_following(&mut successor.0);
+    let held = locks(&new);
+    signal(&stalled.0, Signal::CONT);
+    wait_until(|| stalled.0.try_wait().unwrap().is_some());
+    assert_eq!(stalled.0.wait().unwrap().code(), Some(5));
+    assert_eq!(locks(&new), held);
+    old.text(&["put", "later", "1"]);
+    wait_until(|| !new.text(&["get", "later"]).is_empty());
+}
+
+#[test]
+fn adopt_that_has_kept_the_leases_leaves_its_successors_lock_alone() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    let flags = ["--cut-over", "--keep-leases=2s"];
+    let mut first = Background(adopt(&old, &new, &flags).spawn().unwrap());
+    let mut said = BufReader::new(first.0.stdout.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().contains("has everything")));
+    signal(&first.0, Signal::STOP);
+    let mut successor = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    wait_until_following(&mut successor.0);
+    signal(&first.0, Signal::CONT);
+    assert!(first.0.wait().unwrap().success());
+    assert_eq!(locks(&new).len(), 1);
+}
+
+#[test]
+fn failed_second_cutover_leaves_the_old_cluster_fenced() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    old.text(&["put", "app", "1"]);
+    assert_succeeds(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
+    // A cutover fails after raising its alarm if the roles have changed since it copied them.
+    let mut roles = 0;
+    let mut said = String::new();
+    wait_until(|| {
+        let mut again = adopt(&old, &new, &["--cut-over"]).spawn().unwrap();
+        while again.try_wait().unwrap().is_none() {
+            roles += 1;
+            old.text(&["role", "add", &format!("role-{roles}")]);
+        }
+        said = String::from_utf8(again.wait_with_output().unwrap().stderr).unwrap();
+        said.contains("users or roles have changed")
+    });
+    let (refusal, _) = old.fails(&["put", "app", "lost"]);
+    assert!(refusal.contains("corrupt cluster"), "{refusal}");
+    assert!(said.contains("still rejects writes"), "{said}");
 }

@@ -1,0 +1,50 @@
+//! The CORRUPT alarm that makes the old cluster reject writes.
+//!
+//! Each run lists its alarm under a member ID of its own. So a run that fails cannot clear the alarm of a cutover that
+//! succeeded, whether earlier or later.
+
+use crate::outcome::Failure;
+use crate::session::retry::retry;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
+
+pub(super) struct Fence<'c> {
+    pub(super) old: &'c Client,
+    pub(super) member_id: u64,
+}
+
+impl Fence<'_> {
+    pub(super) async fn raise(&self) -> Result<(), ClientError> {
+        self.send(AlarmAction::Activate).await.map(drop)
+    }
+
+    /// Clears the alarm after a failed cutover, and adds the outcome to the error message.
+    pub(super) async fn clear(&self, failure: Failure) -> Failure {
+        let remaining = async {
+            self.send(AlarmAction::Deactivate).await?;
+            self.send(AlarmAction::Get).await
+        };
+        let outcome = match remaining.await {
+            Ok(remaining) if remaining.alarms.is_empty() => "accepts writes again".to_owned(),
+            Ok(_) => "still rejects writes, because it has another CORRUPT alarm, for example \
+                      from another cutover"
+                .to_owned(),
+            Err(error) => format!(
+                "still rejects writes, because its alarm could not be cleared: {error}; run \
+                 `alarm disarm` on it"
+            ),
+        };
+        let text = format!("{} (the old cluster {outcome})", failure.text);
+        Failure { text, ..failure }
+    }
+
+    async fn send(&self, action: AlarmAction) -> Result<AlarmResponse, ClientError> {
+        let request = AlarmRequest {
+            action: action.into(),
+            member_id: self.member_id,
+            alarm: AlarmType::Corrupt.into(),
+        };
+        retry(|| self.old.alarm(request)).await
+    }
+}
