@@ -90,8 +90,8 @@ part upgrade ci alone "runs a rolling upgrade from the newest released commit, u
 part_upgrade() { rolling_upgrade "$LAB" "${RELEASED_COMMITS[-1]}"; }
 
 part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
-prepare_disks() { need strace; setup_released 5583af4; setup_released 651d2e4; }
-part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4 651d2e4; }
+prepare_disks() { need strace; setup_released 5583af4; setup_released 651d2e4; setup_released 6fea425; }
+part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4 651d2e4 6fea425; }
 
 part seeds ci shared "simulates a few clusters with faults, and a few that are lost and restored"
 part_seeds() {
@@ -179,6 +179,7 @@ prepare_ignored-tests() {
     setup_released
     setup_released 5583af4
     setup_released 651d2e4
+    setup_released 6fea425
 }
 part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }
 

@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # shellcheck disable=SC2034 # parts.sh reads it.
-RELEASED_COMMITS=(d5ad30e 3b66a21 e75ffdd 5583af4 651d2e4)
+RELEASED_COMMITS=(d5ad30e 3b66a21 e75ffdd 5583af4 651d2e4 6fea425)
 RELEASED="$QUORATE_CACHE/released-d5ad30e"
 
 # setup_released [COMMIT]: puts that commit's program at $RELEASED. It unpacks the published one if that is beside the

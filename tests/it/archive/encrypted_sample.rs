@@ -26,6 +26,11 @@ fn archive_written_by_commit_651d2e4_restores() {
     assert_restores("651d2e4");
 }
 
+#[test]
+fn archive_written_by_commit_6fea425_restores() {
+    assert_restores("6fea425");
+}
+
 fn assert_restores(commit: &str) {
     let archive = unpacked(commit);
     let key = format!("--archive-key-file={}.key", archive.files.display());

@@ -199,6 +199,16 @@ async fn directories_and_backup_written_by_commit_651d2e4_keep_all_their_data() 
     .await;
 }
 
+#[tokio::test]
+async fn directories_and_backup_written_by_commit_6fea425_keep_all_their_data() {
+    assert_keeps_data(
+        "6fea425",
+        "backup.db",
+        (1_409_415_331, 0x4a4c_97b0_05cb_87cc),
+    )
+    .await;
+}
+
 async fn assert_keeps_data(commit: &str, backup: &str, expected: (u32, i64)) {
     let samples = ["killed.tar.xz", "stopped.tar.xz"].map(|file| unpack(commit, file));
     for data in &samples {

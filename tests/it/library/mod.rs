@@ -6,6 +6,7 @@
 mod commit_3b66a21;
 mod commit_5583af4;
 mod commit_651d2e4;
+mod commit_6fea425;
 mod commit_d5ad30e;
 mod commit_e75ffdd;
 
@@ -43,5 +44,12 @@ async fn a_program_written_for_5583af4_still_works() {
 async fn a_program_written_for_651d2e4_still_works() {
     let place = Place::new();
     let run = commit_651d2e4::run(&place.data_dir, &place.endpoint, &place.peer_url);
+    Box::pin(run).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_program_written_for_6fea425_still_works() {
+    let place = Place::new();
+    let run = commit_6fea425::run(&place.data_dir, &place.endpoint, &place.peer_url);
     Box::pin(run).await.unwrap();
 }
