@@ -149,7 +149,7 @@ impl Stream {
         Self::carried_by(Carrier::Other(Box::new(inner)), peer)
     }
 
-    pub(super) fn tcp(socket: TcpStream, peer: String) -> Self {
+    pub(crate) fn tcp(socket: TcpStream, peer: String) -> Self {
         Self::carried_by(Carrier::Socket(socket), peer)
     }
 

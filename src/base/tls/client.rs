@@ -2,6 +2,7 @@
 
 use super::files::{Expiries, Files};
 use super::handshake::run_handshake;
+use super::hello::SplitHellos;
 use super::live::Live;
 use super::protocol;
 use super::session::TlsSession;
@@ -90,6 +91,7 @@ pub struct ClientTls {
     config: Arc<Live<ClientConfig>>,
     server_name: Option<String>,
     verifies: bool,
+    hellos: Arc<SplitHellos>,
     /// Runs the CPU-heavy parts of handshakes.
     worker: Worker,
 }
@@ -114,6 +116,7 @@ impl ClientTls {
             config: Arc::new(config),
             server_name,
             verifies,
+            hellos: Arc::default(),
             worker,
         }
     }
@@ -157,8 +160,9 @@ impl ClientTls {
             let connection = ClientConnection::new(config, name).map_err(io::Error::other)?;
             Ok(Connection::Client(connection))
         };
-        let agreed =
-            run_handshake(&mut stream, Vec::new(), begin, (&self.worker, &self.worker)).await;
+        let (mut attempt, workers) = (self.hellos.begin(address), (&self.worker, &self.worker));
+        let agreed = run_handshake(&mut stream, Vec::new(), begin, workers, attempt.is_split).await;
+        attempt.has_succeeded = agreed.is_ok();
         let connection = agreed.map_err(|refusal| refusal.error)?;
         Ok(stream.secured(Box::new(TlsSession::new(connection))))
     }

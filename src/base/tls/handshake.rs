@@ -30,7 +30,7 @@ impl From<io::Error> for Refusal {
 }
 
 /// Runs the handshake to completion. `first` holds the bytes that were already read, and `begin` creates the
-/// connection.
+/// connection. Unless `splits_first` is set, this end's first message goes out in [one write](super::hello).
 ///
 /// If TLS rejects the handshake, the other end is notified before this returns.
 pub(super) async fn run_handshake(
@@ -38,12 +38,17 @@ pub(super) async fn run_handshake(
     first: Vec<u8>,
     begin: impl FnOnce() -> io::Result<Connection> + Send + 'static,
     (beginning, finishing): (&Worker, &Worker),
+    splits_first: bool,
 ) -> Result<Connection, Refusal> {
     let begun = beginning.run(move || advance(begin()?, &first));
     let mut step = begun.await??;
+    let mut splits = splits_first;
     loop {
         // If a link loses large packets, members must still be able to reconnect, to relay small calls and to diagnose it.
-        stream.write_in_small_packets(&step.answer).await?;
+        match std::mem::replace(&mut splits, true) {
+            true => stream.write_in_small_packets(&step.answer).await?,
+            false => stream.write_all(&step.answer).await?,
+        }
         stream.flush().await?;
         if let Some(error) = step.failure {
             // Best effort: the alert might not arrive.

@@ -7,7 +7,7 @@
 //! | file | what |
 //! |---|---|
 //! | [`client`] [`server`] [`listener`] | the client and server sides |
-//! | [`handshake`] [`session`] | the handshake, and encryption afterward |
+//! | [`handshake`] [`hello`] [`session`] | the handshake, and encryption afterward |
 //! | [`trust`] [`certificate`] [`revocation`] | verifying and parsing certificates |
 //! | [`caller_address`] | checks a peer's address against its certificate |
 //! | [`automatic`] | self-signed certificates |
@@ -22,6 +22,9 @@ mod client;
 mod failure;
 mod files;
 mod handshake;
+mod hello;
+#[cfg(test)]
+mod hello_tests;
 mod listener;
 mod live;
 pub mod pem;

@@ -130,7 +130,7 @@ impl ServerTls {
                 ServerConnection::new(port.config.clone()).map_err(io::Error::other)?;
             Ok(Connection::Server(connection))
         };
-        let connection = run_handshake(stream, first, begin, workers).await?;
+        let connection = run_handshake(stream, first, begin, workers, true).await?;
         let presented = connection.peer_certificates().unwrap_or_default().to_vec();
         let Some(certificate) = presented.first() else {
             return Ok(TlsSession::new(connection));

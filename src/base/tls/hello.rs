@@ -1,0 +1,52 @@
+//! Decides whether a client sends its first message, the ClientHello, in one write or in small packets.
+//!
+//! Proxies that route by server name, such as ingress-nginx, read only once, and misroute a hello that comes in pieces.
+//! But it is larger than a packet, so it never passes a link that loses full-size packets. A hello is therefore split
+//! only after a handshake with its address has stalled, and only for as long as that works.
+
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A handshake that fails sooner was rejected, so its hello wasn't lost.
+const STALL_MIN: Duration = Duration::from_millis(250);
+
+/// The addresses that get their next hello in small packets.
+#[derive(Default)]
+pub(super) struct SplitHellos(Mutex<BTreeSet<String>>);
+
+impl SplitHellos {
+    pub(super) fn begin<'a>(&'a self, address: &'a str) -> Attempt<'a> {
+        Attempt {
+            is_split: self.0.lock().contains(address),
+            has_succeeded: false,
+            hellos: self,
+            address,
+            begun: Instant::now(),
+        }
+    }
+}
+
+/// One handshake. It records its outcome when it is dropped, because a caller's timeout simply drops it.
+pub(super) struct Attempt<'a> {
+    pub(super) is_split: bool,
+    pub(super) has_succeeded: bool,
+    hellos: &'a SplitHellos,
+    address: &'a str,
+    begun: Instant,
+}
+
+impl Drop for Attempt<'_> {
+    fn drop(&mut self) {
+        let splits_next = match self.is_split {
+            true => self.has_succeeded,
+            false => !self.has_succeeded && self.begun.elapsed() >= STALL_MIN,
+        };
+        let mut addresses = self.hellos.0.lock();
+        match splits_next {
+            true => addresses.insert(self.address.to_owned()),
+            false => addresses.remove(self.address),
+        };
+    }
+}
