@@ -18,6 +18,9 @@ const TICK: Duration = Duration::from_millis(100);
 const CAUGHT_UP_ENTRIES: u64 = 1000;
 /// How long the leader waits for a promotion to commit before it checks again.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The least time that members get to answer before a change of the voters. It covers a heavily loaded machine, and leaves
+/// time for the refusal within etcdctl's five seconds.
+const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The outcome of a change.
 #[derive(Debug)]
@@ -74,6 +77,10 @@ impl Reconfigurer {
         if let Err(refused) = self.check(&change, vetted) {
             return Attempt::Refused(refused);
         }
+        let called = timeout_at(deadline, self.call_roll(&change, &seen.membership)).await;
+        if let Err(attempt) = called.unwrap_or(Err(Attempt::NotTaken)) {
+            return attempt;
+        }
         if change == (Reconfiguration::Remove { id: self.me }) {
             hand_over(&self.consensus).await;
             return Attempt::HandedOver;
@@ -96,6 +103,31 @@ impl Reconfigurer {
 
     fn check(&self, change: &Reconfiguration, vetted: bool) -> Result<(), Refused> {
         self.judge(|now| self.rules.check(change, now, vetted))
+    }
+
+    /// Asks the members that the change depends on. Fails with the change's outcome if too few answer.
+    async fn call_roll(
+        &self,
+        change: &Reconfiguration,
+        membership: &quorate_raft::Membership,
+    ) -> Result<(), Attempt> {
+        let voters = membership.voter_ids().collect();
+        let Some(call) = self.judge(|now| self.rules.roll_call(change, voters, now)) else {
+            return Ok(());
+        };
+        let limit = ROLL_CALL_TIMEOUT.max(self.consensus.election_timeout());
+        if self
+            .consensus
+            .is_followed_by(call.asked, call.needed, limit)
+            .await
+        {
+            return Ok(());
+        }
+        // If the members follow a new leader, that one decides.
+        Err(match self.leads_and_is_current().await {
+            true => Attempt::Refused(call.refusal),
+            false => Attempt::NotTaken,
+        })
     }
 
     /// Whether a majority of the voters is healthy.

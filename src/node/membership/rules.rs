@@ -4,9 +4,12 @@
 //! the change is valid at all follow. A member counts as *started* once it has published its name. It counts as
 //! *connected* from its first response until its connection is lost ([`quorate_raft::PeerTable`]), including the
 //! time before the leader was elected.
+//!
+//! A member that has just frozen still counts as connected. So a change of the voters also needs a [`RollCall`].
 
 use quorate_base::types::NodeId;
 use quorate_raft::Member;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A member counts as healthy once it has been connected for this long.
@@ -76,7 +79,40 @@ pub(super) struct Situation<'a> {
     pub is_ready: &'a dyn Fn(NodeId) -> bool,
 }
 
+/// The members that must answer the leader right before a change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct RollCall {
+    pub asked: BTreeSet<NodeId>,
+    pub needed: usize,
+    /// The result if too few answer.
+    pub refusal: Refused,
+}
+
 impl Rules {
+    /// A change of the voters commits only with a majority of the new ones, and all later writes wait behind it. `voters`
+    /// are Raft's, so they lack the added members that are still catching up.
+    pub(super) fn roll_call(
+        self,
+        change: &Reconfiguration,
+        mut voters: BTreeSet<NodeId>,
+        now: &Situation<'_>,
+    ) -> Option<RollCall> {
+        let refusal = match change {
+            _ if !self.is_strict => return None,
+            Reconfiguration::Remove { id } if voters.remove(id) => Refused::Unhealthy,
+            // The old majority has just confirmed the leader, so it is the learner's answer that is missing.
+            Reconfiguration::Promote { id } if voters.insert(*id) => Refused::LearnerNotReady,
+            _ => return None,
+        };
+        let needed = quorum(voters.len());
+        voters.retain(|id| !(now.has_hung_disk)(*id));
+        Some(RollCall {
+            asked: voters,
+            needed,
+            refusal,
+        })
+    }
+
     /// Checks a change against the rules. `vetted` skips the health check for a removal, because the previous leader,
     /// which knew which members were connected, has already done that check.
     pub(super) fn check(
@@ -401,6 +437,28 @@ mod tests {
         let promote = || Reconfiguration::Promote { id: 4 };
         assert_eq!(check(4, promote()), Err(Refused::LearnerNotReady));
         assert_eq!(check(3, promote()), Ok(()));
+    }
+
+    #[test]
+    fn only_a_change_of_rafts_voters_needs_answers_from_their_new_majority() {
+        let situation = Situation {
+            members: &members(6, 6),
+            me: 1,
+            connected_for: &|_| Some(HEALTHY_AFTER),
+            has_hung_disk: &|id| id == 5,
+            is_ready: &|_| true,
+        };
+        let roll_call = |rules: Rules, change| {
+            let call = rules.roll_call(&change, (1..=5).collect(), &situation)?;
+            Some((Vec::from_iter(call.asked), call.needed))
+        };
+        assert_eq!(roll_call(STRICT, remove(1)), Some((vec![2, 3, 4], 3)));
+        assert_eq!(roll_call(STRICT, remove(5)), Some((vec![1, 2, 3, 4], 3)));
+        let promote = Reconfiguration::Promote { id: 7 };
+        assert_eq!(roll_call(STRICT, promote), Some((vec![1, 2, 3, 4, 7], 4)));
+        assert_eq!(roll_call(STRICT, remove(6)), None, "6 doesn't vote yet");
+        assert_eq!(roll_call(STRICT, add(8, false)), None);
+        assert_eq!(roll_call(LOOSE, remove(1)), None);
     }
 
     #[test]

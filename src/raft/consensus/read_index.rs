@@ -20,6 +20,7 @@ use openraft::errors::{LinearizableReadError, RaftError};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -76,6 +77,27 @@ impl Consensus {
             }
         });
         confirmed.await.unwrap_or(Err(ReadFailure::Stopped))
+    }
+
+    /// Asks `nodes` whether they follow this leader, and returns as soon as `needed` of them do. This member can be one of
+    /// them. Returns false if it doesn't lead, or if too few answer within `limit`.
+    pub async fn is_followed_by(
+        &self,
+        nodes: BTreeSet<NodeId>,
+        needed: usize,
+        limit: Duration,
+    ) -> bool {
+        let this = self.clone();
+        let answered = self.inner.runtime.spawn(timeout(limit, async move {
+            let Ok(mut round) = this.quorum_round(None).await else {
+                return false;
+            };
+            round.deadline = limit;
+            round
+                .is_answered_by(&nodes, needed, &this.inner.links)
+                .await
+        }));
+        matches!(answered.await, Ok(Ok(true)))
     }
 
     /// This member's last vote, from its log. A new vote reaches the log before it is sent to any other member.

@@ -250,6 +250,27 @@ async fn learner_refuses_clients_until_it_is_promoted() {
 }
 
 #[tokio::test]
+async fn learner_that_has_caught_up_is_not_promoted_unless_it_answers() {
+    let mut cluster = Cluster::with_initial_members(1, 2);
+    cluster.put(0, "a", "1").await;
+    let (learner, _) = add(&cluster, 0, 1, true).await.unwrap();
+    cluster.start_joining(1, &[0]);
+    // With this many entries, the learner has 90% of the log even if it misses the last few.
+    for number in 0..50 {
+        cluster.put(0, "a", &number.to_string()).await;
+    }
+    eventually("the learner to catch up", async || {
+        cluster.get(1, "a", true).await.filter(|it| it == "49")
+    })
+    .await;
+    cluster.stop(1);
+    let promote = MemberPromoteRequest { id: learner.id };
+    let (_, words) = refusal(cluster.cluster_api(0).member_promote(promote).await);
+    assert!(words.ends_with("which is in sync with leader"), "{words}");
+    cluster.put(0, "a", "last").await;
+}
+
+#[tokio::test]
 async fn added_member_can_restart_only_with_its_data_directory() {
     let mut cluster = Cluster::with_initial_members(1, 2);
     cluster.put(0, "a", "1").await;

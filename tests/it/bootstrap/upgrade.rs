@@ -10,6 +10,8 @@ use quorate::proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest};
 use quorate::proto::peer::InspectRequest;
 use quorate::proto::peer::peer_client::PeerClient;
 use quorate_store::mvcc::feature_level::KNOWN;
+use rustix::process::Signal;
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use tonic::{Code, Status};
@@ -314,4 +316,50 @@ async fn large_replies_reach_their_clients_beside_651d2e4() {
     assert_eq!(level(&members[0]).await, Some(13));
     members[2].restart_with(serve(new), &words(&flags[2]));
     reaches(&members[2], KNOWN).await;
+}
+
+#[tokio::test]
+async fn removal_beside_a_frozen_member_is_refused() {
+    assert_removal_needs_answers(Path::new(BINARY)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn removal_beside_a_frozen_member_is_refused_with_followers_of_6fea425() {
+    assert_removal_needs_answers(&cached("released-6fea425")).await;
+}
+
+async fn assert_removal_needs_answers(followers: &Path) {
+    let started = Cell::new(0);
+    let (members, _) = Server::three(|| {
+        let is_first = started.replace(started.get() + 1) == 0;
+        let mut command = serve(if is_first {
+            Path::new(BINARY)
+        } else {
+            followers
+        });
+        command.arg("--election-timeout=2000");
+        command
+    });
+    let ids = Vec::from_iter(members.iter().map(|it| field(it, 1)));
+    let leader = eventually("a leader", async || members.iter().position(leads)).await;
+    members[leader].text(&["move-leader", &ids[0]]);
+    // This works once all members count as healthy.
+    let (url, mut add) = (Place::new().peer_url, members[0].client());
+    add.args(["member", "add", "l", "--learner", "--peer-urls", &url]);
+    let added = eventually("a healthy cluster", async || {
+        add.output().ok().filter(|it| it.status.success())
+    });
+    let added = String::from_utf8(added.await.stdout).unwrap();
+    let learner = added.split_whitespace().nth(1).unwrap();
+
+    members[2].signal(Signal::STOP);
+    for (asked, removed) in [(1, 1), (0, 0)] {
+        let (error, _) = members[asked].fails(&["member", "remove", &ids[removed]]);
+        assert!(error.contains("unhealthy cluster"), "{error}");
+    }
+    for id in [learner, &ids[2]] {
+        members[1].text(&["member", "remove", id]);
+        members[1].text(&["put", "k", id]);
+    }
 }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use std::collections::{BTreeSet, HashMap};
-use std::future::Future;
+use std::future::{Future, ready};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -79,12 +79,25 @@ impl QuorumRound {
         if rest.is_empty() {
             order.learn(fastest);
         }
-        // Let the slower calls finish. HTTP/2 treats a response to a canceled call as an error by the peer. After a
-        // thousand of those it closes the connection, which also carries the heartbeats.
+        // Let the slower calls finish. Canceling one takes more frames, and frees its permit while the voter still has it.
         if !calls.is_empty() {
             tokio::spawn(async move { while calls.next().await.is_some() {} });
         }
         true
+    }
+
+    /// Whether `needed` of `nodes` follow this vote. Unlike [`Self::confirmed`], this can ask learners too.
+    pub(super) async fn is_answered_by(
+        self,
+        nodes: &BTreeSet<NodeId>,
+        needed: usize,
+        links: &Links,
+    ) -> bool {
+        let (me, order) = (self.vote.leader_id.voted_for, AskingOrder::default());
+        let others = nodes.iter().filter(|node| **node != me);
+        let calls: FuturesUnordered<_> = others.map(|it| self.ask(links, &order, *it)).collect();
+        let missing = needed.saturating_sub(usize::from(nodes.contains(&me)));
+        calls.filter_map(ready).take(missing).count().await == missing
     }
 
     /// Splits the voters into those to ask first and the rest. If the fastest voters form a quorum together with the
