@@ -390,6 +390,34 @@ async fn idle_watcher_with_progress_notify_gets_periodic_progress() {
 }
 
 #[tokio::test]
+async fn every_idle_watcher_gets_progress_although_they_outnumber_the_queue() {
+    const WATCHERS: usize = 17_000;
+    let mut cluster = Cluster::new(1);
+    let mut config = cluster.config(0);
+    config.watch_progress_interval = Duration::from_secs(2);
+    cluster.start_with(0, config);
+    cluster.put(0, "first", "x").await;
+    let mut watching = Watching::open(&cluster, 0).await;
+    for _ in 0..WATCHERS {
+        let request = WatchCreateRequest {
+            progress_notify: true,
+            ..single("a")
+        };
+        watching.create(request).await;
+    }
+    let mut created = 0;
+    while created < WATCHERS {
+        created += usize::from(watching.next().await.created);
+    }
+    // That is the rest of this interval, and all of the next one.
+    let mut notified = std::collections::BTreeSet::new();
+    for _ in 0..2 * WATCHERS {
+        notified.insert(watching.next().await.watch_id);
+    }
+    assert_eq!(notified.len(), WATCHERS);
+}
+
+#[tokio::test]
 async fn watch_continues_after_the_client_closes_its_request_stream() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;

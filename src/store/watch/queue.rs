@@ -49,6 +49,10 @@ impl Notice {
         }
     }
 
+    fn is_progress_of_one(&self) -> bool {
+        matches!(self, Self::Progress { id: Some(_), .. })
+    }
+
     pub(super) fn events(&self) -> Option<&Arc<Events>> {
         match self {
             Self::Events { events, .. } => Some(events),
@@ -73,6 +77,10 @@ pub(super) struct Queue {
     pub(super) events: u64,
     /// Number of queued notices that apply to the whole stream.
     pub(super) for_all: usize,
+    /// Number of queued progress notices for single watchers.
+    pub(super) for_one: usize,
+    /// Serial numbers of the watchers whose progress notices aren't queued yet, oldest first.
+    pub(super) owed_progress: VecDeque<u64>,
     /// Wakes the reader of the stream.
     pub(super) waker: Option<Waker>,
     pub(super) watchers: BTreeMap<WatchId, u64>,
@@ -92,6 +100,7 @@ impl Queue {
     }
 
     /// Queues a notice, or returns false if the queue is full. An empty queue accepts a notice of any size.
+    /// There is always room for a single watcher's progress notice, because the caller limits those.
     pub(super) fn push(&mut self, watcher: u64, notice: Notice, limits: &Limits) -> bool {
         let bytes = match (notice.events(), self.last_events()) {
             (Some(events), Some(last)) if Arc::ptr_eq(events, last) => 0,
@@ -100,9 +109,10 @@ impl Queue {
         };
         let fits =
             self.waiting.len() < limits.queue_notices && self.bytes + bytes <= limits.queue_bytes;
-        if !fits && !self.waiting.is_empty() {
+        if !fits && !self.waiting.is_empty() && !notice.is_progress_of_one() {
             return false;
         }
+        self.for_one += usize::from(notice.is_progress_of_one());
         self.bytes += bytes;
         self.for_all += usize::from(watcher == ALL);
         self.events += notice.events().map_or(0, |events| count(events));
@@ -127,12 +137,13 @@ impl Queue {
 
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
-        (self.bytes, self.events, self.for_all) = (0, 0, 0);
+        (self.bytes, self.events, self.for_all, self.for_one) = (0, 0, 0, 0);
     }
 
     fn forget(&mut self, gone: &Waiting) {
         self.bytes -= gone.bytes;
         self.for_all -= usize::from(gone.watcher == ALL);
+        self.for_one -= usize::from(gone.notice.is_progress_of_one());
         self.events -= gone.notice.events().map_or(0, |events| count(events));
     }
 

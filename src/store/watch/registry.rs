@@ -24,6 +24,9 @@ use std::task::Waker;
 
 /// Enough for the largest delete.
 const SPANS_MAX: usize = 4096;
+/// Maximum number of progress notices for single watchers in a stream's queue. All idle watchers are due at once, and
+/// their notices must not take the room of events.
+const QUEUED_PROGRESS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -44,6 +47,15 @@ struct Watcher {
     progress_from: Revision,
     /// Number of this watcher's notices in the stream's queue.
     queued: usize,
+    /// Whether it is in its stream's `owed_progress`.
+    is_owed_progress: bool,
+}
+
+impl Watcher {
+    /// Whether it is synced, and isn't waiting for a later revision.
+    fn has_reached(&self, published: Revision) -> bool {
+        self.state != State::CatchingUp && self.progress_from <= published
+    }
 }
 
 /// All watchers that have the same `Interest` (key range and event kinds).
@@ -173,6 +185,7 @@ impl Registry {
             next,
             progress_from: if ask.start <= 0 { current } else { ask.start },
             queued: 0,
+            is_owed_progress: false,
         };
         self.watchers.insert(serial, watcher);
         if let Some(queue) = self.streams.get_mut(&stream) {
@@ -434,6 +447,7 @@ impl Registry {
         if self.closed {
             return Some(Next::Closed);
         }
+        self.queue_owed_progress(stream);
         let queue = self.streams.get_mut(&stream)?;
         let may_read = queue.is_empty() || queue.taken >= self.limits.notices_per_step;
         // Don't read from the store while a stream-wide progress notice is queued. The events would overtake that
@@ -457,31 +471,54 @@ impl Registry {
         Some(Next::Notice(notice))
     }
 
-    /// Queues a progress notice for one watcher, or for the whole stream if `id` is `None`. Every watcher that it
-    /// covers must be synced, and must not be waiting for a later revision. Returns whether it was queued.
+    /// Requests a progress notice for one watcher, or for the whole stream if `id` is `None`. Every watcher that it
+    /// covers must be synced, and must not be waiting for a later revision. Returns whether the request was accepted.
     pub(super) fn progress(&mut self, stream: u64, id: Option<WatchId>) -> bool {
         let revision = self.published;
         let Some(queue) = self.streams.get_mut(&stream) else {
             return false;
         };
-        let mut serials = match id {
-            Some(id) => queue.watchers.range(id..=id),
-            None => queue.watchers.range::<WatchId, _>(..),
-        };
-        let ready = |serial: &u64| {
+        let is_ready = |serial: &u64| {
             let watcher = self.watchers.get(serial);
-            watcher.is_some_and(|it| it.state != State::CatchingUp && it.progress_from <= revision)
+            watcher.is_some_and(|it| it.has_reached(revision))
         };
-        if serials.clone().next().is_none() || !serials.all(|(_, serial)| ready(serial)) {
+        let Some(id) = id else {
+            return !queue.watchers.is_empty()
+                && queue.watchers.values().all(is_ready)
+                && queue.push(ALL, Notice::Progress { id, revision }, &self.limits);
+        };
+        let Some(serial) = queue.watchers.get(&id).copied().filter(is_ready) else {
             return false;
+        };
+        // A watcher keeps its place, so that a slow client's last watchers get their turn too.
+        if let Some(watcher) = self.watchers.get_mut(&serial)
+            && !std::mem::replace(&mut watcher.is_owed_progress, true)
+        {
+            queue.owed_progress.push_back(serial);
         }
-        let serial = id.and_then(|id| queue.watchers.get(&id)).copied();
-        let notice = Notice::Progress { id, revision };
-        let queued = queue.push(serial.unwrap_or(ALL), notice, &self.limits);
-        if let Some(watcher) = serial.and_then(|serial| self.watchers.get_mut(&serial)) {
-            watcher.queued += usize::from(queued);
+        self.queue_owed_progress(stream);
+        true
+    }
+
+    /// Queues the next progress notices for single watchers. Skips the watchers that have ended or fallen behind since.
+    fn queue_owed_progress(&mut self, stream: u64) {
+        let revision = self.published;
+        let Some(queue) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        while queue.for_one < QUEUED_PROGRESS_MAX
+            && let Some(serial) = queue.owed_progress.pop_front()
+        {
+            let Some(watcher) = self.watchers.get_mut(&serial) else {
+                continue;
+            };
+            watcher.is_owed_progress = false;
+            if watcher.has_reached(revision) {
+                let id = Some(watcher.id);
+                let is_queued = queue.push(serial, Notice::Progress { id, revision }, &self.limits);
+                watcher.queued += usize::from(is_queued);
+            }
         }
-        queued
     }
 }
 

@@ -103,8 +103,8 @@ impl Stream {
     }
 
     /// Queues a progress notice for one watcher or for the whole stream, after the pending events. Returns false if
-    /// there is no such watcher, if one is catching up or starts in the future, or if the queue is full. The client
-    /// can ask again.
+    /// there is no such watcher, if one is catching up or starts in the future, or if the queue has no room for a
+    /// stream-wide notice. The client can ask again.
     pub fn progress(&self, id: Option<WatchId>) -> bool {
         self.hub.progress(self.number, id)
     }

@@ -88,6 +88,31 @@ fn watcher_that_starts_in_the_future_blocks_stream_wide_progress() {
 }
 
 #[test]
+fn slow_client_gets_progress_for_all_its_watchers_in_turn() {
+    const WATCHERS: i64 = 300;
+    let world = World::new(TINY);
+    let mut client = Client::new(&world.hub);
+    for _ in 0..WATCHERS {
+        client.watch(&world, all_of(0, RangeEnd::Single), 0, false);
+    }
+    let mut notified = std::collections::BTreeSet::new();
+    // In each interval, the client reads a third of the notices.
+    for _ in 0..3 {
+        assert!((0..WATCHERS).all(|id| client.stream.progress(Some(id))));
+        for _ in 0..WATCHERS / 3 {
+            let next = client
+                .stream
+                .poll_next(&mut Context::from_waker(Waker::noop()));
+            let Poll::Ready(Next::Notice(notice)) = next else {
+                panic!("{next:?}");
+            };
+            notified.extend(notice.id());
+        }
+    }
+    assert!(notified.into_iter().eq(0..WATCHERS));
+}
+
+#[test]
 fn catch_up_events_do_not_overtake_a_queued_progress_notice() {
     let mut world = World::new(TINY);
     let mut client = Client::new(&world.hub);
