@@ -18,6 +18,9 @@ use tower::service_fn;
 pub const USER_AGENT: &str = "quorate-client";
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
+/// The largest window that HTTP/2 allows. Unread streams must not block the other calls. h2 also closes the connection
+/// once its unread messages, at 256 bytes each, add up to half of this.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// One endpoint and the channel to it, if there is one.
 pub(super) struct Connection {
@@ -54,6 +57,9 @@ impl Connection {
             .and_then(|it| it.user_agent(USER_AGENT))
             .map_err(|error| error.to_string())?
             .connect_timeout(self.dial_timeout)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            // By default, the connection closes after 1,024 responses to calls that were already canceled.
+            .http2_max_local_error_reset_streams(None)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
         let network = Arc::clone(&self.network);

@@ -36,6 +36,7 @@ impl Upstream {
             .context("cannot parse a member's address")?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
+            .http2_max_local_error_reset_streams(None)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let (network, address) = (Arc::clone(network), address.to_owned());

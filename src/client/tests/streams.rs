@@ -250,3 +250,25 @@ async fn keep_alive_ends_when_the_ttl_passes_without_a_response() {
     assert!(keep_alive.next().await.is_none());
     assert!(start.elapsed() >= Duration::from_millis(900));
 }
+
+#[tokio::test(start_paused = true)]
+async fn watch_keeps_its_connection_while_many_small_responses_are_unread() {
+    const LAST: i64 = 30_000;
+    let network = MemoryNetwork::default();
+    let events = (2..=LAST).map(|at| answer(at, |it| it.events = vec![event(at)]));
+    let act = Act {
+        answers: std::iter::once(created(1)).chain(events).collect(),
+        ending: None,
+    };
+    member(&network, "a:1", vec![act]).await;
+    let client = client(&network, &["a:1"]);
+    let mut watch = watch(&client);
+    for at in 2..=LAST {
+        let next = tokio::time::timeout(TIMEOUT, watch.next()).await;
+        assert_eq!(revisions(&next.unwrap().unwrap().unwrap()), [at]);
+        if at == 2 {
+            // The clock moves only once the member has sent everything.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
