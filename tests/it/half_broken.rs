@@ -1,8 +1,11 @@
 //! Members whose disks hang. The simulation covers slow disks and links; these tests add real threads and `/readyz`.
 
+use crate::harness::watching::{Watching, single};
 use crate::harness::{Cluster, Gate, eventually, http};
 use quorate::config::MemoryLimit;
-use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use quorate::proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchRequest,
+};
 
 fn put(value: &str) -> PutRequest {
     PutRequest {
@@ -57,8 +60,8 @@ async fn a_follower_whose_disk_hangs_relays_its_calls_until_it_has_caught_up() {
     assert_relays(&cluster, hung, leader).await;
 }
 
-#[tokio::test]
-async fn relayed_write_is_refused_if_its_reply_would_not_fit_the_relaying_member() {
+/// Returns a follower with a small memory limit that relays its calls, and the leader. The keys under `k` have 20 MB.
+async fn relaying() -> (Cluster, usize, usize) {
     let (mut cluster, leader) = serving().await;
     let small = (leader + 1) % 3;
     let mut config = cluster.config(small);
@@ -72,6 +75,34 @@ async fn relayed_write_is_refused_if_its_reply_would_not_fit_the_relaying_member
         cluster.put(leader, &format!("k{number}"), &value).await;
     }
     wait_for_readyz(&cluster, small, "too far behind the leader").await;
+    (cluster, small, leader)
+}
+
+#[tokio::test]
+async fn relayed_stream_survives_many_small_messages_that_the_leader_has_not_read() {
+    let (cluster, small, _) = relaying().await;
+    let mut watching = Watching::open(&cluster, small).await;
+    // The leader reads no more requests while these events are unread.
+    let all = WatchCreateRequest {
+        range_end: "l".into(),
+        start_revision: 1,
+        ..single("k")
+    };
+    watching.create(all).await;
+    assert!(watching.next().await.created);
+    // The follower's window holds only 13,000 of these, so it has relayed the rest.
+    for _ in 0..120_000 {
+        watching.send(WatchRequest::default()).await;
+    }
+    watching.create(single("a")).await;
+    while !watching.next().await.created {}
+    cluster.gates[small].release();
+}
+
+#[tokio::test]
+async fn relayed_write_is_refused_if_its_reply_would_not_fit_the_relaying_member() {
+    let (cluster, small, leader) = relaying().await;
+    let value = cluster.get(leader, "k7", false).await.unwrap();
     let delete = DeleteRangeRequest {
         key: "k".into(),
         range_end: "l".into(),

@@ -104,6 +104,13 @@ impl Budget {
         self.share(4096, usual).max(64 << 10)
     }
 
+    /// The HTTP/2 window of a connection that carries clients' calls. Requests that wait for memory, and streams that
+    /// aren't being read, must not use it up, or they would block the other calls.
+    pub fn connection_window(self) -> u32 {
+        let bytes = 2 * WAITING_REQUESTS_MAX * self.per_stream(2 * MIB);
+        u32::try_from(bytes).expect("at most 1 GiB")
+    }
+
     /// The most that applying one command may need. Commands are applied one at a time.
     pub fn write_max(self) -> Option<usize> {
         self.response_max().map(|it| it / 2 * 3)

@@ -13,6 +13,7 @@ use quorate_base::config::version_json;
 use quorate_base::env::network::Handshake;
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
+use quorate_base::memory::Budget;
 use quorate_base::types::HexId;
 use quorate_raft::{
     GREETING_TIMEOUT, LinkTimes, PeerConnection, PeerService, RELAYED_FOR, Reversed,
@@ -30,9 +31,8 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::server::Connected;
 
-/// The HTTP/2 windows must hold the appends that are in flight during one round trip.
+/// A stream's HTTP/2 window must hold the appends that are in flight during one round trip.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The caller sends each frame with its own system call, so the default of 16 KiB makes large entries expensive.
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Calling peers ping more often than this, and replace a dead connection themselves. The server's pings only serve to
@@ -42,14 +42,14 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves peers until it is dropped, which also closes its connections.
-pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService) {
+pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService, budget: Budget) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok(stream) => {
                     let stream = stream.counted(Arc::default());
-                    connections.spawn(serve_connection(stream, service.clone()));
+                    connections.spawn(serve_connection(stream, service.clone(), budget));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept peer connection");
@@ -66,6 +66,7 @@ pub(super) async fn serve_reversed(
     mut opened: mpsc::Receiver<Reversed>,
     handshakes: Vec<Option<Handshake>>,
     service: PeerService,
+    budget: Budget,
 ) {
     let mut connections = JoinSet::new();
     while let Some(Reversed { stream, is_secure }) = opened.recv().await {
@@ -79,13 +80,13 @@ pub(super) async fn serve_reversed(
                 None => Some(stream),
             };
             if let Some(stream) = stream {
-                serve_connection(stream.counted(Arc::default()), service).await;
+                serve_connection(stream.counted(Arc::default()), service, budget).await;
             }
         });
     }
 }
 
-async fn serve_connection(stream: Stream, service: PeerService) {
+async fn serve_connection(stream: Stream, service: PeerService, budget: Budget) {
     let peer = stream.peer().to_owned();
     let stream = match timeout(GREETING_TIMEOUT, PeerConnection::identify(stream)).await {
         Ok(Ok(PeerConnection::Calls(stream))) => stream,
@@ -128,11 +129,13 @@ async fn serve_connection(stream: Stream, service: PeerService) {
         // Leaders of the first release cancel their calls once enough other members have responded. By default, 20 such
         // resets would close the connection.
         .max_pending_accept_reset_streams(65_536)
+        // By default, the connection closes after 1,024 frames for streams that had already ended.
+        .max_local_error_reset_streams(None)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(LinkTimes::PING_TIMEOUT)
         .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        .initial_connection_window_size(budget.connection_window());
     let (stream, buffer) = buffered(stream);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     if let Err(error) = poll_fn(|context| buffer.turn(connection.as_mut(), context)).await {

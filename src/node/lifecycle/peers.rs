@@ -4,6 +4,7 @@ use super::data_dir::DataDir;
 use super::peer_port;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener};
+use quorate_base::memory::Budget;
 use quorate_base::shell::Target;
 use quorate_base::types::NodeId;
 use quorate_raft::{
@@ -75,13 +76,15 @@ impl Peers {
         tasks.spawn(locating);
         let handshakes = listeners.iter().map(|it| it.handshake()).collect();
         let reversed = self.links.reversal().to_serve();
+        let budget = Budget::of(config, env);
         tasks.spawn(peer_port::serve_reversed(
             reversed,
             handshakes,
             service.clone(),
+            budget,
         ));
         for listener in listeners {
-            tasks.spawn(peer_port::serve(listener, service.clone()));
+            tasks.spawn(peer_port::serve(listener, service.clone(), budget));
         }
         Ok(Listening {
             service,

@@ -426,6 +426,8 @@ fn endpoint(windows: (u32, u32)) -> Endpoint {
     // The URI only fills the `:authority` header. The connector chooses the address.
     Endpoint::from_static("http://peer.quorate")
         .keep_alive_while_idle(true)
+        // By default, the connection closes after 1,024 responses to calls that were already canceled.
+        .http2_max_local_error_reset_streams(None)
         .initial_stream_window_size(windows.0)
         .initial_connection_window_size(windows.1)
 }

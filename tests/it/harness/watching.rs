@@ -59,7 +59,8 @@ impl Watching {
 
     pub async fn send(&mut self, request: WatchRequest) {
         let requests = self.requests.as_ref().unwrap();
-        requests.send(request).await.unwrap();
+        let sent = timeout(TIMEOUT, requests.send(request)).await;
+        sent.expect("timed out sending a request").unwrap();
     }
 
     async fn send_union(&mut self, request: RequestUnion) {

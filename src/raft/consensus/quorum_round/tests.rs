@@ -310,8 +310,7 @@ async fn request_to_a_slower_voter_is_not_canceled() {
     let (mut second, mut third) = (voter(&network, 2).await, voter(&network, 3).await);
     let order = Arc::new(AskingOrder::default());
     let mut slow = Vec::new();
-    // Make so many calls that canceling them all would close the HTTP/2 connection. Every round asks all voters, as
-    // happens when all of them are slow.
+    // Every round asks all voters, as happens when all of them are slow.
     for _ in 0..1100 {
         order.inner.lock().rounds = 0;
         let read = begin(round(), &links, &order);

@@ -6,10 +6,16 @@ use super::rpc::Kind;
 use crate::api::grpc::encoded::Encoded;
 use crate::api::grpc::stream::{Messages, Replies};
 use crate::api::messages::status::{self, Library};
+use futures_util::stream::{self, StreamExt};
 use http::HeaderMap;
+use std::pin::pin;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
+
+/// How many waiting messages are passed on together. With a frame for each, a burst would cost the leader hundreds of
+/// bytes per message, and HTTP/2 would close the connection that all relayed calls share.
+const BATCH_MESSAGES_MAX: usize = 256;
 
 impl Call {
     pub(super) async fn relay_stream(
@@ -34,9 +40,16 @@ impl Call {
         }
         let (questions, asked) = mpsc::channel(1);
         let ask = async move {
-            while let Some(message) = messages.next().await?
-                && questions.send(message).await.is_ok()
-            {}
+            let messages = stream::unfold(messages, async |mut messages| {
+                Some((messages.next::<Encoded>().await.transpose()?, messages))
+            });
+            let mut batches = pin!(messages.ready_chunks(BATCH_MESSAGES_MAX));
+            while let Some(batch) = batches.next().await {
+                let batch: Result<Vec<_>, Status> = batch.into_iter().collect();
+                if questions.send(batch?).await.is_err() {
+                    break;
+                }
+            }
             Ok(())
         };
         let answer = async {
@@ -45,7 +58,7 @@ impl Call {
                 Err(status) => return self.pass_on(Err(status), &headers, replies).await,
             };
             let passed = async {
-                let questions = ReceiverStream::new(asked);
+                let questions = ReceiverStream::new(asked).flat_map(stream::iter);
                 let opened = service
                     .call_leader(channel, path, &headers, questions)
                     .await;

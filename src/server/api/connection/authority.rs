@@ -8,17 +8,20 @@
 //! table holds a shorter value, which is harmless: we evict an entry no sooner than the client does. Only an empty
 //! value is shorter than its replacement, by one byte, but clients take the empty value from the static table.
 //!
-//! The same pass labels requests with their stream, if they need a [window](super::window).
+//! The same pass [labels](super::label) unfinished requests with their stream, and merges [small frames](super::small_frames).
 
 use super::frames::{
     CONTINUATION, DATA, END_HEADERS, END_STREAM, FrameHead, HEAD_BYTES, HEADERS, PADDED,
     PAYLOAD_BYTES_MAX, PREFACE, ends_soon, take,
 };
 use super::hpack::{Authority, Table};
+use super::label::Label;
+use super::small_frames::{Merger, is_small};
 use super::window::Windows;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
 use std::ops::Range;
 use std::sync::Arc;
+use std::task::Waker;
 
 /// A complete replacement `:authority` field that isn't added to the compression table. It consists of the name's
 /// index, the value's length, and the shortest valid value.
@@ -28,13 +31,15 @@ const STAND_IN: &[u8] = b"\x01\x01-";
 pub(super) struct Rewriter {
     /// The number of bytes to pass through before the next frame starts.
     skip: u64,
-    /// A frame's incomplete head, or the frames of an incomplete header block.
+    /// A frame's incomplete head, an incomplete small frame, or the frames of an incomplete header block.
     held: Vec<u8>,
     /// Where the last frame in `held` begins.
     last_frame: usize,
     table: Table,
     has_seen_request: bool,
+    pub(super) label: Option<Label>,
     pub(super) windows: Option<Arc<Windows>>,
+    pub(super) merger: Merger,
 }
 
 impl Rewriter {
@@ -53,7 +58,9 @@ impl Rewriter {
             last_frame: 0,
             table: Table::default(),
             has_seen_request: false,
+            label: None,
             windows: None,
+            merger: Merger::default(),
         }
     }
 
@@ -64,8 +71,17 @@ impl Rewriter {
 
     /// Stops rewriting: releases the held bytes, and passes all later bytes through unchanged.
     fn give_up(&mut self, out: &mut Vec<u8>) {
+        self.merger.write_all(out);
         out.append(&mut self.held);
         self.skip = u64::MAX;
+    }
+
+    /// Appends the merged frames that are due to `out`, unless a frame is passing through. Call this before every read.
+    pub(super) fn write_merged(&mut self, connection: &Waker, out: &mut Vec<u8>) {
+        self.merger.find_due(connection);
+        if self.skip == 0 {
+            self.merger.write_due(out);
+        }
     }
 
     /// Consumes the leading bytes that need no change, and returns their number. Usually no bytes need a change, so
@@ -75,12 +91,12 @@ impl Rewriter {
         while self.held.is_empty() {
             let skip = usize::try_from(self.skip).unwrap_or(usize::MAX);
             self.skip -= take(&mut rest, skip).len() as u64;
-            let Some(head) = FrameHead::parse(rest) else {
+            let Some(head) = FrameHead::parse(rest).filter(|it| self.merger.ignores(*it)) else {
                 break;
             };
             if head.kind == HEADERS {
                 self.has_seen_request = true;
-                if self.windows.is_some() && !ends_soon(head.stream, rest) {
+                if self.label.is_some() && !ends_soon(head.stream, rest) {
                     break;
                 }
                 let mut table = self.table;
@@ -124,6 +140,15 @@ impl Rewriter {
         let Some(head) = self.fill(bytes, HEAD_BYTES).and_then(FrameHead::parse) else {
             return;
         };
+        if self.last_frame == 0 && is_small(head) {
+            if self.fill(bytes, HEAD_BYTES + head.length).is_some() {
+                self.merger
+                    .hold(head.stream_id(), &self.held[HEAD_BYTES..], out);
+                self.held.clear();
+            }
+            return;
+        }
+        self.merger.write_before(head, out);
         let expected = match self.last_frame {
             0 if head.kind != HEADERS => {
                 self.refund_padding(head, bytes.first().copied());
@@ -170,8 +195,8 @@ impl Rewriter {
         let repairs = repairs(&mut self.table, &block)?;
         let held = std::mem::take(&mut self.held);
         self.last_frame = 0;
-        let needs_window = self.windows.is_some() && first.flags & END_STREAM == 0;
-        if repairs.is_empty() && !needs_window {
+        let label = self.label.filter(|_| first.flags & END_STREAM == 0);
+        if repairs.is_empty() && label.is_none() {
             out.extend(held);
             return Some(());
         }
@@ -182,8 +207,8 @@ impl Rewriter {
             copied = range.end;
         }
         repaired.extend_from_slice(&block[copied..]);
-        if needs_window && let Some(windows) = &self.windows {
-            repaired.extend(windows.stream_field(first.stream_id()));
+        if let Some(label) = label {
+            repaired.extend(label.field(first.stream_id()));
         }
         write_block(first, &repaired, out);
         Some(())
@@ -358,9 +383,10 @@ mod tests {
 
     #[test]
     fn only_unfinished_requests_are_labelled_and_their_padding_is_refunded() {
-        let windows = Windows::starting_at(1 << 16, 7).unwrap();
+        let windows = Windows::starting_at(1 << 16).unwrap();
+        let label = Label { secret: 7 };
         let (mut rewriter, mut out) = (Rewriter::for_http2(), Vec::new());
-        rewriter.windows = Some(windows.clone());
+        (rewriter.label, rewriter.windows) = (Some(label), Some(windows.clone()));
         let frames = |label: &[u8]| {
             [
                 PREFACE.to_vec(),
@@ -372,8 +398,8 @@ mod tests {
             .concat()
         };
         rewriter.feed(&frames(b""), &mut out);
-        assert_eq!(out, frames(&windows.stream_field(3)));
-        let updates = windows.take_updates(std::task::Waker::noop());
+        assert_eq!(out, frames(&label.field(3)));
+        let updates = windows.take_updates(Waker::noop());
         assert_eq!(Vec::from_iter(updates), [(3, 3)]);
     }
 

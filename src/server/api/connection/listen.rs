@@ -3,6 +3,7 @@
 use crate::api::calls::host;
 use crate::api::connection::gate::{Admission, Entrance, Gate};
 use crate::api::connection::http_fallback::{self, HttpClient};
+use crate::api::connection::label::Label;
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
 use crate::api::connection::window::{
@@ -21,7 +22,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_base::connections::{Connection, Connections};
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
-use quorate_base::memory::{Budget, WAITING_REQUESTS_MAX};
 use quorate_node::Coalesced;
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -41,7 +41,6 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 /// The read buffer of an HTTP/1.1 connection. It limits the size of a request's head, and of each read of a body.
 const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
-const CONNECTION_WINDOW_BYTES: usize = 8 * 1024 * 1024;
 /// A busy connection lets the others on its thread run after this much, which is about fifty small calls.
 const TURN_READ_BYTES: usize = 16 * 1024;
 const TURN_WRITTEN_BYTES: usize = 128 * 1024;
@@ -49,7 +48,7 @@ const TURN_WRITTEN_BYTES: usize = 128 * 1024;
 const SEND_BUFFER_BYTES: usize = 400 * 1024;
 /// How many requests a client can cancel before this member has accepted them. Exceeding this is treated as an attack
 /// (CVE-2023-44487), and closes the connection with all its calls. The default of 20 is too low: a normal client soon
-/// exceeds it if its deadlines expire while the member stalls.
+/// exceeds it if its deadlines expire while the member stalls. One turn can't read this many.
 const CANCELLED_MAX: usize = 4096;
 /// At shutdown, requests that are still running after this time are aborted.
 const STOP_GRACE: Duration = Duration::from_secs(5);
@@ -196,8 +195,11 @@ async fn serve_http2(
     stop: &mut watch::Receiver<bool>,
 ) -> hyper::Result<()> {
     let (gate, host) = (&entrance.gate, entrance.host());
-    let windows = Windows::starting_at(gate.budget.per_stream(STREAM_WINDOW_BYTES), gate.secret);
-    opening.set_windows(windows.clone());
+    let windows = Windows::starting_at(gate.budget.per_stream(STREAM_WINDOW_BYTES));
+    let label = Label {
+        secret: gate.secret,
+    };
+    let readers = opening.track_streams(label, windows.clone());
     if !entrance.connection.is_admitted() {
         // As at a closed gate, a gRPC client that gets no SETTINGS frame uses another member.
         tokio::select! {
@@ -212,16 +214,21 @@ async fn serve_http2(
         held = gate.greets(&mut opening, host) => held,
         () = stopped(stop) => return Ok(()),
     };
-    let (streams_max, keepalive) = (gate.streams_max, gate.keepalive);
     let (opening, buffer) = buffered(WindowWriter::new(opening, windows.clone()));
     buffer.limit_turns(TURN_READ_BYTES, TURN_WRITTEN_BYTES);
-    let has_own_windows = windows.is_some();
+    let builder = http2_settings(gate, windows.is_some());
     let for_calls = entrance.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         let entrance = for_calls.clone();
-        let window = windows.as_ref().and_then(|it| it.open(&mut request));
+        let stream = label.take(&mut request);
+        let window = stream.and_then(|stream| Some(windows.as_ref()?.open(stream)));
+        let reader = stream.map(|stream| readers.open(stream));
         let for_upload = window.clone().map(Window::widener);
-        let request = request.map(|body| RequestBody { body, window });
+        let request = request.map(|body| RequestBody {
+            body,
+            window,
+            reader,
+        });
         WINDOW.scope(for_upload, async move {
             let is_check = is_check(request.uri().path());
             let _check = entrance.connection.begin_request(is_check).await;
@@ -243,16 +250,6 @@ async fn serve_http2(
             Ok(response.map(Coalesced::new))
         })
     });
-    let mut builder = http2::Builder::new(TokioExecutor::new());
-    builder
-        .timer(TokioTimer::new())
-        .auto_date_header(false)
-        .max_concurrent_streams(streams_max)
-        .max_header_list_size(HEADER_LIST_BYTES_MAX)
-        .max_pending_accept_reset_streams(CANCELLED_MAX)
-        .keep_alive_interval(keepalive.map(|it| it.interval))
-        .keep_alive_timeout(keepalive.unwrap_or_default().timeout);
-    size_buffers(&mut builder, gate.budget, has_own_windows);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
     tokio::select! {
         ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => return ended,
@@ -269,26 +266,27 @@ async fn serve_http2(
     ended
 }
 
-fn size_buffers(
-    builder: &mut http2::Builder<TokioExecutor>,
-    budget: Budget,
-    has_own_windows: bool,
-) {
-    let stream = budget.per_stream(STREAM_WINDOW_BYTES);
-    let connection = match budget.limit {
-        // Requests that wait for memory must not use up the window, or they would block the ones that have it.
-        Some(_) => 2 * WAITING_REQUESTS_MAX * stream,
-        None => CONNECTION_WINDOW_BYTES,
+fn http2_settings(gate: &Gate, has_own_windows: bool) -> http2::Builder<TokioExecutor> {
+    let stream_window = match has_own_windows {
+        true => LIBRARY_WINDOW_BYTES,
+        false => STREAM_WINDOW_BYTES,
     };
-    let stream = if has_own_windows {
-        LIBRARY_WINDOW_BYTES
-    } else {
-        stream
-    };
+    let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
-        .initial_stream_window_size(u32::try_from(stream).ok())
-        .initial_connection_window_size(u32::try_from(connection).ok())
-        .max_send_buf_size(budget.per_stream(SEND_BUFFER_BYTES));
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(gate.streams_max)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        // h2 counts every refused stream, and every frame that was on its way when we ended its stream. By default, it
+        // closes the connection after 1,024 of them, however long that takes.
+        .max_local_error_reset_streams(None)
+        .keep_alive_interval(gate.keepalive.map(|it| it.interval))
+        .keep_alive_timeout(gate.keepalive.unwrap_or_default().timeout)
+        .initial_stream_window_size(u32::try_from(stream_window).ok())
+        .initial_connection_window_size(gate.budget.connection_window())
+        .max_send_buf_size(gate.budget.per_stream(SEND_BUFFER_BYTES));
+    builder
 }
 
 /// Serves HTTP/1.1 requests one at a time. The protocol has no pings, so a connection that is idle for too long is
@@ -328,11 +326,14 @@ async fn serve_http1(
 #[cfg(test)]
 mod distance_tests;
 #[cfg(test)]
+mod flood_tests;
+#[cfg(test)]
 mod sharing_tests;
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::connection::frames::{DATA, HEADERS, PREFACE, SETTINGS};
     use crate::api::connection::gate::Port;
     use crate::api::connection::http_fallback::{HttpBody, HttpFallback};
     use http::Response;
@@ -421,10 +422,10 @@ mod tests {
     }
 
     /// An HTTP/2 frame.
-    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
         let length = u8::try_from(payload.len()).unwrap();
-        let head = [0, 0, length, kind, flags, 0, 0, 0, stream];
-        [&head[..], payload].concat()
+        let head = [0, 0, length, kind, flags];
+        [&head[..], &stream.to_be_bytes(), payload].concat()
     }
 
     #[tokio::test(start_paused = true)]
@@ -457,30 +458,41 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn connection_survives_a_burst_of_cancelled_requests() {
-        let [headers, reset, settings, goaway] = [1, 3, 4, 7];
-        // `GET /` over http, from HPACK's static table, with the flags `END_HEADERS` and `END_STREAM`.
-        let ask = |stream| frame(headers, 5, stream, &[0x82, 0x86, 0x84]);
-        let cancelled = (0..100).flat_map(|number| {
-            let stream = 2 * number + 1;
-            [ask(stream), frame(reset, 0, stream, &[0, 0, 0, 8])].concat()
-        });
-        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        sent.extend(frame(settings, 0, 0, &[]));
-        sent.extend(cancelled);
-        sent.extend(ask(201));
-        sent.extend(frame(goaway, 0, 0, &[0; 8]));
+    /// `GET /` over http, from HPACK's static table, with the flags `END_HEADERS` and `END_STREAM`.
+    fn ask(stream: u32) -> Vec<u8> {
+        frame(HEADERS, 5, stream, &[0x82, 0x86, 0x84])
+    }
+
+    /// Checks that a request is still answered after these frames, which must use streams below 100,000.
+    async fn assert_survives(frames: impl Iterator<Item = Vec<u8>>) {
+        const GOAWAY: u8 = 7;
+        let mut sent = [&PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat();
+        sent.extend(frames.flatten());
+        sent.extend(ask(100_001));
+        sent.extend(frame(GOAWAY, 0, 0, &[0; 8]));
         let timeouts = Timeouts {
             first_bytes: LONG,
             head: LONG,
         };
         let received = response_to(&sent, timeouts).await;
-        let answer = [headers, 5, 0, 0, 0, 201];
+        let answer = &ask(100_001)[3..9];
         assert!(
             received.windows(answer.len()).any(|bytes| bytes == answer),
             "{}",
-            received.escape_ascii()
+            received[received.len().saturating_sub(100)..].escape_ascii()
         );
+    }
+
+    #[tokio::test]
+    async fn connection_survives_a_burst_of_cancelled_requests() {
+        let cancelled = |stream| [ask(stream), frame(3, 0, stream, &[0, 0, 0, 8])];
+        assert_survives((1..20_000).step_by(2).flat_map(cancelled)).await;
+    }
+
+    #[tokio::test]
+    async fn connection_survives_many_messages_for_streams_that_have_ended() {
+        // Opening a stream ends all unused ones below it.
+        let late = (1..4000).step_by(2).map(|it| frame(DATA, 1, it, &[0; 5]));
+        assert_survives(std::iter::once(ask(4001)).chain(late)).await;
     }
 }

@@ -8,7 +8,8 @@
 //! | [`protocol_detection`] | detects HTTP/1.1 or HTTP/2 from a client's first bytes |
 //! | [`authority`] | accepts any `:authority`, as etcd does |
 //! | [`window`] [`window_writer`] | flow control for requests under a memory limit |
-//! | [`frames`] [`hpack`] | the parts of HTTP/2 that we read ourselves |
+//! | [`small_frames`] | merges a stream's small frames while its handler is busy |
+//! | [`frames`] [`hpack`] [`label`] | the parts of HTTP/2 that we read ourselves |
 //! | [`http_fallback`] | the interface for handling plain HTTP requests |
 
 mod authority;
@@ -16,8 +17,10 @@ mod frames;
 pub(super) mod gate;
 mod hpack;
 pub(super) mod http_fallback;
+mod label;
 pub(super) mod listen;
 mod protocol_detection;
 pub(super) mod serving_threads;
+mod small_frames;
 pub(super) mod window;
 mod window_writer;

@@ -6,6 +6,8 @@
 
 use crate::api::connection::authority::Rewriter;
 use crate::api::connection::frames::{FrameHead, PREFACE, SETTINGS};
+use crate::api::connection::label::Label;
+use crate::api::connection::small_frames::Readers;
 use crate::api::connection::window::Windows;
 use quorate_base::env::Stream;
 use std::io::{self, IoSlice};
@@ -73,9 +75,14 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
 }
 
 impl Opening {
-    /// Call this before the first request is read.
-    pub(super) fn set_windows(&mut self, windows: Option<Arc<Windows>>) {
-        self.rewriter.windows = windows;
+    /// Call this before the first request is read. The handlers of labelled requests must report to the result.
+    pub(super) fn track_streams(
+        &mut self,
+        label: Label,
+        windows: Option<Arc<Windows>>,
+    ) -> Arc<Readers> {
+        (self.rewriter.label, self.rewriter.windows) = (Some(label), windows);
+        self.rewriter.merger.readers.clone()
     }
 
     /// Whether the settings that [`Self::first_request`] has read are those of gRPC for Go. The libraries for Java,
@@ -123,6 +130,10 @@ impl AsyncRead for Opening {
                 return Poll::Ready(Ok(()));
             }
             (this.ready, this.handed) = (Vec::new(), 0);
+            this.rewriter.write_merged(context.waker(), &mut this.ready);
+            if !this.ready.is_empty() {
+                continue;
+            }
             let start = buffer.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
             let read = &buffer.filled()[start..];

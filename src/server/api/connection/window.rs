@@ -4,32 +4,28 @@
 //! memory it needs a large one, because each window costs a round trip. hyper has one size for all streams. So it gets
 //! a size that clients never reach, and this module decides what they can really send.
 
+use super::small_frames::Reader;
 use crate::api::grpc::upload::Widen;
 use bytes::Bytes;
-use http::{HeaderName, Request};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 
 /// The widest window of a stream. It fits a request of the default maximum size.
 pub(super) const STREAM_WINDOW_BYTES: usize = 2 * 1024 * 1024;
 /// The window that the HTTP/2 library enforces. It must stay ahead of ours, although the library only refills it after
 /// a third has been read.
 pub(super) const LIBRARY_WINDOW_BYTES: usize = 4 * STREAM_WINDOW_BYTES;
-/// hyper doesn't reveal a request's stream, so we add this header before hyper reads the request.
-const STREAM_HEADER: HeaderName = HeaderName::from_static("quorate-stream");
 /// Bounds the unsent updates for a client that pads its frames and never reads.
 const PADDED_STREAMS_MAX: usize = 4096;
 
 /// The windows of one connection.
 pub(super) struct Windows {
     pub(super) initial: u32,
-    /// Part of our [`STREAM_HEADER`], so that a client can't forge it.
-    secret: u64,
     unsent: Mutex<Unsent>,
 }
 
@@ -42,41 +38,17 @@ struct Unsent {
 
 impl Windows {
     /// Returns `None` if streams start with the widest window anyway.
-    pub(super) fn starting_at(bytes: usize, secret: u64) -> Option<Arc<Self>> {
+    pub(super) fn starting_at(bytes: usize) -> Option<Arc<Self>> {
         let (initial, unsent) = (u32::try_from(bytes).ok()?, Mutex::default());
-        (bytes < STREAM_WINDOW_BYTES).then(|| {
-            Arc::new(Self {
-                initial,
-                secret,
-                unsent,
-            })
-        })
+        (bytes < STREAM_WINDOW_BYTES).then(|| Arc::new(Self { initial, unsent }))
     }
 
-    /// [`STREAM_HEADER`] as an HPACK field that doesn't enter the compression table.
-    pub(super) fn stream_field(&self, stream: u32) -> Vec<u8> {
-        format!("\0\x0equorate-stream\x19{:016x}-{stream:08x}", self.secret).into_bytes()
-    }
-
-    /// Returns `None` for a request that arrived in one piece.
-    pub(super) fn open<B>(self: &Arc<Self>, request: &mut Request<B>) -> Option<Arc<Window>> {
-        // Ours is the last, if the client has sent this header too.
-        let value = request
-            .headers()
-            .get_all(STREAM_HEADER)
-            .iter()
-            .next_back()?;
-        let (secret, stream) = value.to_str().ok()?.split_once('-')?;
-        if u64::from_str_radix(secret, 16) != Ok(self.secret) {
-            return None;
-        }
-        let stream = u32::from_str_radix(stream, 16).ok()?;
-        request.headers_mut().remove(STREAM_HEADER);
-        Some(Arc::new(Window {
+    pub(super) fn open(self: &Arc<Self>, stream: u32) -> Arc<Window> {
+        Arc::new(Window {
             windows: self.clone(),
             stream,
             offsets: Mutex::default(),
-        }))
+        })
     }
 
     /// Padding uses up a window, but never reaches the request's body.
@@ -150,11 +122,16 @@ impl Drop for Window {
 pub struct RequestBody {
     pub(super) body: Incoming,
     pub(super) window: Option<Arc<Window>>,
+    pub(super) reader: Option<Reader>,
 }
 
 impl From<Incoming> for RequestBody {
     fn from(body: Incoming) -> Self {
-        Self { body, window: None }
+        Self {
+            body,
+            window: None,
+            reader: None,
+        }
     }
 }
 
@@ -166,7 +143,12 @@ impl Body for RequestBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+        let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) else {
+            if let Some(reader) = &self.reader {
+                reader.wait();
+            }
+            return Poll::Pending;
+        };
         if let (Some(window), Some(Ok(frame))) = (&self.window, &frame)
             && !self.body.is_end_stream()
         {
@@ -181,26 +163,5 @@ impl Body for RequestBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_our_own_header_opens_a_window() {
-        let windows = Windows::starting_at(1 << 16, 7).unwrap();
-        let open = |value: &[u8]| {
-            let request = Request::builder().header(STREAM_HEADER, value);
-            windows
-                .open(&mut request.body(()).unwrap())
-                .map(|it| it.stream)
-        };
-        let field = windows.stream_field(3);
-        assert_eq!(usize::from(field[16]), field[17..].len());
-        assert_eq!(open(&field[17..]), Some(3));
-        assert_eq!(open(b"00000003"), None);
-        assert_eq!(open(b"0000000000000008-00000003"), None);
     }
 }

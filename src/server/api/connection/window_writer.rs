@@ -188,7 +188,7 @@ mod tests {
         let before = [settings(128), update(0), update(1), first.clone()].concat();
         let expected = [settings(1), update(0), first, last.clone(), update(3)].concat();
         for size in 1..=before.len() {
-            let windows = Windows::starting_at(1 << 16, 7).unwrap();
+            let windows = Windows::starting_at(1 << 16).unwrap();
             let mut editor = Editor::default();
             for piece in before.chunks(size) {
                 editor.feed(piece, &windows, Waker::noop());
@@ -203,7 +203,7 @@ mod tests {
 
     #[tokio::test]
     async fn buffer_shrinks_only_after_a_small_batch() {
-        let mut writer = WindowWriter::new(tokio::io::sink(), Windows::starting_at(1 << 16, 7));
+        let mut writer = WindowWriter::new(tokio::io::sink(), Windows::starting_at(1 << 16));
         writer.write_all(&vec![0; WRITE_BYTES_MAX]).await.unwrap();
         writer.flush().await.unwrap();
         assert!(writer.editor.out.capacity() >= WRITE_BYTES_MAX);

@@ -121,8 +121,8 @@ pub(in crate::api) async fn leases(
 /// Sends one response per request. Pending renewals go to the leader together, so a thousand leases on one stream cost
 /// a few round trips instead of a thousand.
 ///
-/// Requests are read even while there is no leader. Otherwise, after about 17,000 small unread messages, h2 would close
-/// the client's connection, including all its calls and watches.
+/// Requests are read even while there is no leader. The repeats that pile up meanwhile are then merged, and don't
+/// delay the renewals of other leases afterward.
 pub(in crate::api) async fn keep_alive(
     call: Call,
     mut messages: Messages,
