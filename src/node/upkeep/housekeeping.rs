@@ -144,7 +144,9 @@ impl Housekeeping {
         let logged = bytes.saturating_sub(self.last_snapshot.log_bytes);
         let limits = self.log_limits.within(self.consensus.usable_disk_bytes());
         let bytes_due = logged >= limits.until_snapshot;
-        if applied > 0 && (entries_due || bytes_due) && self.snapshots.has_room() {
+        let surplus = self.consensus.log().surplus_until();
+        let files_due = surplus.is_some_and(|it| self.last_snapshot.index < it && it <= applied);
+        if applied > 0 && (entries_due || bytes_due || files_due) && self.snapshots.has_room() {
             self.last_snapshot = Progress {
                 index: applied,
                 log_bytes: bytes,

@@ -121,12 +121,15 @@ impl LogPurge {
 
     fn target(&mut self, consensus: &Consensus, sends: &SnapshotTransfers, status: &Status) -> u64 {
         let log = consensus.log();
-        let entries_max = CATCH_UP_ENTRIES_MAX.min(self.snapshot_entries / 2);
         let kept_after = self.requested.max(status.purged.map_or(0, |at| at.index));
         let archived = self.needed_by_archive(consensus, kept_after);
         let limits = self.limits.within(consensus.usable_disk_bytes());
         let log_bytes = log.stats().bytes_kept;
         let last = status.last_log_index.unwrap_or(0);
+        let entries_max = CATCH_UP_ENTRIES_MAX.min(self.snapshot_entries / 2).min(
+            log.surplus_until()
+                .map_or(u64::MAX, |it| last.saturating_sub(it)),
+        );
         let unarchived = archived.map_or(0, |it| last.saturating_sub(it));
         let usual = Purge {
             snapshot: status.snapshot.map_or(0, |at| at.index),

@@ -14,7 +14,8 @@
 //!   segment before the next one is durable. So a last segment that is shorter than when it was
 //!   created has lost data, and recovery fails.
 //! * **Nothing is appended to a torn segment.** The log continues in a new segment, so a later
-//!   recovery never finds the remains of an old group after new records.
+//!   recovery never finds the remains of an old group after new records. It can
+//!   [continue in the last segment](super::restarts) only if no such remains exist.
 //! * **A log starts with segment 1.** A segment is removed only after a later segment's state
 //!   record is durable. So if no segment has a state record, none can have been removed, and the
 //!   oldest file must be segment 1. If it has a higher number, the log isn't empty: it has lost its
@@ -48,6 +49,8 @@ pub(super) struct Recovered {
     pub(super) last_records: Vec<u8>,
     /// The content of the state record that will start the next segment.
     pub(super) start: SegmentStart,
+    /// The number of the last segment's next group, if that segment ends where the seal says, and no write was begun there.
+    pub(super) next_group: Option<u32>,
     pub(super) next_sequence: Sequence,
     pub(super) next_incarnation: u64,
     /// Files that hold no needed records and can be recycled or removed.
@@ -109,6 +112,7 @@ pub(super) fn recover(
     let mut replay = Replay::default();
     let mut segments = Vec::with_capacity(used);
     let (mut end, mut last_records, mut is_end_in_doubt) = ((0, 0), Vec::new(), false);
+    let mut next_group = None;
     for (at, file) in files[..used].iter().enumerate() {
         let bytes = read_all(file)?;
         let next = files[..used].get(at + 1);
@@ -139,6 +143,8 @@ pub(super) fn recover(
             last_records.extend_from_slice(reader.read_so_far());
             is_end_in_doubt =
                 reader.is_at_remains() || promises.end() != (file.segment.header.sequence, end.0);
+            next_group = Some(reader.group)
+                .filter(|it| !is_end_in_doubt && find_header(file, &bytes, end.0, *it).is_none());
         }
         segments.push((file.segment.clone(), greatest));
     }
@@ -160,6 +166,7 @@ pub(super) fn recover(
         vote: replay.vote,
         segments,
         last_records,
+        next_group,
         next_sequence: next_sequence(&files, used),
         next_incarnation: incarnation.saturating_add(1),
         unused,
@@ -361,21 +368,25 @@ fn refuse_later_group(
     offset: u64,
     group: u32,
 ) -> Result<(), LogError> {
-    let seed = file.segment.header.seed();
-    let from = usize::try_from(offset).unwrap_or(usize::MAX);
-    // Most of a new segment is zeros, and a header is never all zeros.
-    let later = (from..bytes.len().saturating_sub(HEADER_BYTES - 1))
-        .step_by(SCAN_BYTES)
-        .filter(|start| !bytes[*start..].starts_with(&[0; SCAN_BYTES + HEADER_BYTES]))
-        .flat_map(|start| (start..bytes.len().min(start + SCAN_BYTES)).step_by(ALIGNMENT))
-        .find(|at| header_at(&bytes[*at..], seed).is_some_and(|header| header.group > group));
-    match later {
+    match find_header(file, bytes, offset, group.saturating_add(1)) {
         None => Ok(()),
         Some(later) => Err(file.damaged(
             offset,
             &format!("a valid later record follows at offset {later}"),
         )),
     }
+}
+
+/// The offset of the first valid header at or after `offset`, in `group_min` or a later group.
+fn find_header(file: &OpenSegment, bytes: &[u8], offset: u64, group_min: u32) -> Option<usize> {
+    let seed = file.segment.header.seed();
+    let from = usize::try_from(offset).unwrap_or(usize::MAX);
+    // Most of a new segment is zeros, and a header is never all zeros.
+    (from..bytes.len().saturating_sub(HEADER_BYTES - 1))
+        .step_by(SCAN_BYTES)
+        .filter(|start| !bytes[*start..].starts_with(&[0; SCAN_BYTES + HEADER_BYTES]))
+        .flat_map(|start| (start..bytes.len().min(start + SCAN_BYTES)).step_by(ALIGNMENT))
+        .find(|at| header_at(&bytes[*at..], seed).is_some_and(|header| header.group >= group_min))
 }
 
 /// Iterates over the valid records of a segment.

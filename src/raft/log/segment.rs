@@ -124,6 +124,13 @@ pub(super) struct Segment {
     pub(super) bytes: u64,
 }
 
+impl Segment {
+    /// Whether a restart has ended the segment, and truncated it after its last record.
+    pub(super) fn is_short(&self) -> bool {
+        self.bytes < self.header.bytes.into()
+    }
+}
+
 pub(super) const SUFFIX: &str = ".seg";
 /// Used until [`SegmentedLog::rename_segments`](super::SegmentedLog::rename_segments), because older releases know no
 /// other suffix.

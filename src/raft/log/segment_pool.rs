@@ -175,13 +175,18 @@ impl SegmentPool {
                 self.name(&mut inner, spare)?
             }
         };
-        if segment.bytes < self.segment_bytes {
+        self.pace_after(&segment);
+        self.changed.notify_all();
+        Ok(segment)
+    }
+
+    /// Sets the pace at which the segment after `active` is filled.
+    pub(super) fn pace_after(&self, active: &Segment) {
+        if active.bytes < self.segment_bytes {
             self.prefill.hurry();
         } else {
             self.prefill.begin();
         }
-        self.changed.notify_all();
-        Ok(segment)
     }
 
     /// Reports how many bytes of the active segment have been written.

@@ -6,6 +6,7 @@ use super::index::Index;
 use super::promises::{Promises, Seal, VoteFile};
 use super::reading::Run;
 use super::recovery::{self, Recovered};
+use super::restarts;
 use super::segment::RECORDS_AT;
 use super::segment_pool::SegmentPool;
 use super::shared::{Inner, Live, Shared, copy};
@@ -67,11 +68,12 @@ fn start_writing(
     ])
 }
 
-/// Continues a recovered log in a new segment. Returns its writer, and all segments.
-fn begin_segment(
+/// Continues a recovered log, usually in a new segment. Returns its writer, all segments, and the operations that must
+/// be written first.
+fn continue_log(
     pool: &Arc<SegmentPool>,
     recovered: &mut Recovered,
-) -> Result<(Writer, VecDeque<Live>), LogError> {
+) -> Result<(Writer, VecDeque<Live>, Vec<Op>), LogError> {
     let mut segments: VecDeque<Live> = recovered
         .segments
         .drain(..)
@@ -87,6 +89,9 @@ fn begin_segment(
             .write_all_at(&recovered.last_records, RECORDS_AT)
             .and_then(|()| last.file.sync())
             .map_err(LogError::io("rewrite", path))?;
+    }
+    if let Some((writer, first)) = restarts::resume(pool, recovered, &segments) {
+        return Ok((writer, segments, vec![first]));
     }
     let end = recovered.start.previous_end;
     let writer = Writer::start(pool.clone(), recovered.start)?;
@@ -105,7 +110,7 @@ fn begin_segment(
         segments[sealed].segment.bytes = end;
     }
 
-    Ok((writer, segments))
+    Ok((writer, segments, Vec::new()))
 }
 
 impl SegmentedLog {
@@ -135,7 +140,7 @@ impl SegmentedLog {
             pool.rename_all()?;
         }
 
-        let (mut writer, segments) = begin_segment(&pool, &mut recovered)?;
+        let (mut writer, segments, mut ops) = continue_log(&pool, &mut recovered)?;
         let turns = threads.is_inline().then(|| threads.clone());
         let shared = Arc::new(Shared {
             inner: Mutex::new(Inner {
@@ -169,7 +174,9 @@ impl SegmentedLog {
             let ahead = promises.copy.map(|it| it.vote).filter(is_ahead);
             let ahead = ahead.filter(|_| !planted(Canary::RepairForgetsVote));
             shared.inner.lock().vote = ahead.or(recovered.vote);
-            let mut ops = Vec::from_iter(ahead.map(|vote| Op::Vote(vote, Box::new(drop))));
+            ops.extend(ahead.map(|vote| Op::Vote(vote, Box::new(drop))));
+        }
+        if shared.pool.is_renamed() || !ops.is_empty() {
             shared.write_group(&mut writer, &mut ops);
             shared
                 .inner

@@ -94,8 +94,31 @@ pub(super) struct Syncs {
 impl Writer {
     /// Begins a new segment after those that recovery found, and makes its state record durable.
     pub(super) fn start(pool: Arc<SegmentPool>, state: SegmentStart) -> Result<Self, LogError> {
-        let segment = pool.take()?;
-        let mut writer = Self {
+        let mut writer = Self::new(pool.take()?, pool, state);
+        writer.write_state();
+        writer.close_group()?;
+        Ok(writer)
+    }
+
+    /// Continues with `group` in the segment whose end `state` describes.
+    pub(super) fn resume(
+        pool: Arc<SegmentPool>,
+        state: SegmentStart,
+        segment: Segment,
+        group: u32,
+    ) -> Self {
+        pool.pace_after(&segment);
+        Self {
+            link: state.previous_link,
+            group,
+            offset: state.previous_end,
+            is_fresh: false,
+            ..Self::new(segment, pool, state)
+        }
+    }
+
+    fn new(segment: Segment, pool: Arc<SegmentPool>, state: SegmentStart) -> Self {
+        Self {
             seed: segment.header.seed(),
             link: segment.header.seed(),
             group: 0,
@@ -112,10 +135,7 @@ impl Writer {
             }),
             segment,
             pool,
-        };
-        writer.write_state();
-        writer.close_group()?;
-        Ok(writer)
+        }
     }
 
     pub(super) fn segment(&self) -> &Segment {

@@ -6,6 +6,7 @@
 //! reported `Ok`. This one comparison catches lost entries and votes that were acknowledged,
 //! entries that were never written, holes, and truncated entries that reappear.
 
+use super::restarts::restarted_often;
 use super::{at, entry, open, open_threaded};
 use crate::log::{LogEntry, LogError, LogState, SegmentedLog, Vote};
 use quorate_base::env::disk_memory::MemoryDisk;
@@ -298,6 +299,40 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
         cuts > 3000,
         "only {cuts} cuts: the runs are too short to be meaningful"
     );
+}
+
+#[test]
+fn nothing_acknowledged_is_lost_when_a_start_continues_in_the_last_segment() {
+    let base = restarted_often();
+    let log = open(&base.copy()).unwrap();
+    let (start, segments) = (Model::of(&log), log.segment_numbers());
+    let mut continued = 0;
+    for seed in 0..1500 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (mut disk, mut judge) = (base.copy(), Judge::new(start.clone(), 1));
+        for life in 0..5 {
+            let scenario = format!("seed {seed}, life {life}");
+            disk.cut_at(rng.random_range(1..40));
+            match open(&disk) {
+                Ok(log) => {
+                    continued += usize::from(life > 0 && log.segment_numbers() == segments);
+                    judge.judge(&Model::of(&log), &scenario);
+                    let term = *judge.term.lock().unwrap();
+                    judge = Judge::new(Model::of(&log), term + 1);
+                    if log.start_sealing().is_ok() && run(&log, &judge, &mut rng, 2).is_ok() {
+                        log.close().ok();
+                    }
+                }
+                Err(LogError::Io { .. }) => {}
+                Err(error) => panic!("{scenario}: {error}"),
+            }
+            disk = match rng.random_bool(0.5) {
+                true => disk.after_cut(&mut rng),
+                false => disk.take_over(),
+            };
+        }
+    }
+    assert!(continued > 300, "only {continued} starts continued");
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod failures;
 mod format;
 mod renaming;
 mod rescue;
+mod restarts;
 mod salvage;
 mod scenarios;
 

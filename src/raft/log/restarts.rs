@@ -1,0 +1,51 @@
+//! Keeps restarts from adding segments without end, because each segment stays open until it is purged.
+//!
+//! A start normally begins a new segment, whose state record helps a repair, and shortens the last one. Once the log has
+//! [`SHORT_SEGMENTS`] of those, a start continues in the last segment instead. That isn't safe after a torn write, and older
+//! releases never did it. So if there are still too many short segments, the member purges the oldest ones early.
+
+use super::promises::Seal;
+use super::recovery::Recovered;
+use super::segment_pool::SegmentPool;
+use super::segmented_log::SegmentedLog;
+use super::shared::Live;
+use super::writer::{Op, Writer};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+pub(super) const SHORT_SEGMENTS: usize = 8;
+
+/// Returns a writer for the last segment and the first operation to write, or `None` if a new segment must begin. The
+/// segment's records must be durable.
+pub(super) fn resume(
+    pool: &Arc<SegmentPool>,
+    recovered: &Recovered,
+    segments: &VecDeque<Live>,
+) -> Option<(Writer, Op)> {
+    if segments.iter().filter(|it| it.segment.is_short()).count() < SHORT_SEGMENTS {
+        return None;
+    }
+    let (last, group) = (segments.back()?.segment.clone(), recovered.next_group?);
+    let writer = Writer::resume(pool.clone(), recovered.start, last, group);
+    // The seal of a closed log says that nothing follows in this segment. A power failure must not bring it back.
+    let seal = Seal::open(&*pool.disk, &pool.dir).ok()?;
+    seal.write_all_at(&writer.seal().encode(), 0).ok()?;
+    seal.sync().ok()?;
+    // This changes nothing, but does the job of a state record. It shows that the group before it was durable, and it moves
+    // the log beyond the synced seal, so that a power failure leaves the end in doubt.
+    Some((writer, Op::Truncate(recovered.start.last)))
+}
+
+impl SegmentedLog {
+    /// If restarts have left too many segments, the index up to which a purge would remove the surplus.
+    pub fn surplus_until(&self) -> Option<u64> {
+        let segments = &self.shared.inner.lock().segments;
+        let newest_first = segments.iter().enumerate().rev();
+        let mut short = newest_first.filter(|(_, it)| it.segment.is_short());
+        let (newest_surplus, _) = short.nth(SHORT_SEGMENTS)?;
+        // Each purge needs a snapshot, so wait until it is worth one.
+        short.nth(SHORT_SEGMENTS - 1)?;
+        let surplus = segments.range(..=newest_surplus);
+        surplus.filter_map(|it| it.greatest).max()
+    }
+}
