@@ -65,6 +65,7 @@ impl Compactor {
 
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
+        self.merge_leftovers().await;
         let mut reclaimed = Instant::now();
         let bounds = |store: &Store| (store.compact_revision(), store.oldest_revision());
         let mut compacted = bounds(&self.store.load());
@@ -116,6 +117,16 @@ impl Compactor {
                 }
                 reclaimed = Instant::now();
             }
+        }
+    }
+
+    /// Each stop leaves small files. They are merged at once, because the member may stop again before its first pause ends.
+    async fn merge_leftovers(&self) {
+        let store = self.store.load_full();
+        if store.has_many_files().is_ok_and(|it| it)
+            && let Ok(Err(error)) = self.worker.run(move || store.merge_short_runs()).await
+        {
+            tracing::warn!(%error, "cannot merge small files");
         }
     }
 

@@ -4,6 +4,7 @@ use super::Failure;
 use super::background::BackgroundWork;
 use super::filters::{Filters, Sieve};
 use super::keys::Family;
+use super::layout::{Layout, Layouts};
 use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for_flush};
 use super::rescue::SeenManifest;
 use super::view::{Frozen, View};
@@ -31,12 +32,13 @@ pub struct Engine {
     pub(super) manifest: Mutex<SeenManifest>,
     pub(super) cache: Cache,
     pub(super) memtable_bytes: Mutex<usize>,
+    pub(super) layouts: Layouts,
 }
 
 /// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.
 const FEW_FILES: i32 = 64;
 /// The number of levels in the LSM tree, which is RocksDB's default.
-const LEVELS: usize = 7;
+pub(super) const LEVELS: usize = 7;
 
 /// A file's keys and its size.
 pub type FileRange = (Range<Vec<u8>>, u64);
@@ -57,11 +59,24 @@ impl Engine {
     /// Opens or creates `dir`. A directory in a newer format is rejected without being modified.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
         format::check_or_create(dir)?;
+        let usual = Default::default();
+        let mut engine = Self::open_with(dir, options, usual)?;
+        let layouts = engine.suitable_layouts()?;
+        if layouts != usual {
+            // Changing the options would come too late for the compaction that RocksDB may have started.
+            drop(engine);
+            engine = Self::open_with(dir, options, layouts)?;
+        }
+        engine.background.after(&engine, Ok(()))?;
+        Ok(engine)
+    }
+
+    fn open_with(dir: &Path, options: &EngineOptions, layouts: [Layout; 5]) -> Result<Self, Error> {
         let cache = options.cache();
-        let (families, filters) = Self::families(options, &cache)?;
+        let (families, filters) = Self::families(options, layouts, &cache)?;
         let db = DB::open_cf_with_opts(&options.database()?, dir, families)
             .map_err(Error::engine("open"))?;
-        let engine = Self {
+        Ok(Self {
             db: Arc::new(db),
             dir: dir.to_owned(),
             filters,
@@ -72,9 +87,8 @@ impl Engine {
             manifest: Mutex::default(),
             cache,
             memtable_bytes: options.memtable_bytes.into(),
-        };
-        engine.background.after(&engine, Ok(()))?;
-        Ok(engine)
+            layouts: Layouts::new(layouts),
+        })
     }
 
     /// Fails if the directory has a newer format. Writes nothing.
@@ -86,7 +100,7 @@ impl Engine {
     pub fn open_read_only(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
         format::check(dir)?;
         let cache = options.cache();
-        let (families, filters) = Self::families(options, &cache)?;
+        let (families, filters) = Self::families(options, Default::default(), &cache)?;
         let mut database = options.database()?;
         database.create_if_missing(false);
         // Open tables on demand, because there can be thousands.
@@ -105,13 +119,18 @@ impl Engine {
             manifest: Mutex::default(),
             cache,
             memtable_bytes: options.memtable_bytes.into(),
+            layouts: Layouts::default(),
         })
     }
 
-    fn families(options: &EngineOptions, cache: &Cache) -> Result<(Families, Arc<Filters>), Error> {
+    fn families(
+        options: &EngineOptions,
+        layouts: [Layout; 5],
+        cache: &Cache,
+    ) -> Result<(Families, Arc<Filters>), Error> {
         let filters = Arc::default();
         let families = Family::ALL.into_iter().map(|family| {
-            let options = options.family(family, cache, &filters)?;
+            let options = options.family(family, layouts[family.position()], cache, &filters)?;
             Ok((family.name(), options))
         });
         Ok((families.collect::<Result<_, Error>>()?, filters))
@@ -169,6 +188,7 @@ impl Engine {
 
     /// Writes a batch atomically. It is visible immediately, and durable after the next flush.
     pub fn write(&self, batch: Batch<'_>) -> Result<(), Error> {
+        self.adapt_layouts(batch.bytes(), batch.long_key_bytes)?;
         self.db
             .write_opt(batch.inner, &unlogged())
             .map_err(Error::engine("write a batch"))?;

@@ -10,6 +10,7 @@
 //!
 //! * [`options`]: RocksDB's options, with the reasons for them.
 //! * [`engine`]: opening, writing, flushing, sizes, and dropping old files.
+//! * `layout`: keeps the tables' indexes small when keys are long.
 //! * `failure`: the kinds of failure.
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `filters`: the rows that compactions leave out.
@@ -37,6 +38,7 @@ mod filters;
 pub mod format;
 mod headroom;
 pub mod keys;
+mod layout;
 mod manifest;
 pub mod options;
 mod rescue;

@@ -4,6 +4,7 @@ use super::Error;
 use super::background::BackgroundWork;
 use super::filters::Filters;
 use super::keys::Family;
+use super::layout::Layout;
 use quorate_base::env::threads::with_low_priority;
 use quorate_base::types::NodeId;
 use rocksdb::{
@@ -17,6 +18,8 @@ const MIB: usize = 1 << 20;
 const WRITE_BYTES: u64 = 128 << 10;
 /// Target size of a table file.
 pub(crate) const FILE_BYTES: usize = 32 * MIB;
+/// Makes the index count toward that size. This bounds it if long keys are too few for their own [`Layout`].
+const INDEX_COUNTS: &str = "target_file_size_is_upper_bound=true";
 
 /// The numbers of flush and compaction threads. They must cover what RocksDB needs, or it would start more threads
 /// itself, at normal priority.
@@ -160,6 +163,7 @@ impl EngineOptions {
     pub(super) fn family(
         &self,
         family: Family,
+        layout: Layout,
         cache: &Cache,
         filters: &Arc<Filters>,
     ) -> Result<Options, Error> {
@@ -196,6 +200,13 @@ impl EngineOptions {
                 "block_based_table_factory={block_size_deviation=50}",
             )?;
         }
+        let layout = layout
+            .options(family)
+            .map(|(name, it)| format!("{name}={it}"));
+        options = with(
+            &mut options,
+            &format!("{INDEX_COUNTS};{}", layout.join(";")),
+        )?;
         filters.install(family, &mut options);
         Ok(options)
     }
@@ -249,16 +260,20 @@ fn table_format(family: Family, cache: &Cache) -> BlockBasedOptions {
     blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_optimize_filters_for_memory(true);
-    blocks.set_block_size(match family {
-        Family::Current | Family::Events => 8 << 10,
-        Family::History => 16 << 10,
-        Family::Lease | Family::Meta => 4 << 10,
-    });
     if family == Family::Current {
         blocks.set_bloom_filter(10.0, false);
         blocks.set_data_block_index_type(DataBlockIndexType::BinaryAndHash);
     }
     blocks
+}
+
+/// The size of a block in the usual [`Layout`].
+pub(super) fn block_bytes(family: Family) -> usize {
+    match family {
+        Family::Current | Family::Events => 8 << 10,
+        Family::History => 16 << 10,
+        Family::Lease | Family::Meta => 4 << 10,
+    }
 }
 
 /// Sets options that RocksDB's Rust bindings don't expose.

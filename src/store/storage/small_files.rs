@@ -1,7 +1,7 @@
 //! Merges the tiny files that RocksDB leaves behind when keys only ascend or descend.
 //!
-//! Such files never overlap, so RocksDB moves them down the levels as they are. Every snapshot and every compaction of
-//! revisions flushes one more, and each is kept open.
+//! Such files never overlap, so RocksDB moves them down the levels as they are. Every snapshot, every compaction of
+//! revisions and every clean stop flushes one more, and each is kept open.
 
 use super::engine::FileRange;
 use super::options::FILE_BYTES;
@@ -11,14 +11,70 @@ use std::ops::Range;
 
 /// This many small neighbors in one level are merged.
 const RUN_FILES: usize = 32;
-const SMALL_BYTES: u64 = (FILE_BYTES / RUN_FILES) as u64;
 /// A merge also rewrites the files of other levels that overlap the run. If that is more than this, it waits for RocksDB.
 const REWRITTEN_BYTES_MAX: u64 = 3 * FILE_BYTES as u64;
 
+/// Which runs of neighboring files are merged.
+#[derive(Clone, Copy)]
+struct Runs {
+    file_bytes_max: u64,
+    files_min: usize,
+    files_max: usize,
+}
+
+const USUAL: Runs = Runs {
+    file_bytes_max: (FILE_BYTES / RUN_FILES) as u64,
+    files_min: RUN_FILES,
+    files_max: RUN_FILES,
+};
+/// After a start, shorter runs are merged too, so that the families don't each keep almost a full one.
+const AFTER_START: Runs = Runs {
+    files_min: 4,
+    ..USUAL
+};
+/// RocksDB keeps several copies of each file's first and last key in memory. With long keys, that is a tenth of a flushed file.
+const LONG_KEYS: Runs = Runs {
+    file_bytes_max: FILE_BYTES as u64 / 4,
+    files_min: 4,
+    files_max: 12,
+};
+
 impl Engine {
-    /// Merges one run of small files, and returns whether there was one. Blocks.
+    /// Merges runs of small files, and returns whether there were any. Blocks.
     pub fn merge_small_files(&self, family: Family) -> Result<bool, Error> {
-        if self.is_paused() || self.files(family)? < RUN_FILES as u64 {
+        match self.layouts.is_usual(family) {
+            true => self.merge_run(family, USUAL),
+            false => self.merge_runs(family, LONG_KEYS),
+        }
+    }
+
+    /// Whether [`Self::merge_short_runs`] is worth calling.
+    pub fn has_many_files(&self) -> Result<bool, Error> {
+        let files: Result<u64, Error> = Family::ALL.map(|it| self.files(it)).into_iter().sum();
+        Ok(files? >= RUN_FILES as u64)
+    }
+
+    /// Merges the small files that earlier stops of the member have left. Blocks.
+    pub fn merge_short_runs(&self) -> Result<(), Error> {
+        let merge = |family| self.merge_runs(family, AFTER_START).map(drop);
+        Family::ALL.into_iter().try_for_each(merge)
+    }
+
+    fn merge_runs(&self, family: Family, runs: Runs) -> Result<bool, Error> {
+        let (mut files, mut has_merged) = (self.files(family)?, false);
+        while self.merge_run(family, runs)? {
+            has_merged = true;
+            // Compactions do nothing once the member is stopping.
+            let before = std::mem::replace(&mut files, self.files(family)?);
+            if files >= before {
+                break;
+            }
+        }
+        Ok(has_merged)
+    }
+
+    fn merge_run(&self, family: Family, runs: Runs) -> Result<bool, Error> {
+        if self.is_paused() || self.files(family)? < runs.files_min as u64 {
             return Ok(false);
         }
         self.background.before(self)?;
@@ -31,7 +87,7 @@ impl Engine {
                 files.push((keys, file.size as u64));
             }
         }
-        let Some(run) = cheap_run(&Vec::from_iter(levels.into_values())) else {
+        let Some(run) = cheap_run(&Vec::from_iter(levels.into_values()), runs) else {
             return Ok(false);
         };
         self.compact(family, Some(&run.start), Some(&run.end))?;
@@ -40,7 +96,7 @@ impl Engine {
 }
 
 /// The keys of the first run of small files that is cheap to merge.
-fn cheap_run(levels: &[Vec<FileRange>]) -> Option<Range<Vec<u8>>> {
+fn cheap_run(levels: &[Vec<FileRange>], runs: Runs) -> Option<Range<Vec<u8>>> {
     let is_cheap = |run: &Range<Vec<u8>>| {
         let files = levels.iter().flatten();
         let overlapping = files.filter(|(keys, _)| keys.start <= run.end && run.start <= keys.end);
@@ -49,9 +105,11 @@ fn cheap_run(levels: &[Vec<FileRange>]) -> Option<Range<Vec<u8>>> {
     levels.iter().find_map(|files| {
         let mut files = Vec::from_iter(files);
         files.sort_by(|a, b| a.0.start.cmp(&b.0.start));
-        let runs = files.split(|(_, bytes)| *bytes > SMALL_BYTES);
-        runs.flat_map(|run| run.chunks_exact(RUN_FILES))
-            .map(|run| run[0].0.start.clone()..run[RUN_FILES - 1].0.end.clone())
+        let small = files.split(|(_, bytes)| *bytes > runs.file_bytes_max);
+        small
+            .flat_map(|run| run.chunks(runs.files_max))
+            .filter(|run| run.len() >= runs.files_min)
+            .map(|run| run[0].0.start.clone()..run[run.len() - 1].0.end.clone())
             .find(is_cheap)
     })
 }
@@ -66,8 +124,8 @@ mod tests {
         let files =
             |keys: Range<u8>, bytes| Vec::from_iter(keys.map(|it| (vec![it]..vec![it], bytes)));
         let large = files(0..32, FILE_BYTES as u64);
-        assert_eq!(cheap_run(&[files(0..40, 1000), large.clone()]), None);
-        let run = cheap_run(&[files(0..64, 1000), large]);
+        assert_eq!(cheap_run(&[files(0..40, 1000), large.clone()], USUAL), None);
+        let run = cheap_run(&[files(0..64, 1000), large], USUAL);
         assert_eq!(run, Some(vec![32]..vec![63]));
     }
 

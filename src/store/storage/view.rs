@@ -153,13 +153,14 @@ impl<'a> View<'a> {
     /// Returns a cursor positioned at the first row within `bounds`.
     pub fn cursor(&self, family: Family, bounds: Bounds, scan: Scan) -> Result<Cursor<'_>, Error> {
         let mut options = ReadOptions::default();
-        match scan {
-            Scan::Short => {}
-            Scan::List => options.set_readahead_size(64 << 10),
-            Scan::Bulk => {
-                options.fill_cache(false);
-                options.set_readahead_size(2 << 20);
-            }
+        options.fill_cache(scan != Scan::Bulk);
+        // Each file gets a buffer of this size, which the large blocks of long keys don't need.
+        if self.engine.layouts.is_usual(family) {
+            options.set_readahead_size(match scan {
+                Scan::Short => 0,
+                Scan::List => 64 << 10,
+                Scan::Bulk => 2 << 20,
+            });
         }
         options.set_max_skippable_internal_keys(self.tombstones_max);
         if let Some(upper) = bounds.upper {

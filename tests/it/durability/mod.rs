@@ -18,5 +18,6 @@ mod past_reads;
 mod released;
 mod repair;
 mod rescue_holes;
+mod restarts;
 mod snapshots;
 mod undo;

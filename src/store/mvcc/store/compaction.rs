@@ -106,6 +106,16 @@ impl Store {
         Ok(has_merged)
     }
 
+    /// See [`Engine::has_many_files`](crate::storage::Engine::has_many_files).
+    pub fn has_many_files(&self) -> Result<bool, Error> {
+        Ok(self.engine.has_many_files()?)
+    }
+
+    /// See [`Engine::merge_short_runs`](crate::storage::Engine::merge_short_runs).
+    pub fn merge_short_runs(&self) -> Result<(), Error> {
+        Ok(self.engine.merge_short_runs()?)
+    }
+
     /// Merges the newest event files if there are many, and returns whether it did.
     ///
     /// Events are written in key order, so their files never overlap and RocksDB never merges them. Each flush
