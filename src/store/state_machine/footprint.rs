@@ -94,11 +94,13 @@ pub fn held_bytes(
     Ok((!counted.can_never_fit()).then(|| counted.needed() / REPLY_COPIES))
 }
 
-/// Roughly how many keys the command can delete, if they are many. Reads so little that any thread can call it.
+/// Roughly how many keys the command can delete, if they are many. Where keys are long, each KiB counts as one. Reads so
+/// little that any thread can call it.
 pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
     const MANY: u64 = 20_000;
     const COUNTED_KEYS_OF_LEASE: u64 = 500;
-    if store.keys() < MANY {
+    let weight = (store.inline_bytes() / store.keys().max(1) / 1024).max(1);
+    if store.keys() * weight < MANY {
         return None;
     }
     let counted = match command {
@@ -107,7 +109,7 @@ pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
             let view = store.view().ok()?.with_tombstone_limit();
             let is_few = view.each_key_of_lease(*id, &mut |_| {
                 keys += 1;
-                keys < COUNTED_KEYS_OF_LEASE
+                keys * weight < COUNTED_KEYS_OF_LEASE
             });
             matches!(is_few, Ok(true)).then_some(keys)
         }
@@ -115,7 +117,7 @@ pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
         Command::Txn(txn) => keys_deleted_by(store, txn, &mut 0),
         _ => return None,
     };
-    Some(counted.unwrap_or(store.keys())).filter(|keys| *keys >= MANY)
+    Some(counted.unwrap_or(store.keys()) * weight).filter(|keys| *keys >= MANY)
 }
 
 /// `None` if counting would be slow.

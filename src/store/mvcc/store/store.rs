@@ -271,6 +271,11 @@ impl Store {
         self.published.load().head.digest.keys
     }
 
+    /// The size of the live keys and their values, without the large values.
+    pub fn inline_bytes(&self) -> u64 {
+        self.published.load().head.inline_bytes()
+    }
+
     pub fn revision(&self) -> Revision {
         self.published.load().head.revision
     }
