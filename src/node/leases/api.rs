@@ -7,11 +7,12 @@ use super::renewal_wait::{RenewalWait, RestoredLink, Situation};
 use super::shared::Shared;
 use crate::NodeError;
 use crate::propose::Writes;
-use crate::read::Reads;
+use crate::read::{LIST_COST, ReadLimits, Reads};
 use crate::replica::Replica;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::config::request_timeout;
+use quorate_base::memory::Reservation;
 use quorate_base::types::{Lease, LeaseId, Position, Revision};
 use quorate_raft::{LeaderHint, Links, PeerService};
 use quorate_store::lease::Left;
@@ -29,7 +30,6 @@ const DEFAULT_ELECTION: Duration = Duration::from_millis(300);
 const ETCD_TTL_MIN: i64 = 2;
 
 /// The result of a time-to-live query.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
     /// The store's revision, from the same view as the keys.
     pub revision: Revision,
@@ -37,6 +37,8 @@ pub struct TimeToLive {
     pub left: Option<(i64, i64)>,
     /// The attached keys in order, if they were requested.
     pub keys: Vec<Bytes>,
+    /// Covers the keys. Keep it until they are sent.
+    pub memory: Option<Reservation>,
 }
 
 pub struct Leases {
@@ -263,8 +265,9 @@ impl Leases {
         caller: &Caller,
         id: LeaseId,
         with_keys: bool,
-        deadline: Instant,
+        limits: ReadLimits<'_>,
     ) -> Result<TimeToLive, NodeError> {
+        let deadline = limits.deadline;
         let (left, at) = self.ask_keeper(Question::TimeLeft(id), deadline).await?;
         // Wait until this member has applied everything that the leader had applied when it answered.
         let mut applied = self.replica.consensus.applied();
@@ -278,17 +281,29 @@ impl Leases {
                 revision: self.replica.revision(),
                 left,
                 keys: Vec::new(),
+                memory: None,
             });
         }
-        let read = self.reads.read(caller, deadline, move |view, caller| {
-            verdict::may_read_lease(view.auth().of(caller)?, view, id)?;
-            Ok((view.revision(), view.keys_of_lease(id)?))
-        });
-        let (revision, keys) = read.await?;
+        let caller = caller.clone();
+        let read = self
+            .reads
+            .in_turn(limits, LIST_COST, move |store, allowance| {
+                let (view, mut keys) = (store.view()?, Vec::new());
+                verdict::may_read_lease(view.auth().of(&caller)?, &view, id)?;
+                view.each_key_of_lease(id, &mut |key| {
+                    if allowance.take(size_of::<Bytes>() + key.len()) {
+                        keys.push(Bytes::copy_from_slice(key));
+                    }
+                    !allowance.has_given_up()
+                })?;
+                Ok((view.revision(), keys))
+            });
+        let ((revision, keys), memory) = Box::pin(read).await?;
         Ok(TimeToLive {
             revision,
             left,
             keys,
+            memory: Some(memory),
         })
     }
 

@@ -16,6 +16,9 @@ const LEASES_MAX: usize = 10_000;
 const QUESTIONS_PER_CHUNK: usize = 1000;
 /// Maximum number of keys to list for a lease.
 const KEYS_MAX: usize = 20;
+/// Keys of at least `LONG_KEY_BYTES` are left out once they add up to this. The limits above are enough for shorter ones.
+const LONG_KEYS_BYTES_MAX: usize = 4 << 20;
+const LONG_KEY_BYTES: usize = 256;
 
 pub struct LeaseOverview {
     pub total: usize,
@@ -55,18 +58,30 @@ impl Leases {
             let mut leases = readable_leases(view, caller)?;
             let total = leases.len();
             leases.truncate(LEASES_MAX);
-            let mut kept: Vec<(Lease, Vec<Bytes>)> = Vec::with_capacity(leases.len());
+            let mut kept: Vec<(Lease, Vec<Bytes>, usize)> = Vec::with_capacity(leases.len());
             let mut queues: BTreeMap<Bytes, Vec<KeyValue>> = BTreeMap::new();
+            let mut long_bytes = 0;
             for lease in leases {
-                let keys = view.keys_of_lease(lease.id)?;
-                for key in &keys {
-                    if let Some(name) = queue_of(key, lease.id) {
-                        let query = RangeQuery::latest(KeyRange::single(key.clone()));
-                        let found = view.range(&query)?.kvs;
-                        queues.entry(name).or_default().extend(found);
+                let (mut keys, mut contenders, mut count) = (Vec::new(), Vec::new(), 0);
+                view.each_key_of_lease(lease.id, &mut |key| {
+                    count += 1;
+                    let key = Bytes::copy_from_slice(key);
+                    let (name, is_listed) = (queue_of(&key, lease.id), count <= KEYS_MAX);
+                    let is_long = key.len() >= LONG_KEY_BYTES;
+                    if is_long && (is_listed || name.is_some()) {
+                        long_bytes += key.len();
                     }
+                    if !is_long || long_bytes <= LONG_KEYS_BYTES_MAX {
+                        contenders.extend(name.map(|name| (name, key.clone())));
+                        keys.extend(is_listed.then_some(key));
+                    }
+                    true
+                })?;
+                for (name, key) in contenders {
+                    let found = view.range(&RangeQuery::latest(KeyRange::single(key)))?;
+                    queues.entry(name).or_default().extend(found.kvs);
                 }
-                kept.push((lease, keys));
+                kept.push((lease, keys, count));
             }
             for queue in queues.values_mut() {
                 queue.sort_by_key(|pair| pair.create_revision);
@@ -76,19 +91,19 @@ impl Leases {
         let (total, kept, queues) = read.await?;
         let mut leases = Vec::with_capacity(kept.len());
         for some in kept.chunks(QUESTIONS_PER_CHUNK) {
-            let left = some.iter().map(|(lease, _)| {
+            let left = some.iter().map(|(lease, ..)| {
                 let question = Question::TimeLeft(lease.id);
                 self.ask_keeper(question, deadline)
             });
-            for ((lease, keys), left) in some.iter().zip(join_all(left).await) {
+            for ((lease, keys, count), left) in some.iter().zip(join_all(left).await) {
                 // Skip leases that have expired since the read.
                 if let Some(left) = left?.0 {
                     leases.push(LeaseSummary {
                         id: lease.id,
                         ttl: left.ttl,
                         remaining: left.seconds,
-                        more: keys.len().saturating_sub(KEYS_MAX),
-                        keys: keys.iter().take(KEYS_MAX).cloned().collect(),
+                        more: count - keys.len(),
+                        keys: keys.clone(),
                     });
                 }
             }

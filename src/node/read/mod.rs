@@ -42,3 +42,4 @@ pub use range_stream::RangeStream;
 pub use turn::ReadLimits;
 
 pub(super) use api::unreadable;
+pub(super) use queue::LIST_COST;

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout_at};
 /// The estimate for a read with a small limit. It goes first if its client has no other read queued.
 pub(super) const PAGE_COST: usize = QUANTUM / 8;
 /// The estimate for any other read.
-pub(super) const LIST_COST: usize = 2 * QUANTUM;
+pub(crate) const LIST_COST: usize = 2 * QUANTUM;
 /// The estimate for a [repeated](super::repeats) list. It differs only so that the queue can recognize those.
 pub(super) const REPEATED_LIST_COST: usize = LIST_COST + 1;
 /// A turn lasts about a millisecond.

@@ -85,7 +85,7 @@ enum Attempt<T> {
 
 impl Reads {
     /// Runs `read` on the readers' thread until its result fits.
-    pub(super) async fn in_turn<T: Send + 'static>(
+    pub(crate) async fn in_turn<T: Send + 'static>(
         &self,
         limits: ReadLimits<'_>,
         cost: usize,

@@ -88,11 +88,14 @@ pub(in crate::api) async fn time_to_live(
     let asked = call
         .node()
         .leases
-        .time_to_live(&call.caller, request.id, request.keys, call.deadline.at)
+        .time_to_live(&call.caller, request.id, request.keys, call.read_limits(2))
         .await;
     let found = asked.map_err(|error| status::failed(error, call.deadline))?;
     if request.keys {
         call.check_not_filling()?;
+    }
+    if let Some(reservation) = found.memory {
+        call.info.memory.keep(reservation);
     }
     let (ttl, granted_ttl) = found.left.unwrap_or((-1, 0));
     Ok(LeaseTimeToLiveResponse {

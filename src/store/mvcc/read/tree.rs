@@ -6,6 +6,10 @@ use crate::mvcc::{Error, RequestError};
 use crate::storage::Scan;
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, RangeQuery, Revision, prefix_end};
+use std::ops::ControlFlow;
+
+/// A page ends early once its keys have this size.
+const PAGE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Child {
@@ -22,6 +26,23 @@ impl Child {
     pub fn key(&self) -> &Bytes {
         let (Self::Directory { key, .. } | Self::Key { key, .. }) = self;
         key
+    }
+}
+
+struct Page {
+    children: Vec<Child>,
+    limit: usize,
+    bytes: usize,
+}
+
+impl Page {
+    fn is_full(&self) -> bool {
+        self.children.len() >= self.limit || self.bytes >= PAGE_BYTES_MAX
+    }
+
+    fn push(&mut self, child: Child) {
+        self.bytes += child.key().len();
+        self.children.push(child);
     }
 }
 
@@ -43,7 +64,11 @@ impl ReadView<'_> {
         limit: usize,
     ) -> Result<(Vec<Child>, bool), RequestError> {
         let within = KeyRange::prefix(prefix.clone());
-        let mut children: Vec<Child> = Vec::new();
+        let mut page = Page {
+            children: Vec::new(),
+            limit,
+            bytes: 0,
+        };
         let mut start = behind(prefix, after);
         loop {
             let range = KeyRange {
@@ -51,58 +76,51 @@ impl ReadView<'_> {
                 end: within.end.clone(),
             };
             if !within.contains(&range.start) && !range.start.is_empty() {
-                return Ok((children, false));
+                return Ok((page.children, false));
             }
-            let remaining = limit.saturating_sub(children.len());
-            let Some(directory) =
-                self.keys_before_next_directory(prefix, &range, remaining, &mut children)?
-            else {
-                let more = children.len() > limit;
-                children.truncate(limit);
-                return Ok((children, more));
+            let directory = match self.keys_before_next_directory(prefix, &range, &mut page)? {
+                ControlFlow::Continue(directory) => directory,
+                ControlFlow::Break(more) => return Ok((page.children, more)),
             };
-            if children.len() >= limit {
-                return Ok((children, true));
-            }
             let below = RangeQuery {
                 count_only: true,
                 ..RangeQuery::latest(KeyRange::prefix(directory.clone()))
             };
             let count = self.range(&below)?.count;
             start = prefix_end(&directory);
-            children.push(Child::Directory {
+            page.push(Child::Directory {
                 key: directory,
                 count,
             });
         }
     }
 
-    /// Appends up to `remaining + 1` keys that precede the next directory. Returns that directory if it was reached.
+    /// Appends the keys that precede the next directory, and returns that. If the page ends first, returns whether there are
+    /// more children.
     fn keys_before_next_directory(
         &self,
         prefix: &[u8],
         range: &KeyRange,
-        remaining: usize,
-        children: &mut Vec<Child>,
-    ) -> Result<Option<Bytes>, Error> {
+        page: &mut Page,
+    ) -> Result<ControlFlow<bool, Bytes>, Error> {
         let source = self.source();
         let mut cursor = StateCursor::new(source, range, At::Latest, Scan::Short)?;
-        for _ in 0..=remaining {
-            let Some(found) = cursor.next_live()? else {
-                return Ok(None);
-            };
+        while let Some(found) = cursor.next_live()? {
+            if page.is_full() {
+                return Ok(ControlFlow::Break(true));
+            }
             let rest = found.key.get(prefix.len()..).unwrap_or_default();
             if let Some(end) = rest.iter().position(|byte| *byte == b'/') {
                 let directory = &found.key[..=prefix.len() + end];
-                return Ok(Some(Bytes::copy_from_slice(directory)));
+                return Ok(ControlFlow::Continue(Bytes::copy_from_slice(directory)));
             }
-            children.push(Child::Key {
+            page.push(Child::Key {
                 key: Bytes::copy_from_slice(found.key),
                 value_bytes: source.value_bytes(&found)?,
                 modified: found.meta.modified,
             });
         }
-        Ok(None)
+        Ok(ControlFlow::Break(false))
     }
 }
 
