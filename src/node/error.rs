@@ -7,6 +7,8 @@ use tokio::time::error::Elapsed;
 /// The maximum number of auth tokens in a cluster. Each member issues at most one token per user in each expiry round,
 /// and a token lives for four rounds.
 pub(super) const TOKENS_MAX: u64 = 500_000;
+/// The longest key that a member with a memory limit stores.
+pub(super) const KEY_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
@@ -36,6 +38,11 @@ pub enum NodeError {
         allowed_mib: usize,
         limit_mib: usize,
     },
+    #[error(
+        "a key has {bytes} bytes, but a member with a memory limit stores keys of at most {KEY_BYTES_MAX}; nothing was \
+         changed; shorten the key, for example by hashing it, or start the members with --memory-limit-bytes=-1"
+    )]
+    KeyTooLong { bytes: usize },
     #[error(
         "deleted values stay readable until the next compaction, and this member's disk has room for only {room_mib} MiB \
          of them; nothing was deleted; add disk space, or compact and defragment, then delete smaller ranges and \

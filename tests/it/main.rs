@@ -40,6 +40,7 @@ mod library;
 mod lock;
 mod lock_command;
 mod lock_retry;
+mod long_keys;
 mod long_work;
 mod maintenance;
 mod members;

@@ -24,6 +24,7 @@
 //! | [`api`] | [`Writes`] |
 //! | [`alarms`] | alarms and the quota: what they refuse, and how an alarm is raised |
 //! | [`proposer`] [`command_size`] | the callers' end of the queue; the size of a queued command |
+//! | [`key_length`] | the keys that are too long for a memory limit |
 //! | [`scheduler`] | whose command goes next, and whose is rejected |
 //! | [`batcher`] [`batch`] | the task that forms batches; one batch and its callers |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
@@ -35,6 +36,7 @@ mod batch;
 mod batcher;
 mod command_size;
 mod in_flight;
+mod key_length;
 mod link_check;
 mod lost_batch;
 mod proposer;

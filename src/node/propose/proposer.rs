@@ -3,6 +3,7 @@
 use super::batch::IfCutOff;
 use super::batcher::Batcher;
 use super::command_size::command_bytes;
+use super::key_length;
 use super::scheduler::{BYTES_MAX, COMMANDS_MAX, Proposal, Scheduler};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
@@ -83,6 +84,8 @@ impl Proposer {
         deadline: Instant,
         if_cut_off: IfCutOff,
     ) -> Result<Reply, NodeError> {
+        let budget = self.memory.budget();
+        key_length::check(&command, budget)?;
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
         let flow = flow(caller.name().unwrap_or(""), remote);
@@ -96,7 +99,7 @@ impl Proposer {
             if_cut_off,
             reply,
         };
-        let bytes_max = self.memory.budget().proposals(BYTES_MAX);
+        let bytes_max = budget.proposals(BYTES_MAX);
         self.scheduler
             .upgrade()
             .ok_or(NodeError::Stopped)?

@@ -220,6 +220,9 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         NodeError::AuthUnsupported => {
             return Status::failed_precondition(format!("quorate: {error}"));
         }
+        NodeError::KeyTooLong { .. } => {
+            return Status::invalid_argument(format!("quorate: {error}"));
+        }
         NodeError::TooManyTokens
         | NodeError::ResponseTooLarge { .. }
         | NodeError::DeleteNeedsSpace { .. }
