@@ -202,7 +202,7 @@ fn mistyped_field_never_becomes_a_real_variable() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let read = |text: &str| {
         std::fs::write(&file, text).unwrap();
-        super::read(
+        read(
             [],
             variables_of_file(file.path().to_str().unwrap()).unwrap(),
         )
