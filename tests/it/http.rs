@@ -33,7 +33,7 @@ async fn health_and_version_are_the_same_over_both_protocols() {
         let health = ask(Method::GET, "/health").await;
         assert_eq!(health.status, StatusCode::OK);
         assert_eq!(health.body, r#"{"health":"true","reason":""}"#);
-        assert_eq!(health.headers["access-control-allow-origin"], "*");
+        assert!(!health.headers.contains_key("access-control-allow-origin"));
         let refused = ask(Method::POST, "/health").await;
         assert_eq!(refused.status, StatusCode::METHOD_NOT_ALLOWED);
         assert_eq!(refused.headers["allow"], "GET");
@@ -268,7 +268,6 @@ async fn non_canonical_path_is_redirected() {
     let answer = get(&cluster, "//health?serializable=true").await;
     assert_eq!(answer.status, StatusCode::TEMPORARY_REDIRECT);
     assert_eq!(answer.headers["location"], "/health?serializable=true");
-    assert_eq!(answer.headers["access-control-allow-origin"], "*");
     assert_eq!(
         answer.body,
         "<a href=\"/health?serializable=true\">Temporary Redirect</a>.\n\n"
