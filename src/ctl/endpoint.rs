@@ -1,6 +1,7 @@
 //! `endpoint status|health|hashkv`, which query each endpoint separately.
 
 use super::options::Cluster;
+use super::options::Global;
 use super::outcome::{Done, Failure};
 use super::print::{Answer, EndpointHash, EndpointHealth, EndpointStatus, Format, etcdctl_3_7};
 use super::session::Session;
@@ -50,7 +51,7 @@ pub(super) async fn status(session: &Session, options: &Cluster) -> Result<Done,
     if session.is_friendly() {
         let notes = found
             .iter()
-            .filter_map(|it| space_note(&it.endpoint, &it.status));
+            .filter_map(|it| space_note(&session.global, &it.endpoint, &it.status));
         notes.for_each(|note| session.advise(note));
     }
     let failure = unconfirmed.or_else(|| (!stderr.is_empty()).then(Failure::silent));
@@ -91,7 +92,7 @@ pub(super) async fn health(session: &Session, options: &Cluster) -> Result<Done,
         if read.is_ok()
             && session.format != Format::Json
             && let Ok(Ok(status)) = timeout(STATUS_WAIT, client.status(StatusRequest {})).await
-            && let Some(note) = space_note(&endpoint, &status)
+            && let Some(note) = space_note(&session.global, &endpoint, &status)
         {
             session.advise(note);
         }
@@ -131,7 +132,7 @@ fn print(session: &Session, answer: &Answer) -> Result<Done, Failure> {
 }
 
 /// Points out a full disk, which otherwise looks like a healthy member or like a full quota.
-fn space_note(endpoint: &str, status: &StatusResponse) -> Option<String> {
+fn space_note(global: &Global, endpoint: &str, status: &StatusResponse) -> Option<String> {
     let reports = |text: &str| status.errors.iter().any(|error| error.contains(text));
     if reports("no space left on the disk") {
         return Some(format!(
@@ -145,8 +146,8 @@ fn space_note(endpoint: &str, status: &StatusResponse) -> Option<String> {
     let (used, quota) = (go::size(status.db_size), go::size(status.db_size_quota));
     Some(match status.db_size < status.db_size_quota - QUOTA_MARGIN {
         true => format!(
-            "{endpoint} uses only {used} of its {quota} quota, so check the members for a full disk. If they have room, run \
-             `alarm disarm`."
+            "{endpoint} uses only {used} of its {quota} quota, so check the members for a full disk. If they have room, run `{}`.",
+            global.command(["alarm", "disarm"])
         ),
         false => format!("{endpoint} has reached its quota: it uses {used} of {quota}."),
     })
@@ -249,7 +250,9 @@ mod tests {
                 db_size_quota: 100 << 20,
                 ..StatusResponse::default()
             };
-            space_note("a:1", &status).unwrap_or_default()
+            let options: crate::options::Options =
+                crate::options::parse(["quorate", "ls"]).unwrap();
+            space_note(&options.global, "a:1", &status).unwrap_or_default()
         };
         assert!(note(&NodeError::DiskFull.to_string(), 1).contains("disk of a:1 is full"));
         assert!(note("alarm:NOSPACE", 1).contains("full disk"));

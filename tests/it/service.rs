@@ -374,8 +374,13 @@ fn survivor_logs_the_lost_quorum_and_how_to_recover() {
     // The backup that the message recommends works without a quorum.
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup.db");
-    members[0].run(&["snapshot", "save", backup.to_str().unwrap()]);
-    assert!(backup.exists());
+    let (_, advice) = said.split_once("`quorate snapshot save").unwrap();
+    let (advice, _) = advice.split_once('`').unwrap();
+    let advice = advice.replace("FILE", backup.to_str().unwrap());
+    let words = ["snapshot", "save"].into_iter();
+    let mut save = command(Path::new(BINARY));
+    let saved = save.args(words.chain(advice.split_whitespace())).output();
+    assert!(backup.exists(), "{saved:?}");
 }
 
 #[test]

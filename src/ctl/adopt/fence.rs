@@ -4,6 +4,7 @@
 //! succeeded, whether earlier or later.
 
 use crate::outcome::Failure;
+use crate::session::Session;
 use crate::session::retry::retry;
 use quorate_client::{Client, ClientError};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,6 +13,12 @@ use quorate_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 pub(super) struct Fence<'c> {
     pub(super) old: &'c Client,
     pub(super) member_id: u64,
+    pub(super) session: &'c Session,
+}
+
+/// The command that lets the old cluster accept writes again.
+pub(super) fn disarm_command(old: &Session) -> String {
+    old.global.command(["alarm", "disarm"])
 }
 
 impl Fence<'_> {
@@ -31,8 +38,8 @@ impl Fence<'_> {
                       from another cutover"
                 .to_owned(),
             Err(error) => format!(
-                "still rejects writes, because its alarm could not be cleared: {error}; run \
-                 `alarm disarm` on it"
+                "still rejects writes, because its alarm could not be cleared: {error}; run `{}`",
+                disarm_command(self.session)
             ),
         };
         let text = format!("{} (the old cluster {outcome})", failure.text);

@@ -98,7 +98,10 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
         return Ok(Done::text(text));
     }
     write_out(text.as_bytes())?;
-    complain("to undo this, run `alarm disarm` on the old cluster, which has a CORRUPT alarm");
+    complain(&format!(
+        "the old cluster has a CORRUPT alarm. To undo the cutover, run `{}`",
+        fence::disarm_command(&from)
+    ));
     if !options.keep_leases.is_zero() {
         complain(
             "renewing leases until the old cluster stops or --keep-leases runs out; don't wait for that",
@@ -146,6 +149,7 @@ impl<'c> Run<'c> {
         let fence = Fence {
             old: &self.old.client,
             member_id: self.lock.owner(),
+            session: self.from,
         };
         let cut_over = async {
             // The request that clears the alarm must not overtake this one.

@@ -16,8 +16,8 @@ pub(super) fn hints(said: &str, doctor: &str, is_on_admin_socket: bool) -> Vec<S
         )
     } else if is("database space exceeded") {
         format!(
-            "the cluster has reached its quota, or its disks are full. `{doctor}` shows which. At the quota, delete keys or \
-             run `compaction REVISION`, and then `alarm disarm`. Compacting discards history that `revert` needs."
+            "the cluster has reached its quota, or its disks are full. `{doctor}` shows which, and prints the commands. \
+             At the quota, delete keys or compact, and then disarm the alarm. Compacting discards history that `revert` needs."
         )
     } else if is("etcdserver: unhealthy cluster") || is("not enough started members") {
         format!(
@@ -48,7 +48,10 @@ mod tests {
             ("it is waiting for a quorum", "has no quorum"),
             ("etcdserver: no leader", "admin.sock"),
             (MAYBE_NO_QUORUM, "admin.sock"),
-            ("etcdserver: mvcc: database space exceeded", "alarm disarm"),
+            (
+                "etcdserver: mvcc: database space exceeded",
+                "disarm the alarm",
+            ),
             ("etcdserver: unhealthy cluster", "remove it before"),
         ] {
             let text = hints(said, "quorate doctor", false).concat();

@@ -2,6 +2,7 @@
 //! surviving members log the options, because the logs are where operators look first.
 
 use futures_util::future::join_all;
+use quorate_base::shell::{self, Target};
 use quorate_proto::peer;
 use quorate_raft::{Consensus, Links, ask};
 use std::time::Duration;
@@ -12,8 +13,8 @@ const ELECTIONS_MAX: u32 = 100;
 /// How often the message is repeated.
 const LOG_EVERY: Duration = Duration::from_secs(300);
 
-/// Runs until it is dropped.
-pub(super) async fn log_when_lost(consensus: Consensus, links: Links, is_pod: bool) {
+/// Runs until it is dropped. `own` leads to this member's admin socket.
+pub(super) async fn log_when_lost(consensus: Consensus, links: Links, own: Target, is_pod: bool) {
     let election = consensus.timers().election;
     let mut leader_heard = Instant::now();
     loop {
@@ -26,7 +27,7 @@ pub(super) async fn log_when_lost(consensus: Consensus, links: Links, is_pod: bo
         }
         // The members of another history aren't gone, and have their own message.
         if links.conflict().is_none()
-            && let Some(text) = loss(&consensus, &links, is_pod).await
+            && let Some(text) = loss(&consensus, &links, &own, is_pod).await
         {
             tracing::error!("{text}");
             sleep(LOG_EVERY).await;
@@ -35,7 +36,7 @@ pub(super) async fn log_when_lost(consensus: Consensus, links: Links, is_pod: bo
 }
 
 /// The message to log, if less than a majority of the voters respond.
-async fn loss(consensus: &Consensus, links: &Links, is_pod: bool) -> Option<String> {
+async fn loss(consensus: &Consensus, links: &Links, own: &Target, is_pod: bool) -> Option<String> {
     let me = links.me().node;
     let status = consensus.status();
     let time_limit = consensus.election_timeout() * 2;
@@ -60,24 +61,26 @@ async fn loss(consensus: &Consensus, links: &Links, is_pod: bool) -> Option<Stri
     silent.sort();
     let voters = status.voters.len();
     // A member that is joining knows no voters yet.
-    (voters > 0 && voters - silent.len() <= voters / 2).then(|| text(voters, &silent, is_pod))
+    (voters > 0 && voters - silent.len() <= voters / 2).then(|| text(voters, &silent, own, is_pod))
 }
 
-fn text(voters: usize, silent: &[String], is_pod: bool) -> String {
+fn text(voters: usize, silent: &[String], own: &Target, is_pod: bool) -> String {
+    let save = shell::command(own, ["snapshot", "save", "FILE"]);
     let advice = match is_pod {
         // All pods share their flags, so a recovery takes other steps there.
         true => format!(
             "If the StatefulSet has too few pods, raise replicaCount to {voters}. Only if their \
              volumes are gone for good, follow \"A lost majority\" in the chart's manual"
         ),
-        false => "If their addresses have changed, restart the members with the new peer URLs in \
+        false => format!(
+            "If their addresses have changed, restart the members with the new peer URLs in \
              --initial-advertise-peer-urls and --initial-cluster. If they are gone for good: back \
-             up this member (`quorate snapshot save --consistency s`), stop all remaining members, \
+             up this member (`{save}`), stop all remaining members, \
              and start the one with the highest revision with --force-new-cluster (if that flag is still set, \
              first start it once without the flag). It keeps all its data and becomes the only \
              member, and you can then add new ones. Alternatively, create a new cluster from the \
              backup (`quorate snapshot restore`)"
-            .to_owned(),
+        ),
     };
     format!(
         "quorum is lost: {} of {voters} voting members are not responding ({}). The cluster \
@@ -93,7 +96,7 @@ mod tests {
 
     #[test]
     fn pod_is_not_advised_to_force_a_new_cluster() {
-        let said = text(3, &["a".to_owned(), "b".to_owned()], true);
+        let said = text(3, &["a".to_owned(), "b".to_owned()], &Target::NONE, true);
         assert!(said.contains("raise replicaCount to 3"), "{said}");
         assert!(!said.contains("--force-new-cluster"), "{said}");
     }

@@ -46,16 +46,14 @@ pub(super) async fn locate(
         HexId(data_dir.identity.node),
         config.advertise_peer_urls.join(","),
     );
+    let own = Target::admin_socket(&config.data_dir);
+    let update = member_update(&own, member.0, &config.advertise_peer_urls);
     match located.map_err(|duplicate| anyhow::anyhow!("{}", duplicate.message()))? {
         Location::Registered => {}
         Location::Alone { .. } if Deployment::of(config).registers_own_url() => {}
         Location::Alone { registered } => tracing::warn!(
             registered = registered.join(","),
-            command = member_update(
-                &Target::admin_socket(&config.data_dir),
-                member.0,
-                &config.advertise_peer_urls
-            ),
+            command = update,
             "this member is not at its registered peer URLs, so no new member could reach it; run this command before you add one"
         ),
         Location::Moved { registered }
@@ -68,8 +66,9 @@ pub(super) async fn locate(
                 %member,
                 registered = registered.join(","),
                 advertised,
+                command = update,
                 "this member is not at its registered peer URLs, and is announcing its new ones; \
-                 run `quorate member update` once there is a quorum. If all running members have \
+                 run this command once there is a quorum. If all running members have \
                  moved, list their new URLs in --initial-cluster"
             );
             locator.announce(&config.advertise_peer_urls);

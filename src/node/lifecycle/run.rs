@@ -27,6 +27,7 @@ use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::memory::{Budget, Memory};
+use quorate_base::shell::Target;
 use quorate_base::types::Position;
 use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
@@ -674,7 +675,13 @@ impl OpenMember {
         tasks.spawn(housekeeping.run());
         let is_pod = Deployment::of(&self.config).stateful_set().is_some();
         let links = self.peers.links.clone();
-        tasks.spawn(lost_quorum::log_when_lost(consensus.clone(), links, is_pod));
+        let own = Target::admin_socket(&self.config.data_dir);
+        tasks.spawn(lost_quorum::log_when_lost(
+            consensus.clone(),
+            links,
+            own,
+            is_pod,
+        ));
         let lanes = &[Lane::Control, Lane::Entries];
         tasks.spawn(self.peers.links.clone().keep_open(lanes));
         tasks.spawn(consensus.clone().sign_terms());
