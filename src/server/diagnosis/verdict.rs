@@ -20,6 +20,7 @@ kinds! {
     Repairing "repairing",
     NoQuorum "no-quorum",
     Corrupt "corrupt",
+    Unfilled "unfilled",
     QuotaExceeded "quota-exceeded",
     DiskFull "disk-full",
     StaleAlarm "stale-alarm",

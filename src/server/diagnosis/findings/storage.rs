@@ -4,6 +4,7 @@ use super::cluster::{Cluster, Trouble, runs};
 use crate::diagnosis::frame::{Frame, MemberState};
 use crate::diagnosis::text::{bytes_text, duration_text, latency_text};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
+use quorate_store::state_machine::command::FILLED;
 
 /// The default limit on the size of a request.
 const REQUEST_BYTES: u64 = 3 << 19;
@@ -37,6 +38,14 @@ pub(super) fn corrupt(cluster: Cluster<'_>) -> Option<Finding> {
             .filter(|it| it.alarm == "CORRUPT")
     };
     alarms().next()?;
+    if alarms().any(|it| it.id == FILLED.member) {
+        return Some(Finding {
+            headline: "The cluster serves no data until `adopt` has filled it.".to_owned(),
+            evidence: "The CORRUPT alarm that `adopt` raises during its copy is active.".to_owned(),
+            next: "If `adopt` has stopped, run it again. Don't disarm the alarm, because the data is incomplete.".to_owned(),
+            ..cluster.finding(Kind::Unfilled, Severity::Critical, &[])
+        });
+    }
     let differing = cluster.having(|state| alarms().any(|it| it.id == state.id));
     let (headline, names) = match cluster.names(&differing) {
         names if names.is_empty() => (

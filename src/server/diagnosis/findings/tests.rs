@@ -416,6 +416,17 @@ fn slow_leader_is_judged_by_the_measured_latency() {
 }
 
 #[test]
+fn alarm_of_an_unfinished_adopt_is_never_to_be_disarmed() {
+    let mut frame = healthy(3);
+    frame.alarms.push(Alarm {
+        id: quorate_store::state_machine::command::FILLED.member,
+        alarm: "CORRUPT".to_owned(),
+    });
+    assert_eq!(frame.kinds(), ["unfilled"]);
+    assert!(frame.diagnosed().findings[0].commands.is_empty());
+}
+
+#[test]
 fn compaction_is_suggested_only_if_it_frees_space() {
     for (size, history, has_alarm, expected) in [
         (75, 70, false, ""),
