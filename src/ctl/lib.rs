@@ -56,6 +56,7 @@ mod maintenance;
 mod manual;
 mod member;
 mod mirror;
+mod newer_backup;
 mod repl;
 mod rescue;
 mod restore_revision;

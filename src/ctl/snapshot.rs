@@ -2,6 +2,7 @@
 
 use super::go;
 use super::kv::is_serializable;
+use super::newer_backup;
 use super::options::{SnapshotCommand, SnapshotFormat};
 use super::outcome::{Done, Failure};
 use super::partial_file::{Partial, part};
@@ -154,8 +155,9 @@ pub(super) async fn fetch(session: &Session, path: &Path, wanted: Wanted) -> Res
     let created = Partial::create(&session.env, path);
     let (mut partial, file) = created.map_err(|error| not_opened(&part(path, ""), &error))?;
     write(session, &worker, Sink::File(file), wanted).await?;
-    let path = path.to_owned();
+    let (path, env) = (path.to_owned(), session.env.clone());
     let rename = move || {
+        newer_backup::keep(&path, &partial.path, &env)?;
         partial.keep_as(&path).map_err(|error| {
             let (from, to, why) = (
                 partial.path.display(),
@@ -258,7 +260,7 @@ async fn catch_up(client: &Client) -> Result<(), ClientError> {
         ..RangeRequest::default()
     };
     match client.range(read).await {
-        // A learner serves backups, but no linearizable reads.
+        // A learner serves no linearizable reads. If it has a leader, it catches up before a backup by itself.
         Err(error) if error.reason() == Reason::Learner => {
             match client.status(StatusRequest {}).await?.leader {
                 0 => Err(tonic::Status::unavailable("etcdserver: no leader").into()),

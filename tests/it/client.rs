@@ -651,6 +651,31 @@ fn a_backup_streams_into_pipes_and_descriptors() {
     has(&Terminal::screen(&server, full), "exit 5");
 }
 
+#[test]
+fn a_backup_of_an_emptied_cluster_keeps_the_one_that_it_replaces() {
+    let (full, empty) = (Server::started(&[]), Server::started(&[]));
+    out(&full, "put a 1");
+    for format in ["quorate", "etcd"] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("b.db").display().to_string();
+        for server in [&full, &full, &empty, &empty] {
+            let save = ["snapshot", "save", "--format", format, &file];
+            assert!(
+                server
+                    .client()
+                    .args(save)
+                    .output()
+                    .unwrap()
+                    .status
+                    .success()
+            );
+        }
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+        let kept = out(&full, &format!("snapshot status {file}.revision-2 -w json"));
+        has(&kept, r#""totalKey":1"#);
+    }
+}
+
 #[tokio::test]
 async fn a_canceled_backup_leaves_nothing_behind() {
     let server = Server::started(&[]);

@@ -68,6 +68,25 @@ impl Sink for Discard {
     }
 }
 
+fn start(file: &dyn DiskFile) -> Result<Reader<'_>, BackupError> {
+    let bytes = file.len()?;
+    if !is_backup(file, bytes)? {
+        return Err(BackupError::Unknown);
+    }
+    Ok(Reader {
+        file,
+        offset: 0,
+        bytes,
+        sha: Sha256::new(),
+        crc: Digest::new(CrcAlgorithm::Crc32Iscsi),
+    })
+}
+
+/// Reads only the manifest, without verifying the rest of the backup.
+pub fn manifest(disk: &dyn Disk, path: &Path) -> Result<Manifest, BackupError> {
+    start(disk.open_to_read(path)?.as_ref())?.manifest()
+}
+
 /// Reads a backup and passes its files to `sink`. The CRCs are always verified, and the final SHA-256 only if
 /// `check_sha` is set. After an error, everything that `sink` received must be discarded.
 pub fn read(
@@ -77,17 +96,8 @@ pub fn read(
     sink: &mut dyn Sink,
 ) -> Result<Verified, BackupError> {
     let file = disk.open_to_read(path)?;
-    let bytes = file.len()?;
-    let mut reader = Reader {
-        file: file.as_ref(),
-        offset: 0,
-        bytes,
-        sha: Sha256::new(),
-        crc: Digest::new(CrcAlgorithm::Crc32Iscsi),
-    };
-    if !is_backup(file.as_ref(), bytes)? {
-        return Err(BackupError::Unknown);
-    }
+    let mut reader = start(file.as_ref())?;
+    let bytes = reader.bytes;
     let manifest = reader.manifest()?;
     reader.check_length(&manifest)?;
     for entry in &manifest.files {

@@ -249,6 +249,39 @@ async fn member_that_joins_a_restored_cluster_gets_the_restored_data() {
 }
 
 #[tokio::test]
+async fn learner_gives_no_backup_that_lacks_an_acknowledged_write() {
+    let mut cluster = Cluster::with_initial_members(1, 2);
+    cluster.put(0, "k", "v").await;
+    let request = MemberAddRequest {
+        peer_ur_ls: vec![cluster.peer_url(1)],
+        is_learner: true,
+    };
+    eventually("the member to be added", async || {
+        let mut api = cluster.cluster_api(0);
+        api.member_add(request.clone()).await.ok()
+    })
+    .await;
+    cluster.start_joining(1, &[0]);
+    let begins = async || {
+        let mut request = tonic::Request::new(SnapshotRequest {});
+        request.set_timeout(std::time::Duration::from_secs(1));
+        let response = cluster.maintenance(1).snapshot(request).await.ok()?;
+        response.into_inner().message().await.ok()?.map(drop)
+    };
+    eventually("the learner to serve", begins).await;
+
+    cluster.cuts.hold_large_requests(0, 1);
+    cluster.put(0, "large", &"v".repeat(1 << 20)).await;
+    assert_eq!(begins().await, None);
+
+    cluster.cuts.heal();
+    eventually("the learner to serve again", begins).await;
+    let dir = tempfile::tempdir().unwrap();
+    let backup = save(&cluster, 1, dir.path()).await;
+    assert_eq!(inspect(&backup, &Env::real().disk).unwrap().keys, 2);
+}
+
+#[tokio::test]
 async fn bumped_revision_is_higher_than_any_that_clients_have_seen() {
     let cluster = Cluster::started(1);
     cluster.put(0, "k", "v").await;

@@ -55,9 +55,18 @@ impl Call {
         })
     }
 
-    pub(in crate::api) fn check_backup_is_current(&self) -> Result<(), Status> {
-        let has_started = self.node().availability.now().has_started();
-        match has_started || self.service.inner.is_operator || self.accepts_stale_backup {
+    pub(in crate::api) async fn check_backup_is_current(&self) -> Result<(), Status> {
+        let node = self.node();
+        if self.service.inner.is_operator || self.accepts_stale_backup {
+            return Ok(());
+        }
+        match node.availability.now().has_started() {
+            // At a voter, a client makes the member catch up with a linearizable read. A learner rejects those.
+            true if node.replica.is_learner() && node.replica.has_leader() => {
+                let deadline = self.next_deadline();
+                let caught_up = node.reads.barrier(deadline.at).await;
+                caught_up.map_err(|error| status::failed(error, deadline))
+            }
             true => Ok(()),
             false => Err(status::not_serving(
                 "it is waiting for a quorum, so its backup could be out of date. To save it \

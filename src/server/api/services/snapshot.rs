@@ -27,7 +27,7 @@ pub(in crate::api) async fn snapshot(
         BackupFailure::Refused(error) => refusals::failed(error, call.deadline),
         BackupFailure::Disk(_) => Status::internal(format!("quorate: {failure}")),
     };
-    call.check_backup_is_current()?;
+    call.check_backup_is_current().await?;
     // The first check saves the work. The second covers an import that began meanwhile.
     call.check_not_filling()?;
     let mut backup = call.node().backups.begin(format).await.map_err(failed)?;
