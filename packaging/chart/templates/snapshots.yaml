@@ -12,6 +12,8 @@ spec:
   successfulJobsHistoryLimit: {{ $recovery.cronjob.historyLimit }}
   jobTemplate:
     spec:
+      # A pod that never starts must not block all later backups.
+      activeDeadlineSeconds: 43200
       template:
         metadata:
           labels:
