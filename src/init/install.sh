@@ -61,7 +61,7 @@ if $installed; then
 fi
 # The settings can contain a bucket's credentials. Shells load them too, and fail on Windows line ends.
 rm -f "$settings.new"
-(umask 077 && tr -d '\r' < settings > "$settings.new")
+(umask 077 && tr -d '\r' < ./settings > "$settings.new")
 mv -f "$settings.new" "$settings"
 systemctl enable quorate
 # The first start waits for the other members.

@@ -116,12 +116,12 @@ pub(super) async fn at_start(
         "cannot restore the snapshot: {} exists",
         member_dir.display()
     );
-    check_auth(disk.as_ref(), backup, "repeat the rescue")?;
     let staging = Staging::open(data_dir, start.env)?;
     let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
     let members = new_cluster.members.len();
     let mut report = start.reporter("restoring the snapshot");
     let restore = move || {
+        check_auth(disk.as_ref(), &file, "repeat the rescue")?;
         let fill = |state: &Path| fill(disk.as_ref(), &file, true, members, state, &mut report);
         let made = staging.build(&new_cluster, |_| Ok(0), None, fill)?;
         staging.install()?;
