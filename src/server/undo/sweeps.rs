@@ -1,18 +1,19 @@
 //! Tells leased keys that an accident has deleted from locks that their holders have released.
 //!
 //! A lock with a fixed name looks like any other leased key, so only its deletion can tell. A holder deletes its lock
-//! alone, or with a few related keys. A *sweep* is one revision that empties a whole folder, or is a mass deletion. A
-//! deleted key gets its lease back only if a sweep has removed that very version, and nobody has deleted it again.
+//! alone, or with a few keys of its own. A *sweep* is a mass deletion, or one revision that empties a folder with keys
+//! of several leases. A deleted key gets its lease back only if a sweep has removed that very version, and nobody has
+//! deleted it again.
 
 use super::cluster::Cluster;
 use super::locks::lost_its_lease_by_deletion;
 use super::plan::Plan;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
-use quorate_base::types::{Revision, prefix_end};
+use quorate_base::types::{LeaseId, Revision, prefix_end};
 use quorate_client::ClientError;
 use quorate_proto::quorate::{Change, ChangesRequest, PastRequest};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
 /// This many keys are a sweep even if their folder keeps others.
@@ -31,6 +32,7 @@ struct Deletion {
     prefix: Bytes,
     /// The leased keys whose target version it has removed.
     leased: Vec<Bytes>,
+    leases: BTreeSet<LeaseId>,
 }
 
 impl Deletion {
@@ -90,8 +92,12 @@ impl Plan {
                 deletion.add(change);
                 // The newest deletion of a key comes first.
                 let suspect = suspects.remove_entry(&change.key);
-                let lost = suspect.filter(|(_, version)| *version == change.previous);
-                deletion.leased.extend(lost.map(|(key, _)| key));
+                if let Some((key, (version, lease))) = suspect
+                    && version == change.previous
+                {
+                    deletion.leased.push(key);
+                    deletion.leases.insert(lease);
+                }
             }
             has_more = page.next > target;
             (request.before, request.before_part) = (page.next, page.next_part);
@@ -99,11 +105,11 @@ impl Plan {
         self.record(cluster, deletion).await
     }
 
-    /// The leased keys that have been deleted since the target, and their mod revisions at that time.
+    /// The leased keys that have been deleted since the target, and their mod revisions and leases at that time.
     async fn suspects(
         &self,
         cluster: &dyn Cluster,
-    ) -> Result<BTreeMap<Bytes, Revision>, ClientError> {
+    ) -> Result<BTreeMap<Bytes, (Revision, LeaseId)>, ClientError> {
         let (mut suspects, mut bytes) = (BTreeMap::new(), 0);
         let mut differences = cluster.differences(self.keys_until(self.seen));
         while bytes < SUSPECT_BYTES_MAX
@@ -114,7 +120,10 @@ impl Plan {
             {
                 bytes += then.key.len() + ENTRY_BYTES;
                 // Copy the key, so that the rest of the response can be freed.
-                suspects.insert(Bytes::copy_from_slice(&then.key), then.mod_revision);
+                suspects.insert(
+                    Bytes::copy_from_slice(&then.key),
+                    (then.mod_revision, then.lease),
+                );
             }
         }
         Ok(suspects)
@@ -125,7 +134,8 @@ impl Plan {
         cluster: &dyn Cluster,
         deletion: Deletion,
     ) -> Result<(), ClientError> {
-        if deletion.leased.is_empty() || deletion.keys == 1 {
+        let is_mass = deletion.keys >= MASS_DELETION_KEYS;
+        if !is_mass && deletion.leases.len() < 2 {
             return Ok(());
         }
         let slash = deletion.prefix.iter().rposition(|byte| *byte == b'/');
@@ -141,7 +151,7 @@ impl Plan {
             revision: deletion.revision,
             limit: 1,
         };
-        if deletion.keys >= MASS_DELETION_KEYS || cluster.past(survivors).await?.pairs.is_empty() {
+        if is_mass || cluster.past(survivors).await?.pairs.is_empty() {
             self.swept.extend(deletion.leased);
         }
         Ok(())

@@ -83,19 +83,23 @@ fn revert_restores_leased_keys_that_were_swept_away_but_no_released_lock() {
     let (first, second) = (grant(&server), grant(&server));
     let locks = [
         "a/alone",
+        "a/job/lock",
+        "a/job/owner",
         "a/paired",
         "a/reused",
         "a/s/early",
         "a/s/retaken",
         "a/s/taken",
     ];
-    for key in locks.iter().chain(&["a/s/1", "a/s/2"]) {
+    for key in locks.iter().chain(&["a/s/1"]) {
         server.text(&["put", key, "one", "--lease", &first]);
     }
     for line in [
         "put a/config good",
         "put a/paired-job 1",
-        // The target is here, at revision 11.
+        &format!("put a/s/2 one --lease {second}"),
+        // The target is here, at revision 13.
+        "del --prefix a/job/",
         "del a/alone",
         "del a/reused",
         "put a/reused free",
@@ -114,8 +118,8 @@ fn revert_restores_leased_keys_that_were_swept_away_but_no_released_lock() {
             .status
             .success()
     );
-    let revert = ["revert", "--prefix", "a/", "--to", "11", "--yes"];
-    let page = server.page("/ui/api/undo?prefix=YS8=&from=11");
+    let revert = ["revert", "--prefix", "a/", "--to", "13", "--yes"];
+    let page = server.page("/ui/api/undo?prefix=YS8=&from=13");
     assert!(
         page.contains(&format!(r#""locks":{}"#, locks.len())),
         "{page}"
@@ -131,7 +135,7 @@ fn revert_restores_leased_keys_that_were_swept_away_but_no_released_lock() {
         );
     }
     server.text(&[&revert[..], &["--include-locks"]].concat());
-    assert_eq!(server.text(&["diff", "--prefix", "a/", "--from", "11"]), "");
+    assert_eq!(server.text(&["diff", "--prefix", "a/", "--from", "13"]), "");
 }
 
 #[test]
@@ -139,9 +143,10 @@ fn revert_changes_the_holder_of_a_lock_only_on_request() {
     let server = Server::started(&[]);
     let (first, second) = (grant(&server), grant(&server));
     let (released, held) = (format!("a/lock/{first}"), format!("a/lock/{second}"));
-    for key in [&released, "a/leader", "a/service"] {
+    for key in [&released, "a/leader"] {
         server.text(&["put", key, "one", "--lease", &first]);
     }
+    server.text(&["put", "a/service", "one", "--lease", &grant(&server)]);
     let list = || server.text(&["get", "--prefix", "a/"]);
     let before = list();
     server.text(&["del", "--prefix", "a/"]);
