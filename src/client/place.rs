@@ -186,8 +186,8 @@ impl<'c> Place<'c> {
             // Each delete names the write that it follows, so one that arrives late can't hit a later join.
             let mut own = self.view.own;
             while let Some(seen) = own.filter(|it| it.create_revision == self.create_revision) {
-                let response = self.if_unchanged(seen.mod_revision, vec![delete()]).await?;
-                own = View::of(response).own;
+                let release = || self.if_unchanged(seen.mod_revision, vec![delete()]);
+                own = View::of(self.client.hedged(release).await?).own;
             }
             return Ok(());
         }
@@ -201,7 +201,8 @@ impl<'c> Place<'c> {
                 (at, self.put(None, lease))
             }
         };
-        self.if_unchanged(at, vec![then]).await.map(drop)
+        let withdraw = || self.if_unchanged(at, vec![then.clone()]);
+        self.client.hedged(withdraw).await.map(drop)
     }
 
     /// Reads the key before this contender's, or the last one if it has none, and then its own.
@@ -223,7 +224,8 @@ impl<'c> Place<'c> {
             success: operations(self.reads()),
             ..TxnRequest::default()
         };
-        Ok(View::of(self.client.txn(request).await?))
+        let read = || self.client.txn(request.clone());
+        Ok(View::of(self.client.hedged(read).await?))
     }
 
     /// Without a `value`, the key must exist, and keeps its own.
@@ -287,11 +289,19 @@ impl<'c> Place<'c> {
             filters: filters.iter().map(|&it| it.into()).collect(),
             ..WatchCreateRequest::default()
         };
-        let mut watch = Watch::new(self.client, request);
-        while let Some(answer) = watch.next().await
-            && answer?.events.is_empty()
-        {}
-        Ok(())
+        let event = || async {
+            let mut watch = Watch::new(self.client, request.clone());
+            while let Some(answer) = watch.next().await
+                && answer?.events.is_empty()
+            {}
+            Ok(())
+        };
+        // A watch at a frozen member looks like one without events, so a second one goes to the next endpoint.
+        tokio::select! {
+            biased;
+            woken = event() => woken,
+            woken = event(), if self.client.endpoint_count() > 1 => woken,
+        }
     }
 }
 

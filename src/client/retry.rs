@@ -4,6 +4,8 @@ use super::connection::Connection;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
 use super::reason::Reason;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use quorate_base::env::Network;
 use quorate_base::types::HAS_ALTERNATIVES;
@@ -23,6 +25,9 @@ pub(super) const READ_TRIES_MAX: usize = 100;
 /// A call that members keep rejecting gives up this long before its deadline, so that it reports their error instead of
 /// a timeout.
 const LAST_TRY: Duration = Duration::from_secs(1);
+
+/// How long [`Client::hedged`] waits for one member before it also asks the next.
+const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
 /// Talks to a cluster through any of its members.
 pub struct Client {
@@ -152,6 +157,19 @@ impl Client {
         tokio::time::timeout_at(deadline, tries)
             .await
             .unwrap_or(Err(ClientError::TimedOut))
+    }
+
+    /// Repeats a slow call at the next endpoints, and returns the first result. A frozen member keeps its connections
+    /// open, so it would otherwise cost a whole timeout. `call` must be harmless even if it is executed twice, or late.
+    pub(super) async fn hedged<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
+        let mut calls = FuturesUnordered::from_iter([call()]);
+        loop {
+            tokio::select! {
+                biased;
+                Some(result) = calls.next() => return result,
+                () = tokio::time::sleep(HEDGE_AFTER), if calls.len() < self.endpoint_count() => calls.push(call()),
+            }
+        }
     }
 
     /// Connects to the next reachable member, in order to open a stream. Keeps trying for as long as the caller waits.

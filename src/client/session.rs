@@ -2,9 +2,11 @@
 
 use super::error::ClientError;
 use super::lease::KeepAlive;
+use super::reason::Reason;
 use super::retry::Client;
 use quorate_base::types::LeaseId;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A lease that is kept alive while [`Session::expired`] is awaited.
 pub struct Session<'c> {
@@ -35,7 +37,20 @@ impl<'c> Session<'c> {
     /// Revokes the lease, which deletes all keys attached to it.
     pub async fn end(self) -> Result<(), ClientError> {
         let request = LeaseRevokeRequest { id: self.lease };
-        self.client.lease_revoke(request).await?;
-        Ok(())
+        let attempts = AtomicUsize::new(0);
+        let revoke = || {
+            attempts.fetch_add(1, Ordering::Relaxed);
+            self.client.lease_revoke(request)
+        };
+        match self.client.hedged(revoke).await {
+            // An earlier attempt has revoked it.
+            Err(error)
+                if error.reason() == Reason::LeaseNotFound
+                    && attempts.load(Ordering::Relaxed) > 1 =>
+            {
+                Ok(())
+            }
+            revoked => revoked.map(drop),
+        }
     }
 }

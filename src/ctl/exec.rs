@@ -1,7 +1,9 @@
 //! Runs the child command of `watch`, `lock` or `elect`, and reports its failure in Go's wording.
 
 use super::go;
-use quorate_base::env::process::{adopt_orphans, children, descendants, send_signal};
+use quorate_base::env::process::{
+    adopt_orphans, children, descendants, send_signal, with_variable,
+};
 use rustix::process::Signal;
 use std::ffi::{OsStr, OsString};
 use std::io::ErrorKind;
@@ -32,7 +34,11 @@ pub(super) async fn run(command: &[OsString], variables: &[(&str, OsString)]) ->
 }
 
 /// A command that was started as for [`run`].
-pub(super) struct Running(Child);
+pub(super) struct Running {
+    child: Child,
+    /// The first of its variables, as `NAME=value`. It marks the processes that the command starts.
+    mark: Option<Vec<u8>>,
+}
 
 impl Running {
     pub(super) fn start(
@@ -48,15 +54,19 @@ impl Running {
             .envs(variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .spawn();
-        child.map(Self).map_err(|error| Ended {
-            text: not_started(program, &error),
-            code: 1,
-        })
+        let mark = variables.first();
+        let mark = mark.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
+        child
+            .map(|child| Self { child, mark })
+            .map_err(|error| Ended {
+                text: not_started(program, &error),
+                code: 1,
+            })
     }
 
     /// Cancel safe.
     pub(super) async fn wait(&mut self) -> Result<(), Ended> {
-        match self.0.wait().await {
+        match self.child.wait().await {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(ended(status)),
             Err(error) => Err(Ended {
@@ -69,7 +79,7 @@ impl Running {
     /// Sends SIGTERM to the command and to the processes that it has started, and SIGKILL to those that remain after
     /// `grace`. A shell passes on neither. The command has no process group of its own, because it would lose the terminal.
     pub(super) async fn stop(mut self, grace: Duration) {
-        let command = self.0.id();
+        let command = self.child.id();
         // These were inherited from a shell that replaced itself with this program.
         let mut others = children().unwrap_or_default();
         others.retain(|&child| Some(child) != command);
@@ -77,9 +87,15 @@ impl Running {
         adopt_orphans().unwrap_or_default();
         let mut running = || {
             // Without `/proc`, only the command itself is known.
-            let own = command.filter(|_| matches!(self.0.try_wait(), Ok(None)));
-            let all = descendants(&others).unwrap_or_default().into_iter();
-            Vec::from_iter(own.into_iter().chain(all.filter(|&it| Some(it) != command)))
+            let own = command.filter(|_| matches!(self.child.try_wait(), Ok(None)));
+            let mut all = descendants(&others).unwrap_or_default();
+            // These have lost their parent before the stop.
+            let marked = self.mark.as_deref().and_then(|it| with_variable(it).ok());
+            let orphans =
+                Vec::from_iter(marked.into_iter().flatten().filter(|it| !all.contains(it)));
+            all.extend(orphans);
+            all.retain(|&it| Some(it) != command);
+            Vec::from_iter(own.into_iter().chain(all))
         };
         for (signal, limit) in [(Signal::TERM, grace), (Signal::KILL, KILL_TIMEOUT)] {
             let deadline = Instant::now() + limit;

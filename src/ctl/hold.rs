@@ -7,7 +7,7 @@ use super::options::Holding;
 use super::outcome::{Done, Failure, complain};
 use super::print::Answer;
 use super::session::Session;
-use super::signal::Signals;
+use super::signal::{Signals, fatal_signal};
 use super::terminal::own_name;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
@@ -96,7 +96,7 @@ impl Claim<'_> {
     fn still_held(&self) -> Failure {
         let name = go::quote(self.name.as_bytes());
         let waited = go::duration(self.options.wait.unwrap_or_default());
-        let text = format!("{name} is held by another client; gave up after {waited} (--wait)");
+        let text = format!("{name} is held by another client, and --wait is {waited}");
         Failure::new(text, STILL_HELD_CODE)
     }
 
@@ -108,12 +108,16 @@ impl Claim<'_> {
     ) -> Result<(), Failure> {
         let failed = |ended: Ended| Failure::new(ended.text, ended.code);
         let stops = !self.options.keep_running && own_name() != "etcdctl";
+        // A closed terminal must not end the renewals while the command can go on.
+        let _caught = fatal_signal()?;
         let mut running = Running::start(self.command, &(self.variables)(place)).map_err(failed)?;
         let cause = tokio::select! {
             ended = running.wait() => {
-                let left = place.leave().await;
-                ended.map_err(failed)?;
-                return Ok(left?);
+                // The exit code stays the command's, or a script would repeat a job that is done.
+                if let Err(error) = place.leave().await {
+                    complain(&format!("Could not release the lock, so it may be held until its lease expires: {error}"));
+                }
+                return ended.map_err(failed);
             }
             () = lease.expired() => "its lease could not be renewed",
             () = place.lost(), if stops => "its key was deleted, or its lease has ended",
@@ -130,7 +134,7 @@ impl Claim<'_> {
         ));
         running.stop(STOP_GRACE).await;
         Err(Failure::error(
-            "session expired while the command was running, so the command was stopped",
+            "the lock was lost while the command was running, so the command was stopped",
         ))
     }
 }

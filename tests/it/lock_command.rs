@@ -1,10 +1,11 @@
 //! `quorate lock` and `quorate elect`: `--wait`, and what happens to a command that loses its lock.
 
-use crate::harness::process::{BINARY, Server, command};
+use crate::harness::process::{BINARY, Server, TIMEOUT, command, serve};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::symlink;
 use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Instant;
 
 /// A `lock` or `elect` whose command is running.
 struct Holder {
@@ -84,6 +85,66 @@ fn process_that_ignores_sigterm_is_killed_although_its_parent_has_exited() {
 }
 
 #[test]
+fn process_that_was_orphaned_before_the_loss_is_stopped() {
+    let server = Server::started(&[]);
+    let script = "( (sleep 45; echo finished) & ); ready; sleep 45";
+    let holder = Holder::start(server.client(), "lock job", script);
+    // The lock must outlast a hangup, or nothing would stop the command.
+    let process = rustix::process::Pid::from_child(&holder.child);
+    rustix::process::kill_process(process, Signal::HUP).unwrap();
+    server.run(&["del", &holder.key]);
+    assert_eq!(holder.end().0, "");
+}
+
+#[test]
+fn lock_passes_on_beside_a_frozen_member_at_any_position_in_the_endpoints() {
+    let (servers, _) = Server::three(serve);
+    let mut endpoints = Vec::from_iter(servers.iter().map(|it| it.place.endpoint.clone()));
+    let dir = tempfile::tempdir().unwrap();
+    let start = |endpoints: &[String], name: &str, script: &str| {
+        let mut client = command(BINARY.as_ref());
+        // A release that waits for the frozen member fails after this, which is before its connection is given up.
+        client.args(["--command-timeout=9s", "--endpoints", &endpoints.join(",")]);
+        client.args(["lock", "--ttl=600", name, "--", "/bin/sh", "-c", script]);
+        client.current_dir(dir.path()).stderr(Stdio::piped());
+        client.spawn().unwrap()
+    };
+    let queued = |count: usize| {
+        let deadline = Instant::now() + TIMEOUT;
+        while servers[1]
+            .text(&["get", "--prefix", "job"])
+            .matches('/')
+            .count()
+            < count
+        {
+            assert!(Instant::now() < deadline, "the contenders did not queue");
+        }
+    };
+    let mut contenders = Vec::new();
+    for name in ["job1", "job2", "job3"] {
+        for script in ["until [ -e go ]; do sleep 0.05; done", "true"] {
+            contenders.push(start(&endpoints, name, script));
+            queued(contenders.len());
+        }
+        endpoints.rotate_left(1);
+    }
+    let is_follower = |it: &&Server| it.page("/metrics").contains("\netcd_server_is_leader 0");
+    servers
+        .iter()
+        .find(is_follower)
+        .unwrap()
+        .signal(Signal::STOP);
+    std::fs::write(dir.path().join("go"), "").unwrap();
+    for contender in contenders {
+        let ended = contender.wait_with_output().unwrap();
+        assert!(
+            ended.status.success() && ended.stderr.is_empty(),
+            "{ended:?}"
+        );
+    }
+}
+
+#[test]
 fn command_finishes_with_keep_running_and_under_the_name_etcdctl() {
     let server = Server::started(&[]);
     let etcdctl = server.place.data_dir.with_file_name("etcdctl");
@@ -118,8 +179,7 @@ fn wait_gives_up_with_its_own_exit_code_and_leaves_the_queue() {
         ("lock --wait 200ms job", "200ms"),
         ("elect --wait 1 job me -- /bin/true", "1s"),
     ] {
-        let text =
-            format!("Error: \"job\" is held by another client; gave up after {waited} (--wait)");
+        let text = format!("Error: \"job\" is held by another client, and --wait is {waited}");
         assert_eq!(server.fails(&Vec::from_iter(line.split(' '))), (text, 75));
     }
     let keys = server.text(&["get", "--prefix", "job/", "--keys-only"]);

@@ -105,6 +105,19 @@ pub fn descendants(spared: &[u32]) -> io::Result<Vec<u32>> {
     Ok(found)
 }
 
+/// The running processes that were started with `NAME=value` in their environment, as far as this user can read it.
+pub fn with_variable(setting: &[u8]) -> io::Result<Vec<u32>> {
+    let has_it = |id: &u32| {
+        let all = fs::read(format!("/proc/{id}/environ")).unwrap_or_default();
+        all.split(|&byte| byte == 0).any(|it| it == setting)
+    };
+    Ok(by_parent()?
+        .into_values()
+        .flatten()
+        .filter(has_it)
+        .collect())
+}
+
 /// Sends a signal. Does nothing if the process has exited, or belongs to another user.
 pub fn send_signal(process: u32, signal: Signal) {
     if let Some(process) = i32::try_from(process).ok().and_then(Pid::from_raw) {

@@ -250,6 +250,8 @@ impl DialLog {
         let records = self.0.lock();
         let mut text = String::new();
         let mut is_any_reached = false;
+        let is_any_connected =
+            (records.outcomes.iter()).any(|(_, it)| matches!(it, Outcome::Connected));
         for (address, outcome) in &records.outcomes {
             let is_secure = without_security(address);
             let reason = records
@@ -287,6 +289,8 @@ impl DialLog {
                     is_any_reached = true;
                     continue;
                 }
+                // The command ended for another reason, while this dial had only just begun.
+                Outcome::Pending if is_any_connected && !hides_reason(failure) => continue,
                 Outcome::Pending => {
                     "no response. Check that the machine is up and no firewall blocks the port"
                         .to_owned()
