@@ -119,7 +119,8 @@ struct RestoreOptions {
     /// Keep the archive's revisions and history, for a copy to look at. Never let the old cluster's clients use it.
     #[arg(long, conflicts_with_all = ["bump_revision", "continue_at", "archive_url"])]
     keep_revisions: bool,
-    /// For a snapshot file: the cluster's archive, which knows the revisions that clients have seen.
+    /// For a snapshot file: the cluster's archive, which knows the revisions that clients have seen [default:
+    /// QUORATE_ARCHIVE, unless another flag chooses the revision].
     #[arg(long = "archive", value_name = "URL")]
     archive_url: Option<BucketUrl>,
     /// WAL directory of the stopped etcd, if it is outside its data directory.
@@ -283,7 +284,7 @@ fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failur
     }
 }
 
-fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
+fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
     let is_etcd_directory = is_etcds(env.disk.as_ref(), &options.file);
     if !is_etcd_directory && env.disk.list(&options.file).is_ok() {
         return Err(Failure::error(format!(
@@ -315,6 +316,13 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
         return Err(Failure::bad_arguments(
             "--archive applies only to a snapshot file",
         ));
+    }
+    let is_chosen =
+        options.bump_revision > 0 || options.continue_at.is_some() || options.keep_revisions;
+    if !is_chosen && options.archive_url.is_none() {
+        // The member's settings name the archive, which knows the revisions that clients have seen.
+        let configured = std::env::var("QUORATE_ARCHIVE").ok();
+        options.archive_url = configured.and_then(|url| url.parse().ok());
     }
     let asked = Asked {
         bump: options.bump_revision,

@@ -213,6 +213,11 @@ async fn snapshot_file_continues_above_the_archive_and_a_failed_attempt_reserves
     let repeat = restore("second");
     assert!(String::from_utf8_lossy(&repeat.stderr).contains("--continue-at 1000000000003"));
     assert!(succeeded(repeat).contains("--continue-at 2000000000003"));
+    let mut by_variable = archive.program();
+    by_variable.env("QUORATE_ARCHIVE", &archive.url);
+    by_variable.args(["snapshot", "restore", &file, "--data-dir"]);
+    let report = succeeded(by_variable.arg(dir.path().join("third")).output().unwrap());
+    assert_eq!(between(&report, "restored revision ", " "), "3000000000003");
 }
 
 #[tokio::test]
