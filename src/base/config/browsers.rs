@@ -47,9 +47,20 @@ pub(super) fn cors(given: &Given) -> Result<Vec<String>, ConfigError> {
         "" => Ok(Vec::new()),
         WILDCARD => Ok(vec![WILDCARD.to_owned()]),
         origins => {
-            let origins = urls::list("cors", origins)?;
+            let origins = Vec::from_iter(urls::parts(origins).map(with_port));
+            let origins = urls::list("cors", &origins.join(","))?;
             Ok(origins.iter().map(urls::CheckedUrl::text).collect())
         }
+    }
+}
+
+/// Browsers show an origin without its default port, so people copy it that way.
+fn with_port(origin: &str) -> String {
+    let has_port = |host: &str| !host.ends_with(']') && host.contains(':');
+    match origin.split_once("://") {
+        Some(("http", host)) if !has_port(host) => format!("{origin}:80"),
+        Some(("https", host)) if !has_port(host) => format!("{origin}:443"),
+        _ => origin.to_owned(),
     }
 }
 

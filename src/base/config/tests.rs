@@ -489,6 +489,7 @@ fn browser_flags_are_parsed() {
         "--ui=write",
     ]);
     assert_eq!(some.cors, ["http://a:80", "https://b:443"]);
+    assert_eq!(config(&["--cors=https://b,http://a"]).cors, some.cors);
     assert_eq!(some.host_whitelist, ["etcd.example", "n1"]);
     assert_eq!(some.ui, UiMode::Write);
     assert!(sentence(&["--cors=a.example"]).0.contains("for --cors"));
