@@ -320,7 +320,7 @@ fn missing(rescued: &Rescued) -> Option<String> {
             reached.index, newest.index
         ),
         _ => format!(
-            "later writes may be missing: the end of the log is certain for {} of {} voting members, and only {} would rule that out",
+            "later writes may be missing: the end of the log is certain for {} of {} voting members, and {} are needed to rule that out",
             rescued.covered,
             rescued.voters,
             rescued.voters / 2 + 1
