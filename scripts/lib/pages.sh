@@ -33,9 +33,11 @@ steps() {
 
 # attempt PROMPT COMMAND LINE...: whether the command ends as the page says. Questions get $ANSWERS, or yes.
 # $DOCTOR_STATUS is the status of `doctor`, for a page that is followed while something is wrong.
+# $BUNDLE_STATUS is that of `doctor --bundle`, if it differs.
 attempt() {
     local status=0 wanted=0 line pattern
     [[ "$2" != *'quorate doctor'* ]] || wanted="${DOCTOR_STATUS:-0}"
+    [[ "$2" != *'quorate doctor --bundle'* ]] || wanted="${BUNDLE_STATUS:-$wanted}"
     [[ ! "$2" =~ \#.*exits\ with\ ([0-9]+) ]] || wanted="${BASH_REMATCH[1]}"
     case "$1" in
         '$') eval "$2" ;;

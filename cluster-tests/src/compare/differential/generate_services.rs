@@ -219,7 +219,11 @@ impl Generator {
     fn alarm(&mut self, action: i32) -> AlarmRequest {
         AlarmRequest {
             action,
-            member_id: self.random.random_range(u64::from(action != 0)..4),
+            member_id: match self.random.random_range(u64::from(action != 0)..4) {
+                // A CORRUPT alarm with this ID is `adopt`'s, which also blocks reads.
+                2 => 4,
+                id => id,
+            },
             alarm: self.random.random_range(0..3),
         }
     }
