@@ -289,12 +289,14 @@ impl<'c> Place<'c> {
             filters: filters.iter().map(|&it| it.into()).collect(),
             ..WatchCreateRequest::default()
         };
-        let event = || async {
-            let mut watch = Watch::new(self.client, request.clone());
-            while let Some(answer) = watch.next().await
-                && answer?.events.is_empty()
-            {}
-            Ok(())
+        let event = || {
+            Box::pin(async {
+                let mut watch = Watch::new(self.client, request.clone());
+                while let Some(answer) = watch.next().await
+                    && answer?.events.is_empty()
+                {}
+                Ok(())
+            })
         };
         // A watch at a frozen member looks like one without events, so a second one goes to the next endpoint.
         tokio::select! {
