@@ -6,10 +6,9 @@
 
 use quorate_base::env::{Disk, DiskFile, Env};
 use quorate_node::data_dir::sync_parent;
-use rustix::fs::{FlockOperation, flock};
-use std::fs::File;
+use rustix::fs::{FlockOperation, flock, fstat};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ pub(super) struct Partial {
     pub(super) path: PathBuf,
     is_kept: bool,
     /// Tells other downloads that the file is in use. `None` on a file system without locks.
-    _lock: Option<File>,
+    _lock: Option<OwnedFd>,
 }
 
 pub(super) fn part(destination: &Path, infix: &str) -> PathBuf {
@@ -45,13 +44,13 @@ pub fn remove_abandoned(disk: &dyn Disk, dir: &Path, is_ours: impl Fn(&str) -> b
 }
 
 /// Locks an open file. Fails with `WouldBlock` if another process has the lock, or if `path` no longer names the file.
-fn lock(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<File> {
+fn lock(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<OwnedFd> {
     let descriptor = file.descriptor().ok_or(ErrorKind::Unsupported)?;
-    let lock = File::from(descriptor.try_clone_to_owned()?);
+    let lock = descriptor.try_clone_to_owned()?;
     flock(&lock, FlockOperation::NonBlockingLockExclusive)?;
-    let own = lock.metadata()?;
+    let own = fstat(&lock)?;
     match disk.file_id(path) {
-        Ok(id) if id == Some((own.dev(), own.ino())) => Ok(lock),
+        Ok(id) if id == Some((own.st_dev, own.st_ino)) => Ok(lock),
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         Ok(_) | Err(_) => Err(ErrorKind::WouldBlock.into()),
     }

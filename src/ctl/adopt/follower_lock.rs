@@ -7,7 +7,7 @@
 //! grants one with a random reserved ID, and holds the lock if it then finds no other. No ID is used twice, so a late
 //! renewal or release cannot affect the next holder. A waiting process asks for the lock by granting [`WANTED`].
 
-use super::leases::{self, time_to_live};
+use super::leases::{self, RESERVED, RESERVED_BITS, is_reserved, time_to_live};
 use super::side::Side;
 use crate::outcome::Failure;
 use crate::session::retry::{ignore, retry};
@@ -23,9 +23,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Code;
 
-/// The first reserved lease ID. Clients get random IDs, so theirs won't fall into this small range.
-const RESERVED: LeaseId = 0x5175_6f72_6100_0000;
-const RESERVED_BITS: u32 = 24;
 /// The ID of the lease that exists while another `adopt` is waiting for the lock.
 const WANTED: LeaseId = 0x5175_6f72_6174_6502;
 /// The TTL of the lock's leases.
@@ -125,10 +122,6 @@ fn now(env: &Env) -> (Instant, u64) {
     (Instant::now(), env.clock.unix_ms())
 }
 
-pub(super) fn is_ours(lease: LeaseId) -> bool {
-    lease >> RESERVED_BITS == RESERVED >> RESERVED_BITS
-}
-
 /// Whether an `adopt` is replicating into this cluster.
 pub(super) async fn is_held(cluster: &Side) -> Result<bool, Failure> {
     for id in holders(cluster).await? {
@@ -153,7 +146,7 @@ pub(super) async fn is_wanted(new: &Client) -> Result<bool, Failure> {
 
 async fn holders(cluster: &Side) -> Result<impl Iterator<Item = LeaseId>, Failure> {
     let all = leases::ids(cluster).await?.into_iter();
-    Ok(all.filter(|id| is_ours(*id) && *id != WANTED))
+    Ok(all.filter(|id| is_reserved(*id) && *id != WANTED))
 }
 
 async fn grant(new: &Client, id: LeaseId) -> Result<(), ClientError> {

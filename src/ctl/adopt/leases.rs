@@ -5,7 +5,6 @@
 //! cluster restored from a snapshot has leases before following begins. When a lease ends in the old cluster, the watch
 //! delivers the deletion of its keys, and the lease is revoked after that.
 
-use super::follower_lock;
 use super::side::Side;
 use crate::outcome::Failure;
 use crate::session::retry::{ignore, retry};
@@ -24,6 +23,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
+/// The first lease ID that is reserved for the lock. Clients get random IDs, so theirs won't fall into this small range.
+pub(super) const RESERVED: LeaseId = 0x5175_6f72_6100_0000;
+pub(super) const RESERVED_BITS: u32 = 24;
 /// The maximum number of concurrent lease requests.
 const CONCURRENCY: usize = 32;
 /// How often to check for due renewals. The shortest lease lasts one second.
@@ -175,10 +177,14 @@ pub(super) async fn renew(client: &Client, id: LeaseId) -> Result<i64, ClientErr
     Ok(renewed.await?.ttl)
 }
 
+pub(super) fn is_reserved(lease: LeaseId) -> bool {
+    lease >> RESERVED_BITS == RESERVED >> RESERVED_BITS
+}
+
 /// All leases except those of the lock.
 async fn of_clients(side: &Side) -> Result<BTreeSet<LeaseId>, Failure> {
     let mut all = ids(side).await?;
-    all.retain(|id| !follower_lock::is_ours(*id));
+    all.retain(|id| !is_reserved(*id));
     Ok(all)
 }
 

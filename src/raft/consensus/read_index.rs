@@ -94,7 +94,7 @@ impl Consensus {
             };
             round.deadline = limit;
             round
-                .is_answered_by(&nodes, needed, &this.inner.links)
+                .gets_answers_from(&nodes, needed, &this.inner.links)
                 .await
         }));
         matches!(answered.await, Ok(Ok(true)))

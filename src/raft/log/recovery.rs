@@ -88,7 +88,7 @@ pub(super) fn recover(
     dir: &Path,
     promises: &Promises,
 ) -> Result<Recovered, LogError> {
-    let (files, mut unused, mut incarnation) = open_files(disk, dir)?;
+    let (files, mut unused, incarnation) = open_files(disk, dir)?;
     // Find the last segment with a state record. Later ones hold at most a torn first group.
     let used = files
         .iter()
@@ -151,9 +151,7 @@ pub(super) fn recover(
     replay.refuse_missing_front(&files)?;
     refuse_broken_promise(dir, files[..used].last(), end.0, promises)?;
 
-    for file in &files {
-        incarnation = incarnation.max(file.segment.header.incarnation);
-    }
+    let incarnations = files.iter().map(|it| it.segment.header.incarnation);
     Ok(Recovered {
         start: SegmentStart {
             vote: replay.vote,
@@ -168,7 +166,7 @@ pub(super) fn recover(
         last_records,
         next_group,
         next_sequence: next_sequence(&files, used),
-        next_incarnation: incarnation.saturating_add(1),
+        next_incarnation: incarnations.fold(incarnation, Ord::max).saturating_add(1),
         unused,
         is_end_in_doubt,
         is_renamed: files.iter().any(OpenSegment::is_renamed),

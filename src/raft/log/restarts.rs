@@ -7,7 +7,6 @@
 use super::promises::Seal;
 use super::recovery::Recovered;
 use super::segment_pool::SegmentPool;
-use super::segmented_log::SegmentedLog;
 use super::shared::Live;
 use super::writer::{Op, Writer};
 use std::collections::VecDeque;
@@ -36,16 +35,13 @@ pub(super) fn resume(
     Some((writer, Op::Truncate(recovered.start.last)))
 }
 
-impl SegmentedLog {
-    /// If restarts have left too many segments, the index up to which a purge would remove the surplus.
-    pub fn surplus_until(&self) -> Option<u64> {
-        let segments = &self.shared.inner.lock().segments;
-        let newest_first = segments.iter().enumerate().rev();
-        let mut short = newest_first.filter(|(_, it)| it.segment.is_short());
-        let (newest_surplus, _) = short.nth(SHORT_SEGMENTS)?;
-        // Each purge needs a snapshot, so wait until it is worth one.
-        short.nth(SHORT_SEGMENTS - 1)?;
-        let surplus = segments.range(..=newest_surplus);
-        surplus.filter_map(|it| it.greatest).max()
-    }
+/// If restarts have left too many segments, the index up to which a purge would remove the surplus.
+pub(super) fn surplus_until(segments: &VecDeque<Live>) -> Option<u64> {
+    let newest_first = segments.iter().enumerate().rev();
+    let mut short = newest_first.filter(|(_, it)| it.segment.is_short());
+    let (newest_surplus, _) = short.nth(SHORT_SEGMENTS)?;
+    // Each purge needs a snapshot, so wait until it is worth one.
+    short.nth(SHORT_SEGMENTS - 1)?;
+    let surplus = segments.range(..=newest_surplus);
+    surplus.filter_map(|it| it.greatest).max()
 }

@@ -237,6 +237,11 @@ impl SegmentedLog {
         spans
     }
 
+    /// The index up to which a purge would remove the surplus segments that restarts have left.
+    pub fn surplus_until(&self) -> Option<u64> {
+        restarts::surplus_until(&self.shared.inner.lock().segments)
+    }
+
     /// Fails if the log has a newer format. Modifies nothing.
     pub fn check_formats(dir: &Path, disk: &dyn Disk) -> Result<(), LogError> {
         if disk.exists(dir).map_err(LogError::io("access", dir))? {

@@ -87,7 +87,7 @@ impl QuorumRound {
     }
 
     /// Whether `needed` of `nodes` follow this vote. Unlike [`Self::confirmed`], this can ask learners too.
-    pub(super) async fn is_answered_by(
+    pub(super) async fn gets_answers_from(
         self,
         nodes: &BTreeSet<NodeId>,
         needed: usize,
