@@ -23,6 +23,10 @@ pub const HAS_ALTERNATIVES: &str = "quorate-has-alternatives";
 #[doc(hidden)]
 pub const REPORTS_PARTIAL: &str = "quorate-reports-partial";
 
+/// The metadata key with which a login asks for a token that no other client shares, so that it can log out.
+#[doc(hidden)]
+pub const PRIVATE_TOKEN: &str = "quorate-private-token";
+
 /// A member's identity inside Raft. The API calls it the *member ID*.
 pub type NodeId = u64;
 

@@ -140,6 +140,10 @@ impl Authenticator {
             Tokens::None => return Err(refused),
         }
         let id = tokens::id(token).ok_or(refused)?;
+        // The cache doesn't learn of logouts.
+        if tokens::is_private(token) && !self.is_stored(&id)? {
+            self.in_use.forget(&id);
+        }
         if let Some(caller) = self.known(&id)? {
             return Ok(caller);
         }
@@ -158,6 +162,11 @@ impl Authenticator {
             Err(error) => tracing::debug!(%error, "cannot catch up before checking unknown token"),
         }
         self.known(&id)?.ok_or(refused)
+    }
+
+    fn is_stored(&self, id: &TokenId) -> Result<bool, NodeError> {
+        let token = self.replica.store().token(id);
+        Ok(token.map_err(|error| unreadable(&error))?.is_some())
     }
 
     /// A token's user, according to the local state.
@@ -217,13 +226,14 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Issues a token for a name and its password.
+    /// Issues a token for a name and its password. Logins of one user can share a token, unless it `is_private`.
     ///
     /// The wait for the password's turn postpones `deadline`, so that the right password gets in however long the queue
     /// is. The caller must limit the whole call.
     pub async fn authenticate(
         &self,
         login: Login<'_>,
+        is_private: bool,
         mut deadline: Instant,
     ) -> Result<String, NodeError> {
         let refused = |refusal: Refusal| NodeError::Refused(refusal.into());
@@ -249,7 +259,7 @@ impl Authenticator {
                         .issue(caller, &*self.replica.randomness, Instant::now()));
                 }
                 Tokens::Simple => {
-                    if let Some(token) = self.last_issued.last(name, rounds.round)
+                    if !is_private && let Some(token) = self.last_issued.last(name, rounds.round)
                         && let Some(id) = tokens::id(&token)
                         && self.known(&id)?.is_some()
                         // Otherwise the token could belong to a password that was set during the comparison.
@@ -266,7 +276,10 @@ impl Authenticator {
                 Tokens::None => return Err(refused(Refusal::AuthFailed)),
             }
             let number = self.replica.store().applied().map_or(0, |at| at.index);
-            let token = tokens::draw(self.replica.randomness.as_ref(), number);
+            let token = match is_private {
+                true => tokens::draw_private(&*self.replica.randomness, number),
+                false => tokens::draw(&*self.replica.randomness, number),
+            };
             let command = Command::IssueToken {
                 id: tokens::id(&token).expect("a newly generated token is well formed"),
                 user: name.into(),
@@ -277,6 +290,7 @@ impl Authenticator {
                 .propose(&Caller::Nobody, command, deadline)
                 .await?;
             match reply.result {
+                Ok(_) if is_private => return Ok(token),
                 Ok(_) => {
                     self.last_issued.note(name, rounds.round, token.clone());
                     return Ok(token);
@@ -286,6 +300,27 @@ impl Authenticator {
                 Err(refusal) => return Err(NodeError::Refused(refusal)),
             }
         }
+    }
+
+    /// Ends a private token on every member. Returns false for a token that can't be ended: a JWT, one that other
+    /// clients may share, or any token while some member is too old.
+    pub async fn log_out(&self, token: &str, deadline: Instant) -> Result<bool, NodeError> {
+        let Some(id) = tokens::id(token).filter(|_| tokens::is_private(token)) else {
+            return Ok(false);
+        };
+        // The token or the level may be newer than this member's state.
+        self.reads.barrier(deadline).await?;
+        if !self.is_stored(&id)? {
+            return Ok(true);
+        }
+        if self.replica.store().level() < feature_level::LOGOUT {
+            return Ok(false);
+        }
+        let ending = self
+            .writes
+            .propose(&Caller::Nobody, Command::EndToken { id }, deadline);
+        ending.await?.result.map_err(NodeError::Refused)?;
+        Ok(true)
     }
 
     /// Returns the user if the login has its password.

@@ -35,6 +35,18 @@ pub(super) fn draw(randomness: &dyn Randomness, number: u64) -> String {
     token + "." + &number.to_string()
 }
 
+/// Generates a token that no other login gets, so that its client can end it. A leading zero in the number marks it,
+/// which older members ignore.
+pub(super) fn draw_private(randomness: &dyn Randomness, number: u64) -> String {
+    draw(randomness, number).replace('.', ".0")
+}
+
+/// Whether a token comes from [`draw_private`]. The mark can't be forged, because it is part of the token's id.
+pub(super) fn is_private(token: &str) -> bool {
+    let number = token.as_bytes().get(LETTERS_BEFORE_DOT + 1..);
+    matches!(number, Some([b'0', _, ..]))
+}
+
 /// The token's id in the state, or `None` if the token is malformed.
 pub(super) fn id(token: &str) -> Option<TokenId> {
     let (letters, number) = token.split_once('.')?;
@@ -166,6 +178,15 @@ mod tests {
             format!("{}1.1", "a".repeat(15)),
         ] {
             assert_eq!(id(&wrong), None, "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn private_tokens_are_valid_and_never_look_like_shared_ones() {
+        for number in [0, 7, u64::MAX] {
+            let private = draw_private(&SystemRandomness, number);
+            assert!(is_private(&private) && id(&private).is_some());
+            assert!(!is_private(&draw(&SystemRandomness, number)));
         }
     }
 

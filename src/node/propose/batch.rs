@@ -82,7 +82,8 @@ fn outlives_leader(command: &Command) -> bool {
         | Command::Downgrade { .. }
         | Command::Fill(_)
         | Command::ChangeAuth(_)
-        | Command::IssueToken { .. } => true,
+        | Command::IssueToken { .. }
+        | Command::EndToken { .. } => true,
         Command::LeaseRevoke { fence, .. } => fence.is_none(),
         Command::Alarm(_)
         | Command::DropHistory { .. }

@@ -28,7 +28,9 @@ pub(super) fn command_bytes(command: &Command) -> usize {
                 let rows = step.rows.iter();
                 rows.map(|(key, value)| key.len() + value.len()).sum()
             }
-            Command::ChangeAuth(_) | Command::IssueToken { .. } => OVERHEAD_BYTES,
+            Command::ChangeAuth(_) | Command::IssueToken { .. } | Command::EndToken { .. } => {
+                OVERHEAD_BYTES
+            }
             Command::AgeTokens { used, .. } => size_of_val(used.as_slice()),
             Command::LeaseCheckpoint { marks, .. } => size_of_val(marks.as_slice()),
             Command::PublishMember(member) => member_bytes(member),
@@ -45,6 +47,7 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::SetUndoRetention { .. }
         | Command::DropHistory { .. }
         | Command::Archived { .. }
+        | Command::EndToken { .. }
         | Command::AgeTokens { .. } => true,
         Command::Put(_)
         | Command::DeleteRange(_)

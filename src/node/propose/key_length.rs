@@ -40,6 +40,7 @@ fn longest_stored(command: &Command) -> Option<usize> {
         | Command::RaiseLevel { .. }
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
+        | Command::EndToken { .. }
         | Command::AgeTokens { .. } => None,
     }
 }

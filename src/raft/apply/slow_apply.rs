@@ -67,6 +67,7 @@ fn kind(command: &Command) -> &'static str {
         Command::ChangeAuth(_) => "auth",
         Command::IssueToken { .. } => "authenticate",
         Command::AgeTokens { .. } => "age_tokens",
+        Command::EndToken { .. } => "end_token",
     }
 }
 

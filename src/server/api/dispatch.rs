@@ -143,6 +143,7 @@ rpcs! {
     "/quorate.v1.Insight/Writers"        Unary        insight::writers   Itself Root      nothing [];
     "/quorate.v1.Insight/Diagnose"       Unary        doctor::diagnose   Itself Named     nothing [];
     "/quorate.v1.Insight/Bundle"         Unary        doctor::bundle     Itself Root      nothing [];
+    "/quorate.v1.Session/LogOut"         Unary        auth::log_out      Itself Named     nothing [];
     "/grpc.health.v1.Health/Check"       Unary        health::check      Itself Anybody   nothing [];
     "/grpc.health.v1.Health/Watch"       ServerStream health::watch      Itself Anybody   nothing [];
 }

@@ -50,6 +50,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::Fill(_)
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
+        | Command::EndToken { .. }
         | Command::AgeTokens { .. } => false,
     }
 }
@@ -77,6 +78,7 @@ pub fn cost(command: &Command) -> u64 {
         // unable to log in and free space.
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
+        | Command::EndToken { .. }
         | Command::AgeTokens { .. } => 0,
     }
 }

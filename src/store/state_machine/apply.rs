@@ -356,6 +356,10 @@ fn carry_out(
             txn.age_tokens(&used, next)?;
             Outcome::AuthChanged
         }
+        Command::EndToken { id } => {
+            txn.end_token(&id)?;
+            Outcome::AuthChanged
+        }
         Command::PublishMember(member) => {
             txn.publish_member(member)?;
             Outcome::Published

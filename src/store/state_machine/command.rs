@@ -89,6 +89,10 @@ pub enum Command {
         used: Vec<(TokenId, u64)>,
         next: Option<u64>,
     },
+    /// Deletes a token, because its client has logged out.
+    EndToken {
+        id: TokenId,
+    },
 }
 
 /// One step in copying all of another cluster's data into an empty cluster. The [`FILLED`] alarm is active until the

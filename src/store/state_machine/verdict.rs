@@ -71,6 +71,7 @@ pub fn judge(
         | Command::DropHistory { .. }
         | Command::Archived { .. }
         | Command::IssueToken { .. }
+        | Command::EndToken { .. }
         | Command::AgeTokens { .. } => Ok(()),
     }
 }

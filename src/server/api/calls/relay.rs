@@ -21,7 +21,7 @@ use http::uri::PathAndQuery;
 use hyper::body::Incoming;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
-use quorate_base::types::{NodeId, OWN_FORMAT};
+use quorate_base::types::{NodeId, OWN_FORMAT, PRIVATE_TOKEN};
 use quorate_client::Reason;
 use quorate_raft::RelayChannel;
 use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
@@ -40,12 +40,13 @@ const COMMON_NAME: &str = "quorate-common-name-bin";
 /// The header with the relaying member's memory limit in bytes, so that the leader refuses a write whose reply would kill it.
 const MEMORY_LIMIT: &str = "quorate-memory-limit";
 /// The client's headers that are relayed. All others are dropped, because the leader trusts headers from a peer.
-const CLIENT_HEADERS: [&str; 5] = [
+const CLIENT_HEADERS: [&str; 6] = [
     "token",
     "authorization",
     "hasleader",
     "grpc-timeout",
     OWN_FORMAT,
+    PRIVATE_TOKEN,
 ];
 /// The size limit for relayed headers, counted as in HTTP/2, with 32 extra bytes per header. Much larger headers would
 /// close the connection that all relayed calls share.

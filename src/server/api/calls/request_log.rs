@@ -32,6 +32,8 @@ pub(in crate::api) struct RequestInfo {
     pub(in crate::api) client_deadline: Option<Instant>,
     /// Whether the client wants an error instead of a partial result.
     pub(in crate::api) reports_partial: bool,
+    /// Whether a login wants a token that it can end.
+    pub(in crate::api) wants_private_token: bool,
     pub(in crate::api) memory: ResponseMemory,
     text: Text,
 }
@@ -62,6 +64,7 @@ impl RequestInfo {
             message_bytes: message.len(),
             client_deadline: None,
             reports_partial: false,
+            wants_private_token: false,
             memory: ResponseMemory::default(),
             text,
         }

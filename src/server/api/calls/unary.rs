@@ -121,6 +121,8 @@ impl EtcdService {
         let mut info = RequestInfo::new(rpc.path, begun, &bytes);
         info.client_deadline = left.and_then(|left| begun.checked_add(left));
         info.reports_partial = headers.contains_key(quorate_base::types::REPORTS_PARTIAL);
+        info.wants_private_token =
+            rpc.path == LOGIN && headers.contains_key(quorate_base::types::PRIVATE_TOKEN);
         info.memory.is_for_gateway = is_from_gateway;
         Ok((
             Call {

@@ -27,6 +27,7 @@ impl Rpc {
                     | "etcdserverpb.Cluster"
                     | "etcdserverpb.Lease"
                     | "quorate.adoption.v1.Adoption"
+                    | "quorate.v1.Session"
                     | "grpc.health.v1.Health"
             ),
         }

@@ -1,4 +1,4 @@
-//! `etcdserverpb.Auth`: users, roles and authentication.
+//! `etcdserverpb.Auth`: users, roles and authentication. Also `quorate.v1.Session`, which adds logging out.
 //!
 //! Read-only requests are served from this member's state once it has caught up. etcd writes a log entry for them
 //! instead, but clients can't tell the difference.
@@ -22,6 +22,7 @@ use quorate_proto::etcdserverpb::{
     AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
     AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
+use quorate_proto::quorate::{LogOutRequest, LogOutResponse};
 use quorate_store::auth::{AuthStore, Change, Password, ROOT, Refusal};
 use quorate_store::state_machine::{Command, Outcome};
 use std::sync::Arc;
@@ -85,7 +86,7 @@ pub(in crate::api) async fn authenticate(
     let limit = call.extended_deadline(LOGIN_QUEUE_TIMEOUT).at;
     let given = tokio::select! {
         biased;
-        given = node.auth.authenticate(login, call.deadline.at) => given,
+        given = node.auth.authenticate(login, call.info.wants_private_token, call.deadline.at) => given,
         () = sleep_until(limit) => Err(NodeError::Timeout),
         () = node.streams_end() => Err(NodeError::Stopped),
     };
@@ -94,6 +95,17 @@ pub(in crate::api) async fn authenticate(
         header: Some(header::at(node, node.replica.revision())),
         token,
     })
+}
+
+pub(in crate::api) async fn log_out(
+    call: Call,
+    request: LogOutRequest,
+) -> Result<LogOutResponse, Status> {
+    let ending = call.node().auth.log_out(&request.token, call.deadline.at);
+    let ended = ending
+        .await
+        .map_err(|error| refusals::failed(error, call.deadline))?;
+    Ok(LogOutResponse { ended })
 }
 
 pub(in crate::api) async fn status(

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use http::header::HeaderMap;
+use http::header::{AUTHORIZATION, HeaderMap};
 use quorate_base::types::KeyRange;
 use quorate_proto::quorate as wire;
 use serde_json::{Value, json};
@@ -51,6 +51,21 @@ impl PageRequest<'_> {
                 Status::invalid_argument(format!("{name} is not a valid number: {text:?}"))
             }),
         }
+    }
+
+    /// Ends the token that came with this request.
+    pub(super) async fn log_out(self) -> Result<Value, Status> {
+        let path = "/quorate.v1.Session/LogOut";
+        let token = self
+            .headers
+            .get(AUTHORIZATION)
+            .and_then(|it| it.to_str().ok());
+        let question = wire::LogOutRequest {
+            token: token.unwrap_or("").to_owned(),
+        };
+        let asked = gateway::ask(self.service, path, self.headers, &question).await?;
+        let answer: wire::LogOutResponse = asked.0;
+        Ok(json!({"ended": answer.ended}))
     }
 
     pub(super) async fn times(self) -> Result<Value, Status> {

@@ -128,13 +128,18 @@ impl Inner {
         if let Err(refusal) = Guard::check_origin(request) {
             return *refusal;
         }
-        let is_undo = question == "undo" && request.method() == Method::POST;
+        let is_post = request.method() == Method::POST;
+        let is_undo = question == "undo" && is_post;
         if is_undo && !self.can_write {
             let text =
                 "this page is read-only: start the member with --ui=write, or use quorate revert";
             return refusal(StatusCode::FORBIDDEN, text);
         }
-        if !is_undo && request.method() != Method::GET {
+        if question == "logout" {
+            if !is_post {
+                return refusal(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed");
+            }
+        } else if !is_undo && request.method() != Method::GET {
             return refusal(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed");
         }
         if self.service.is_auth_enabled() && !request.headers().contains_key(AUTHORIZATION) {
@@ -148,6 +153,7 @@ impl Inner {
         let answer = match question {
             "live" => self.live(request).await,
             "backup" => self.backup(request).await,
+            "logout" => asked().log_out().await.map(|value| json(&value)),
             "times" => asked().times().await.map(|value| json(&value)),
             "children" => asked().children().await.map(|value| json(&value)),
             "changes" => asked().changes().await.map(|value| json(&value)),

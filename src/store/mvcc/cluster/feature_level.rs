@@ -86,5 +86,8 @@ pub const WHOLE_REVOKES: FeatureLevel = 14;
 /// Leaders sign their terms, and the state records who wrote its entries (`mvcc/cluster/lineage.rs`).
 pub const HISTORY: FeatureLevel = 14;
 
+/// A client can end its token (`Command::EndToken`).
+pub const LOGOUT: FeatureLevel = 15;
+
 /// The highest level that this build supports.
-pub const KNOWN: FeatureLevel = OWN_REPLIES;
+pub const KNOWN: FeatureLevel = LOGOUT;

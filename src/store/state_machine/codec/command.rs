@@ -37,6 +37,7 @@ const ARCHIVED: u8 = 19;
 const DROP_HISTORY: u8 = 20;
 /// Not a command, but a [stamp](super::stamp) for the commands before it.
 pub(super) const STAMP: u8 = 21;
+const END_TOKEN: u8 = 22;
 
 /// Whether a command was added after the first release, which therefore can't read it.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -49,6 +50,7 @@ pub(super) fn needs_level(command: &Command) -> bool {
             | Command::Fill(_)
             | Command::ChangeAuth(_)
             | Command::IssueToken { .. }
+            | Command::EndToken { .. }
             | Command::AgeTokens { .. }
     )
 }
@@ -170,6 +172,10 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
                 put_u64(out, *next);
             }
         }
+        Command::EndToken { id } => {
+            out.put_u8(END_TOKEN);
+            out.put_slice(id);
+        }
         Command::ClaimMember { node, incarnation } => {
             out.put_u8(CLAIM_MEMBER);
             put_u64(out, *node);
@@ -272,6 +278,9 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
             } else {
                 None
             },
+        },
+        END_TOKEN => Command::EndToken {
+            id: read_token(reader)?,
         },
         CLAIM_MEMBER => Command::ClaimMember {
             node: reader.input.u64()?,

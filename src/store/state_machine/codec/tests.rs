@@ -275,6 +275,7 @@ fn command() -> impl Strategy<Value = Command> {
             proptest::option::of(any::<u64>())
         )
             .prop_map(|(used, next)| Command::AgeTokens { used, next }),
+        any::<[u8; 16]>().prop_map(|id| Command::EndToken { id }),
         any::<(u64, u64)>()
             .prop_map(|(node, incarnation)| Command::ClaimMember { node, incarnation }),
         member.prop_map(|(node, name, client_urls)| {

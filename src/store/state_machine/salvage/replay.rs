@@ -170,6 +170,7 @@ impl Replay<'_> {
             | Command::Downgrade { .. }
             | Command::Archived { .. }
             | Command::IssueToken { .. }
+            | Command::EndToken { .. }
             | Command::AgeTokens { .. } => Ok(()),
         }
     }

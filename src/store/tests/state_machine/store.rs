@@ -666,6 +666,18 @@ fn replies_for_other_members_are_whole_or_omitted_and_leave_the_same_state() {
     }
 }
 
+#[test]
+fn command_that_ends_a_token_keeps_its_format() {
+    let sample = include_bytes!("../../../../tests/data/level-15/end-token.batch");
+    let id = *b"0123456789abcdef";
+    assert_eq!(encode(&[Command::EndToken { id }]), sample[..]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = open(dir.path());
+    let entry = next(&machine, EntryBody::Commands(Bytes::from_static(sample)));
+    let replies = machine.apply(&[entry]).unwrap().remove(0);
+    assert_eq!(replies[0].result, Ok(Outcome::AuthChanged));
+}
+
 /// `a` is stamped for term 3, `b` has no stamp, and `c` is stamped for term 2.
 const STAMPED: &[u8] = include_bytes!("../../../../tests/data/level-11/stamped.batch");
 

@@ -74,6 +74,16 @@ impl WriteTxn<'_> {
         Ok(())
     }
 
+    /// Deletes a token, if it still exists.
+    pub fn end_token(&mut self, id: &TokenId) -> Result<(), Error> {
+        if self.token(id)?.is_some() {
+            self.changes.tokens.tokens = self.changes.tokens.tokens.saturating_sub(1);
+            self.set_rounds();
+            self.set_row(tokens::key(id), None);
+        }
+        Ok(())
+    }
+
     /// Records the rounds in which tokens were used, and starts round `next` if it directly follows the current one.
     ///
     /// An expired token is deleted only when it is listed in `used`, so the command stays fast however many tokens
@@ -257,6 +267,17 @@ mod tests {
         fn is_known(&self, number: u64) -> bool {
             self.writer.store().token(&id(number)).unwrap().is_some()
         }
+    }
+
+    #[test]
+    fn ended_token_is_counted_once_and_a_late_report_does_not_revive_it() {
+        let mut scene = Scene::new(feature_level::LOGOUT, 2);
+        for _ in 0..2 {
+            scene.commit(|txn| txn.end_token(&id(0)).unwrap());
+        }
+        scene.age(&[(id(0), 1)], Some(1));
+        assert_eq!([0, 1].map(|number| scene.is_known(number)), [false, true]);
+        assert_eq!(scene.rounds().tokens, 1);
     }
 
     #[test]
