@@ -6,15 +6,18 @@ use crate::harness::eventually;
 use crate::harness::process::{BINARY, Place, Server, cached, command};
 use quorate::proto::etcdserverpb::auth_client::AuthClient;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
-use quorate::proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest};
+use quorate::proto::etcdserverpb::{AuthUserAddRequest, AuthenticateRequest, DeleteRangeRequest};
 use quorate::proto::peer::InspectRequest;
 use quorate::proto::peer::peer_client::PeerClient;
+use quorate::proto::quorate::LogOutRequest;
+use quorate::proto::quorate::session_client::SessionClient;
+use quorate_base::types::PRIVATE_TOKEN;
 use quorate_store::mvcc::feature_level::KNOWN;
 use rustix::process::Signal;
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 fn released() -> PathBuf {
     cached("released-d5ad30e")
@@ -316,6 +319,79 @@ async fn large_replies_reach_their_clients_beside_651d2e4() {
     assert_eq!(level(&members[0]).await, Some(13));
     members[2].restart_with(serve(new), &words(&flags[2]));
     reaches(&members[2], KNOWN).await;
+}
+
+/// The older member can't read the command that ends a token.
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn logout_ends_a_token_only_once_6fea425_is_gone() {
+    let (old, new) = (&cached("released-6fea425"), Path::new(BINARY));
+    let (mut members, flags) = Server::three(|| serve(old));
+    reaches(&members[0], 14).await;
+    members[0].text(&["user", "add", "root:secret"]);
+    members[0].text(&["auth", "enable"]);
+    let upgrade = |members: &mut [Server], number: usize| {
+        members[number].restart_with(serve(new), &words(&flags[number]));
+        members[number].becomes_ready();
+    };
+    upgrade(&mut members, 0);
+    upgrade(&mut members, 1);
+    let urls = Vec::from_iter(
+        members
+            .iter()
+            .map(|it| format!("http://{}", it.place.endpoint)),
+    );
+    let log_in = async |member: usize| {
+        let mut request = Request::new(AuthenticateRequest {
+            name: "root".to_owned(),
+            password: "secret".to_owned(),
+        });
+        request
+            .metadata_mut()
+            .insert(PRIVATE_TOKEN, "true".parse().unwrap());
+        let mut auth = AuthClient::connect(urls[member].clone()).await.unwrap();
+        auth.authenticate(request).await.unwrap().into_inner().token
+    };
+    let log_out = async |token: &str| {
+        let mut session = SessionClient::connect(urls[0].clone()).await.unwrap();
+        let request = with_token(
+            token,
+            LogOutRequest {
+                token: token.to_owned(),
+            },
+        );
+        session.log_out(request).await.unwrap().into_inner().ended
+    };
+    let write = async |member: usize, token: &str| {
+        let mut kv = KvClient::connect(urls[member].clone()).await.unwrap();
+        kv.put(with_token(token, put("k", "v"))).await.map(drop)
+    };
+    // The older member ignores the request for a private token.
+    let (private, shared) = (log_in(0).await, log_in(2).await);
+    assert!(!log_out(&private).await);
+    write(2, &private).await.unwrap();
+
+    upgrade(&mut members, 2);
+    reaches(&members[0], KNOWN).await;
+    assert_eq!(
+        [log_out(&private).await, log_out(&shared).await],
+        [true, false]
+    );
+    for (member, server) in members.iter().enumerate() {
+        write(member, &shared).await.unwrap();
+        // This read waits until the member has applied the logout.
+        server.text(&["--user=root:secret", "get", "k"]);
+        let refused = write(member, &private).await.unwrap_err();
+        assert_eq!(refused.code(), Code::Unauthenticated);
+    }
+}
+
+fn with_token<T>(token: &str, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request
+        .metadata_mut()
+        .insert("token", token.parse().unwrap());
+    request
 }
 
 #[tokio::test]
