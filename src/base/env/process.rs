@@ -1,4 +1,4 @@
-//! This process's resource usage, open file limit, parent and children.
+//! This process's resource usage, open file limit, terminal, parent and children.
 #![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
 
 use rustix::process::{
@@ -195,6 +195,11 @@ pub fn ignores_signal(number: i32) -> bool {
     let mask = status.lines().find_map(|it| it.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|it| u64::from_str_radix(it.trim(), 16).ok());
     mask.is_some_and(|it| it >> (number - 1) & 1 == 1)
+}
+
+/// Opens the process's controlling terminal for reading, whatever stdin is.
+pub fn terminal() -> io::Result<fs::File> {
+    fs::File::open("/dev/tty")
 }
 
 #[cfg(test)]

@@ -251,7 +251,17 @@ fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
         _ if user.is_empty() => None,
         _ if !global.password.is_empty() => Credentials::password(user, &global.password),
         Some((name, password)) => Credentials::password(name, password),
-        None => Credentials::password(user, password::ask("Password: ")?),
+        None => {
+            let password = password::ask("Password: ")?;
+            // Without a password, the user is ignored, and the command would run as the certificate's user.
+            if password.is_empty() && global.cert.is_some() {
+                let text = format!(
+                    "no password was given for {user:?}: type it at the prompt, or set ETCDCTL_PASSWORD"
+                );
+                return Err(Failure::bad_arguments(text));
+            }
+            Credentials::password(user, password)
+        }
     })
 }
 
