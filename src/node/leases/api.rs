@@ -327,10 +327,7 @@ impl Leases {
 }
 
 /// All leases. The caller needs read access to every key of every lease.
-pub(super) fn readable_leases(
-    view: &ReadView<'_>,
-    caller: &Caller,
-) -> Result<Vec<Lease>, RequestError> {
+fn readable_leases(view: &ReadView<'_>, caller: &Caller) -> Result<Vec<Lease>, RequestError> {
     let leases = view.leases()?;
     let grant = view.auth().of(caller)?;
     for lease in &leases {

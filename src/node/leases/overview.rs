@@ -1,12 +1,12 @@
 //! An overview of all leases for the UI: which expire first, and which keys they hold.
 
-use super::api::{Leases, readable_leases};
+use super::api::Leases;
 use super::keeper::Question;
 use crate::NodeError;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::types::{KeyRange, KeyValue, Lease, LeaseId, RangeQuery};
-use quorate_store::state_machine::Caller;
+use quorate_store::state_machine::{Caller, verdict};
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -46,7 +46,7 @@ fn queue_of(key: &Bytes, lease: LeaseId) -> Option<Bytes> {
 }
 
 impl Leases {
-    /// Needs the same permissions as [`Self::list`].
+    /// Leaves out the leases with a key that the caller can't read.
     pub async fn overview(
         &self,
         caller: &Caller,
@@ -55,7 +55,13 @@ impl Leases {
     ) -> Result<LeaseOverview, NodeError> {
         self.reads.current_enough(true, deadline).await?;
         let read = self.reads.read(caller, deadline, move |view, caller| {
-            let mut leases = readable_leases(view, caller)?;
+            let (grant, mut leases) = (view.auth().of(caller)?, Vec::new());
+            for lease in view.leases()? {
+                match verdict::may_read_lease(grant, view, lease.id) {
+                    Ok(()) => leases.push(lease),
+                    Err(error) => drop(error.into_refusal()?),
+                }
+            }
             let total = leases.len();
             leases.truncate(LEASES_MAX);
             let mut kept: Vec<(Lease, Vec<Bytes>, usize)> = Vec::with_capacity(leases.len());
