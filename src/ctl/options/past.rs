@@ -6,7 +6,7 @@ use std::ffi::OsString;
 
 #[derive(Args, Debug)]
 pub(crate) struct PastRange {
-    /// <key>
+    /// <key>. `revert` also takes a range, as <key> <range_end>
     pub(crate) arguments: Vec<OsString>,
     /// Apply to all keys that start with <key>
     #[arg(long)]
@@ -59,6 +59,9 @@ pub(crate) struct Revert {
     /// Restore only deleted keys, and leave changed and new keys as they are
     #[arg(long)]
     pub(crate) missing: bool,
+    /// Restore only the keys of the deletion that ends at this revision, and not those that were deleted again later
+    #[arg(long, value_name = "REVISION")]
+    pub(crate) deletion: Option<i64>,
     /// Also restore keys whose lease is gone. They never expire
     #[arg(long)]
     pub(crate) without_lease: bool,

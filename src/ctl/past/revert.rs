@@ -2,11 +2,12 @@
 
 use super::remote::Remote;
 use super::times::Times;
-use super::{counted, current_header, shown, warn_unless_text};
+use super::{counted, current_header, range, shown, warn_unless_text};
 use crate::options::Revert;
 use crate::outcome::{Done, Failure, complain, write_out};
 use crate::session::Session;
 use crate::session::password::read_word;
+use bytes::Bytes;
 use quorate_server::undo::{Checked, Kind, Plan, Preview, Row, Written};
 use std::os::unix::ffi::OsStrExt;
 
@@ -14,7 +15,7 @@ use std::os::unix::ffi::OsStrExt;
 const LINES: usize = 20;
 
 pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, Failure> {
-    let (key, range_end) = options.range.of()?;
+    let (key, range_end) = keys_of(options)?;
     warn_unless_text(session, "revert");
     let client = session.client().await?;
     let times = Times::of(client, [&options.to]).await?;
@@ -34,6 +35,9 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
         return Err(Failure::bad_arguments(text));
     }
     let cluster = Remote(client);
+    if let Some(last_revision) = options.deletion {
+        plan.limit_to_deletion(&cluster, last_revision).await?;
+    }
     plan.find_swept(&cluster).await?;
     let preview = plan.preview(&cluster, LINES).await?;
     let target = format!("revision {}{}", plan.target, times.remark(plan.target));
@@ -50,12 +54,7 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
     }
     write_out(format!("this changes {}\n", session.cluster_name(Some(&header))).as_bytes())?;
     if !options.yes {
-        write_out(b"Continue? [y/N] ")?;
-        if !matches!(read_word()?.as_str(), "y" | "Y" | "yes") {
-            return Err(Failure::interrupted(
-                "canceled, nothing was changed (--yes skips the question)",
-            ));
-        }
+        confirm()?;
     }
     let mut written = Written::default();
     let outcome = plan.write(&cluster, &mut written, &|_| {}).await;
@@ -91,6 +90,24 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
         }
     }
     Ok(done)
+}
+
+/// The key and the range end. Only `revert` takes a range, because the web page suggests it to users with a range grant.
+fn keys_of(options: &Revert) -> Result<(Bytes, Bytes), Failure> {
+    match options.range.arguments.as_slice() {
+        [key, end] if !options.range.prefix => Ok(range(key, Some(end), false, false)),
+        _ => options.range.of(),
+    }
+}
+
+fn confirm() -> Result<(), Failure> {
+    write_out(b"Continue? [y/N] ")?;
+    match read_word()?.as_str() {
+        "y" | "Y" | "yes" => Ok(()),
+        _ => Err(Failure::interrupted(
+            "canceled, nothing was changed (--yes skips the question)",
+        )),
+    }
 }
 
 fn skipped_keys(keys: u64) -> Option<Failure> {
@@ -166,6 +183,8 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
             "nothing was changed; {}\n",
             remaining(plan, preview.lease_gone + preview.locks)
         )
+    } else if plan.deletion.is_some() {
+        "nothing to restore: that deletion has been undone\n".to_owned()
     } else if plan.missing_only {
         format!("nothing to restore: no keys from {target} are missing\n")
     } else {
@@ -227,12 +246,15 @@ fn earlier_text(session: &Session, options: &Revert, checked: &Checked) -> Strin
     let (Some(earlier), Some(prefix)) = (checked.earlier, options.range.arguments.first()) else {
         return String::new();
     };
-    format!(
-        "{} still missing because of an earlier mass deletion. To undo: {}\n",
-        are(earlier.keys),
-        session
+    let how = match options.range.prefix {
+        true => session
             .global
-            .restore_command(prefix.as_bytes(), earlier.target)
+            .restore_command(prefix.as_bytes(), earlier.target),
+        false => format!("revert this range with --missing --to {}", earlier.target),
+    };
+    format!(
+        "{} still missing because of an earlier mass deletion. To undo: {how}\n",
+        are(earlier.keys)
     )
 }
 

@@ -102,6 +102,11 @@ impl Plan {
             seen: 0,
             ..self.clone()
         };
+        if self.deletion.is_some() {
+            wider
+                .limit_to_deletion(cluster, deletion.last_revision)
+                .await?;
+        }
         wider.find_swept(cluster).await?;
         let keys = wider.preview(cluster, 0).await?.reverted.deleted;
         let target = wider.target;

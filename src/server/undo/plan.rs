@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate_base::types::Revision;
 use quorate_client::ClientError;
-use quorate_proto::quorate::{DiffRequest, Difference};
+use quorate_proto::quorate::{Change, ChangesRequest, DiffRequest, Difference};
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, Default)]
@@ -20,6 +20,8 @@ pub struct Plan {
     pub seen: Revision,
     /// Restore deleted keys, and leave changed and new keys alone.
     pub missing_only: bool,
+    /// Restore only the keys of this deletion. [`Plan::limit_to_deletion`] sets it.
+    pub deletion: Option<Deletion>,
     /// Also restore keys whose lease is gone. They never expire then, so a restored lock would be held forever.
     pub without_lease: bool,
     /// Also revert keys that may be locks or elections.
@@ -28,6 +30,27 @@ pub struct Plan {
     pub except: BTreeSet<Bytes>,
     /// The deleted keys that had a lease, but are not released locks. [`Plan::find_swept`] finds them.
     pub swept: BTreeSet<Bytes>,
+}
+
+/// One revision that deleted keys, or a burst of them. It begins after the plan's target.
+#[derive(Clone, Debug, Default)]
+pub struct Deletion {
+    pub last_revision: Revision,
+    /// The folder that contains all its keys.
+    pub prefix: Bytes,
+    pub user: String,
+    /// The keys in that folder that other deletions have removed since the target.
+    pub others: BTreeSet<Bytes>,
+}
+
+impl Deletion {
+    pub(super) fn includes(&self, key: &Bytes) -> bool {
+        key.starts_with(&self.prefix) && !self.others.contains(key)
+    }
+
+    pub(super) fn has_made(&self, change: &Change) -> bool {
+        change.revision <= self.last_revision && change.user == self.user
+    }
 }
 
 /// What has happened to a key since the target revision.
@@ -41,7 +64,8 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Reverted,
-    /// The key exists, and the user only asked for missing keys. Or it has already been restored without its lease.
+    /// The key exists, and the user only asked for missing keys. Or it belongs to another deletion, or has already been
+    /// restored without its lease.
     Ignored,
     Deselected,
     Lock,
@@ -144,7 +168,9 @@ impl Plan {
     pub(super) fn fate(&self, difference: &Difference) -> Fate {
         let is_permanent = difference.now.as_ref().is_some_and(|now| now.lease == 0);
         let lacks_only_lease = difference.same_value && difference.lease_ended && is_permanent;
+        let is_unrelated = |deletion: &Deletion| !deletion.includes(key_of(difference));
         if (self.missing_only && difference.now.is_some())
+            || self.deletion.as_ref().is_some_and(is_unrelated)
             || (self.without_lease && lacks_only_lease)
         {
             Fate::Ignored
@@ -171,6 +197,23 @@ impl Plan {
     pub fn skipped(&self, preview: &Preview) -> u64 {
         u64::from(!self.include_locks) * preview.locks
             + u64::from(!self.without_lease) * preview.lease_gone
+    }
+
+    /// Asks for the deletes up to the preview, newest first.
+    pub(super) fn deletes_until_seen(&self) -> ChangesRequest {
+        ChangesRequest {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
+            before: if self.seen > 0 {
+                self.seen.saturating_add(1)
+            } else {
+                0
+            },
+            before_part: 0,
+            limit: u32::MAX,
+            keys_only: true,
+            deletes_only: true,
+        }
     }
 
     /// Asks for the keys that differ between the target and `revision`, without their values.

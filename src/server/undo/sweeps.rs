@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate_base::types::{LeaseId, Revision, prefix_end};
 use quorate_client::ClientError;
-use quorate_proto::quorate::{Change, ChangesRequest, PastRequest};
+use quorate_proto::quorate::{Change, PastRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
@@ -56,19 +56,7 @@ impl Plan {
     pub async fn find_swept(&mut self, cluster: &dyn Cluster) -> Result<(), ClientError> {
         self.swept.clear();
         let mut suspects = self.suspects(cluster).await?;
-        let mut request = ChangesRequest {
-            key: self.key.clone(),
-            range_end: self.range_end.clone(),
-            before: if self.seen > 0 {
-                self.seen.saturating_add(1)
-            } else {
-                0
-            },
-            before_part: 0,
-            limit: u32::MAX,
-            keys_only: true,
-            deletes_only: true,
-        };
+        let mut request = self.deletes_until_seen();
         let mut deletion = Deletion::default();
         // The last deletion is only complete when a page has gone past it.
         let mut has_more = true;

@@ -99,11 +99,13 @@ impl PageRequest<'_> {
         Ok(json!({"revision": answer.revision, "children": children, "more": answer.more}))
     }
 
+    /// The keys under `prefix`. With `one` it is a single key, and with `end` the start of a range.
     pub(super) fn range(&self) -> Result<KeyRange, Status> {
-        let prefix = self.bytes("prefix")?;
+        let (prefix, end) = (self.bytes("prefix")?, self.bytes("end")?);
         Ok(match self.query.is_true("one") {
             true => KeyRange::single(prefix),
-            false => KeyRange::prefix(prefix),
+            false if end.is_empty() => KeyRange::prefix(prefix),
+            false => KeyRange::from_wire(prefix, end),
         })
     }
 

@@ -163,6 +163,7 @@ impl Inner {
             "diff" => asked().diff().await.map(|value| json(&value)),
             "undo" if is_undo => undo::run(asked(), body).await,
             "undo" => undo::preview(asked()).await.map(|value| json(&value)),
+            "missing" => undo::missing(asked()).await.map(|value| json(&value)),
             "past" => asked().past().await.map(|value| json(&value)),
             "leases" => asked().leases().await.map(|value| json(&value)),
             _ => Err(Status::not_found(format!("unknown API path {question:?}"))),

@@ -4,13 +4,14 @@ use super::super::{gateway, response};
 use super::answers::{PageRequest, decoded, text};
 use crate::api::RequestBody;
 use crate::api::{EtcdService, HttpBody};
-use crate::undo::{Cluster, Kind, Plan, Row, Tally, Written};
+use crate::undo::{Cluster, Deletion, Kind, Plan, Row, Tally, Written};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use http::Response;
 use http::header::{HeaderMap, HeaderValue};
+use quorate_base::types::Revision;
 use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use quorate_proto::quorate::{
@@ -24,8 +25,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::Status;
 
-/// The number of keys that a preview lists.
+/// The number of keys that a preview lists by default, and on request.
 const ROWS: usize = 200;
+const ROWS_MAX: usize = 10_000;
 const BODY_BYTES_MAX: usize = 4 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 const JSON_LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
@@ -139,9 +141,38 @@ fn plan_of(request: &PageRequest<'_>) -> Result<Plan, Status> {
     }
 }
 
+/// Reads what the plan needs from the history. `deletion` is the last revision of the one deletion to undo, or 0.
+async fn prepare(plan: &mut Plan, member: &Member, deletion: Revision) -> Result<(), ClientError> {
+    if deletion > 0 {
+        plan.limit_to_deletion(member, deletion).await?;
+    }
+    plan.find_swept(member).await
+}
+
+fn status_of(error: ClientError) -> Status {
+    match error {
+        ClientError::Status(status) => *status,
+        error => Status::unavailable(error.to_string()),
+    }
+}
+
+/// `/ui/api/missing`: a key that a deletion has removed and that is still missing, or null if it has been undone.
+pub(super) async fn missing(request: PageRequest<'_>) -> Result<Value, Status> {
+    let plan = plan_of(&request)?;
+    let deletion = Deletion {
+        last_revision: request.number("deletion")?,
+        user: request.query.first("by").unwrap_or("").to_owned(),
+        ..Deletion::default()
+    };
+    let key = plan.first_missing(&Member::of(request), &deletion).await;
+    Ok(json!({"key": key.map_err(status_of)?.map(|key| text(&key))}))
+}
+
 /// Compares the revisions `from` and `to`. If `to` is 0, the response names the latest revision.
 pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
     let mut plan = plan_of(&request)?;
+    let deletion = request.number("deletion")?;
+    let rows = request.number::<usize>("rows")?.clamp(ROWS, ROWS_MAX);
     let member = Member::of(request);
     if plan.seen <= 0 {
         // A comparison of one key is the cheapest call that needs no further permission.
@@ -155,15 +186,10 @@ pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
         let page: DiffResponse = asked.0;
         plan.seen = page.to;
     }
-    let previewing = async {
-        plan.find_swept(&member).await?;
-        plan.preview(&member, ROWS).await
-    };
-    let preview = match previewing.await {
-        Ok(preview) => preview,
-        Err(ClientError::Status(status)) => return Err(*status),
-        Err(error) => return Err(Status::unavailable(error.to_string())),
-    };
+    prepare(&mut plan, &member, deletion)
+        .await
+        .map_err(status_of)?;
+    let preview = plan.preview(&member, rows).await.map_err(status_of)?;
     Ok(json!({
         "to": plan.seen,
         "differing": tally(preview.differing),
@@ -196,9 +222,15 @@ pub(super) async fn run(
     for key in &confirmed.except {
         plan.except.insert(decoded("except", key)?);
     }
+    let deletion = request.number("deletion")?;
     let (progress, reported) = watch::channel(0);
-    let work: BoxFuture<'static, Value> =
-        Box::pin(undo(plan, Member::of(request), confirmed.keys, progress));
+    let work: BoxFuture<'static, Value> = Box::pin(undo(
+        plan,
+        deletion,
+        Member::of(request),
+        confirmed.keys,
+        progress,
+    ));
     let lines = stream::unfold(Some((work, reported)), |running| async move {
         let (mut work, mut reported) = running?;
         let last = tokio::select! {
@@ -216,6 +248,7 @@ pub(super) async fn run(
 
 async fn undo(
     mut plan: Plan,
+    deletion: Revision,
     member: Member,
     announced: u64,
     progress: watch::Sender<u64>,
@@ -225,7 +258,7 @@ async fn undo(
         progress.send_replace(keys);
     };
     let stages = async {
-        plan.find_swept(&member).await?;
+        prepare(&mut plan, &member, deletion).await?;
         plan.write(&member, &mut written, &report).await?;
         plan.check(&member).await
     };
