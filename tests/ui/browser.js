@@ -60,10 +60,14 @@ export async function shot(page, name) {
  */
 export const says = (page, name) => page.getByRole("heading", { name }).waitFor({ timeout: 60_000 });
 
-/** Logs in to a secure cluster as root. @param {import("playwright-core").Page} page */
-export async function logIn(page) {
-  await page.getByRole("textbox", { name: "User" }).fill("root");
-  await page.getByRole("textbox", { name: "Password" }).fill(secure.get(new URL(page.url()).origin)?.password ?? "");
+/**
+ * Logs in to a secure cluster. The password of a user from `Member.addUser` is its name.
+ * @param {import("playwright-core").Page} page
+ */
+export async function logIn(page, user = "root") {
+  const password = user === "root" ? secure.get(new URL(page.url()).origin)?.password : user;
+  await page.getByRole("textbox", { name: "User" }).fill(user);
+  await page.getByRole("textbox", { name: "Password" }).fill(password ?? "");
   await page.getByRole("button", { name: "Log in" }).click();
 }
 
@@ -72,10 +76,10 @@ export async function logIn(page) {
  * @param {string} url
  * @param {string} address
  * @param {(page: import("playwright-core").Page) => Promise<unknown>} story
- * @param {import("playwright-core").BrowserContextOptions & {expected?: RegExp}} [options]
+ * @param {import("playwright-core").BrowserContextOptions & {expected?: RegExp, user?: string}} [options]
  *   `expected`: complaints that belong to the story
  */
-export async function look(url, address, story, { expected, ...options } = {}) {
+export async function look(url, address, story, { expected, user, ...options } = {}) {
   const secured = secure.get(url);
   // Playwright can't add a CA to the browser. Member verifies the server's certificate instead.
   const tls = secured && { ignoreHTTPSErrors: true, clientCertificates: [{ origin: url, ...secured.browser }] };
@@ -98,7 +102,7 @@ export async function look(url, address, story, { expected, ...options } = {}) {
       response?.headers()["content-security-policy"] ?? "",
       /default-src 'none'.*require-trusted-types-for 'script'/,
     );
-    if (secured) await logIn(page);
+    if (secured) await logIn(page, user);
     await story(page);
     assert.deepEqual(
       // A 401 is how the page learns that it must log in.

@@ -188,6 +188,58 @@ export class Member {
     this.revision = Math.max(this.revision, Number(answer.header?.revision ?? 0));
     return answer;
   }
+  /**
+   * Adds a user with a role of the same name. Its password is also its name.
+   * @param {string} name
+   * @param {[access: string, key: string, end?: string][]} grants
+   */
+  async addUser(name, ...grants) {
+    await this.call("auth/user/add", { name, password: name });
+    await this.call("auth/role/add", { name });
+    await this.call("auth/user/grant", { user: name, role: name });
+    for (const grant of grants) await this.grant(name, ...grant);
+  }
+  /**
+   * @param {string} name
+   * @param {string} permType
+   * @param {string} key
+   */
+  grant(name, permType, key, end = "") {
+    return this.call("auth/role/grant", { name, perm: { permType, key: btoa(key), range_end: btoa(end) } });
+  }
+  /** This member, called with another token. @param {string} token */
+  withToken(token) {
+    return Object.assign(new Member(this.url), { secured: this.secured, token });
+  }
+  /** This member, called by a user from `addUser`. @param {string} name */
+  async as(name) {
+    return this.withToken((await this.call("auth/authenticate", { name, password: name })).token);
+  }
+  /**
+   * Puts keys that are numbered from 00000.
+   * @param {string} prefix
+   * @param {number} count
+   */
+  async fill(prefix, count, value = "old") {
+    const puts = Array.from({ length: count }, (_, i) => ({
+      request_put: { key: btoa(prefix + String(i).padStart(5, "0")), value: btoa(`${value} ${i}`) },
+    }));
+    while (puts.length) await this.call("kv/txn", { success: puts.splice(0, 100) });
+  }
+  /** @param {string} prefix */
+  removeAll(prefix) {
+    return this.call("kv/deleterange", { key: btoa(prefix), range_end: btoa(`${prefix}\xff`) });
+  }
+  /** @param {string} key */
+  remove(key) {
+    return this.call("kv/deleterange", { key: btoa(key) });
+  }
+  /** @param {string} prefix */
+  async countOf(prefix) {
+    return Number(
+      (await this.call("kv/range", { key: btoa(prefix), range_end: btoa(`${prefix}\xff`), count_only: true })).count ?? 0,
+    );
+  }
   async count() {
     const all = btoa("\0");
     this.keys = Number((await this.call("kv/range", { key: all, range_end: all, count_only: true })).count ?? 0);

@@ -40,6 +40,7 @@ export async function init(program, places) {
   }
   return {
     shell,
+    folder,
     password: read("root/password").toString().trim(),
     /** The browser has an ordinary certificate, which names a user. */
     browser: pair("root"),

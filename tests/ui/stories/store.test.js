@@ -23,7 +23,7 @@ test("two people edit a key: the second sees the conflict", () =>
     await page.locator(".diff .less", { hasText: "USD" }).waitFor();
     assert.match(String(await store.get("config/checkout/limits.json")), /USD/);
     await page.getByRole("button", { name: "Overwrite with my changes" }).click();
-    await page.locator(".value pre", { hasText: "7000" }).waitFor();
+    await page.locator(".value pre:not(.diff)", { hasText: "7000" }).waitFor();
     assert.equal(await store.get("config/checkout/limits.json"), mine);
   }));
 
@@ -39,7 +39,7 @@ test("a folder is deleted and put back", () =>
     await page.goto(`${url}/ui/#keys/config/`);
     await page.getByText(/^6 keys were deleted here at/).waitFor();
     await page.getByRole("link", { name: "Review and undo" }).click();
-    await page.getByRole("heading", { name: /: 6 deleted$/ }).waitFor();
+    await page.getByRole("heading", { name: /: 6 keys are missing$/ }).waitFor();
     await page.getByRole("button", { name: "Restore 6 keys…" }).click();
     await page.getByRole("checkbox", { name: "config/checkout/banner.txt" }).uncheck();
     await page.getByRole("button", { name: "Undo changes" }).click();
@@ -201,7 +201,7 @@ test("a new key is created once", () =>
       await page.getByRole("textbox", { name: "Key", exact: true }).fill("flags/fresh key é");
       await page.getByRole("textbox", { name: "Value" }).fill(value);
       await page.getByRole("button", { name: "Create" }).click();
-      await page.locator("#said", { hasText: said }).waitFor();
+      await page.getByText(said).waitFor();
     }
     assert.equal(await store.get("flags/fresh key é"), "first");
   }));

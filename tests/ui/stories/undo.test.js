@@ -9,17 +9,7 @@ const [store] = await cluster({ after });
 const { url } = store;
 
 const below = (/** @type {string} */ folder) => ({ key: btoa(`${folder}/`), range_end: btoa(`${folder}0`) });
-/**
- * @param {string} folder
- * @param {number} count a multiple of 100
- */
-async function fill(folder, count) {
-  const put = (/** @type {number} */ i) => ({
-    request_put: { key: btoa(`${folder}/${String(i).padStart(5, "0")}`), value: btoa(`old ${i}`) },
-  });
-  for (let i = 0; i < count; i += 100)
-    await store.call("kv/txn", { success: Array.from({ length: 100 }, (_, k) => put(i + k)) });
-}
+const fill = (/** @type {string} */ folder, /** @type {number} */ count) => store.fill(`${folder}/`, count);
 /** @param {string} folder */
 async function contents(folder) {
   const { kvs = [] } = await store.call("kv/range", below(folder));
@@ -35,9 +25,9 @@ test("20,000 deleted keys all come back, including one that was written again", 
     page.setDefaultTimeout(120_000);
     await page.getByText("20,000 keys were deleted here").waitFor();
     await page.getByRole("link", { name: "Review and undo" }).click();
-    await page.getByRole("heading", { name: /: 19,999 deleted, 1 changed$/ }).waitFor();
+    await page.getByRole("heading", { name: /: 19,999 keys are missing$/ }).waitFor();
     await page.getByRole("button", { name: "Deleted 20,000 keys" }).waitFor();
-    await page.getByRole("checkbox", { name: "Only restore deleted keys" }).uncheck();
+    await page.getByRole("checkbox", { name: "Only undo this deletion" }).uncheck();
     await page.getByRole("button", { name: "Restore 19,999 keys and overwrite 1 key…" }).click();
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page.locator(".notice.good", { hasText: "20,000 keys reverted" }).waitFor();
@@ -63,7 +53,7 @@ test("keys written after the preview keep their new values, and all others come 
     }
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page
-      .locator(".notice:not(.good)", { hasText: /^4,996 keys reverted.*Skipped 4 keys.*No keys are missing now/ })
+      .locator(".notice:not(.good)", { hasText: /^4,996 keys reverted.*Skipped 4 keys.*The deletion is undone/ })
       .waitFor();
   });
   assert.deepEqual(await contents("busy"), expected);
@@ -134,10 +124,9 @@ for (const [count, atOnce] of [
     await look(url, `#keys/${folder}/`, async (page) => {
       await page.getByText(`${all} keys were deleted here`).waitFor();
       await page.getByRole("link", { name: "Review and undo" }).click();
-      await page.getByRole("checkbox", { name: "Only restore deleted keys" }).check();
       await page.getByRole("button", { name: `Restore ${all} keys…` }).click();
       await page.getByRole("button", { name: "Undo changes" }).click();
-      await page.locator(".notice.good", { hasText: "No keys are missing now" }).waitFor();
+      await page.locator(".notice.good", { hasText: "The deletion is undone" }).waitFor();
     });
     assert.equal((await contents(folder)).size, count + 1);
   });
@@ -156,7 +145,7 @@ test("undoing the last part of a deletion is not green, and leads to the rest", 
     await notice.getByRole("link", { name: "Review and undo" }).click();
     await page.getByRole("button", { name: "Restore 200 keys…" }).click();
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.locator(".notice.good", { hasText: "No keys are missing now" }).waitFor();
+    await page.locator(".notice.good", { hasText: "The deletion is undone" }).waitFor();
   });
   const restored = await contents("split");
   assert.deepEqual([restored.size, restored.get("split/b/00000")], [300, "newer"]);
@@ -208,14 +197,14 @@ test("a mass deletion behind a busy writer is an event, and only the missing key
     await page.getByRole("table", { name: "Clients writing through n1" }).getByText("127.0.0.1").waitFor();
     await shot(page, "mass-deletion");
     await event.getByRole("link", { name: "Review and undo" }).click();
-    await says(page, /: 299 deleted, 1 changed, 100 created$/);
-    assert.equal(new URL(page.url()).hash, `#history/app/@${before}`);
+    await says(page, /: 299 keys are missing$/);
+    assert.equal(new URL(page.url()).hash, `#history/app/@${before}..${before + 1}`);
     await shot(page, "undo-missing");
     // While the wider plan is still loading, the old button must not apply it.
     let proceed = () => {};
     const held = new Promise((resolve) => (proceed = () => resolve(null)));
     await page.route("**/api/undo?*", (route) => held.then(() => route.continue()));
-    await page.getByRole("checkbox", { name: "Only restore deleted keys" }).uncheck();
+    await page.getByRole("checkbox", { name: "Only undo this deletion" }).uncheck();
     await page.getByRole("button", { name: "Restore 299 keys…" }).click();
     proceed();
     await page.getByRole("button", { name: "Undo changes" }).click();
@@ -281,8 +270,8 @@ test("a mass deletion is on a phone's first screen, and a few key presses undo i
       await page.getByRole("checkbox", { name: "phone/00000" }).waitFor();
       for (const list of [".steps:not(.mass) button", ".differences summary"])
         assert.equal(await page.locator(`${list}:not([tabindex="-1"])`).count(), 1, list);
-      // Leave out the second key, then go past Cancel.
-      for (const key of ["ArrowDown", "Space", "Tab", "Tab"]) await page.keyboard.press(key);
+      // Leave out the second key, then go past the link to the other keys, and Cancel.
+      for (const key of ["ArrowDown", "Space", "Tab", "Tab", "Tab"]) await page.keyboard.press(key);
       assert.equal(await page.locator(":focus").textContent(), "Undo changes");
       await page.keyboard.press("Enter");
       await page.getByText("299 keys reverted").waitFor();

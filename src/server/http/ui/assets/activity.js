@@ -7,16 +7,15 @@ const DELETION_FRESH = 15 * 60_000;
 /** The latest mass deletions, newest first, and the revision up to which they are known. */
 const deleted = { list: /** @type {Deletion[]} */ ([]), revision: 0 };
 
-/** @param {Deletion} deletion */
-const undoAddress = ({ prefix, revision }) => momentAddress(scopeOfPrefix(prefix), revision - 1);
-
 /** The latest mass deletion, while it is fresh. On a phone, the list of events is several screens down. */
 function deletionNotice() {
   const [text, link] = [el("b"), el("a", "Review and undo")];
   const box = el("p", { class: "deletion", hidden: true }, text, " ", link);
   function draw() {
     // A deletion that stalled the member has no exact time, but an estimate is enough here.
-    const fresh = deleted.list.find(({ t, revision }) => now() - (t || (whenOf(revision) ?? 0)) < DELETION_FRESH);
+    const fresh = deleted.list.find(
+      ({ t, revision, undone }) => !undone && now() - (t || (whenOf(revision) ?? 0)) < DELETION_FRESH,
+    );
     box.hidden = !fresh;
     if (!fresh) return;
     say(text, `${prose(deletionText(fresh), fresh.t > 0 && `at ${clock(fresh.t)}`)}.`);
@@ -33,8 +32,8 @@ function recentEvents() {
   const deletions = deleted.list.filter(isRecent).map((deletion) => ({
     t: deletion.t,
     text: deletionText(deletion),
-    detail: "",
-    address: undoAddress(deletion),
+    detail: deletion.undone ? UNDONE : "",
+    address: deletion.undone ? undefined : undoAddress(deletion),
   }));
   // The latest deletion stays in the list, even after many newer events.
   const pinned = deletions.splice(0, 1);
@@ -56,7 +55,9 @@ function activity() {
     const { list, revision } = await deletionsOf("", undefined, deleted.revision);
     // A burst of deletes that is still going on is reported again, with more keys.
     const older = deleted.list.filter((known) => list.every((one) => one.revision !== known.revision));
-    Object.assign(deleted, { list: [...list, ...older].slice(0, EVENTS_SHOWN), revision });
+    const newest = [...list, ...older].slice(0, EVENTS_SHOWN);
+    await Promise.all(newest.filter(isRecent).map((one) => checkUndone(one)));
+    Object.assign(deleted, { list: newest, revision });
   }
   async function loadWriters() {
     if (!isLive()) return put(writers);

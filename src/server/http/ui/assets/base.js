@@ -98,11 +98,24 @@ function byId(id) {
   return found;
 }
 /**
+ * A button ignores clicks until the promise of its previous click has settled, so that a double click acts once.
  * @param {string} label
  * @param {() => unknown} press
  * @param {Attributes} [attributes]
  */
-const button = (label, press, attributes = {}) => el("button", { type: "button", onclick: press, ...attributes }, label);
+function button(label, press, attributes = {}) {
+  let isBusy = false;
+  const onclick = async () => {
+    if (isBusy) return;
+    isBusy = true;
+    try {
+      await press();
+    } finally {
+      isBusy = false;
+    }
+  };
+  return el("button", { type: "button", onclick, ...attributes }, label);
+}
 /**
  * @param {string} name
  * @param {Child} value
@@ -293,14 +306,14 @@ function afterAll(prefix) {
  */
 const shellWord = (text) => (/^(?!=)[\w./:,@=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 /**
- * Formats the key of a single-key command. It is in hex unless it is safe to copy, paste and parse.
- * @param {Key} key
+ * Formats the keys of a command. They are in hex unless all are safe to copy, paste and parse.
+ * @param {Key[]} keys
  */
-function keyArgument(key) {
-  const data = Uint8Array.from(key, (one) => one.charCodeAt(0));
-  const text = textOf(data);
-  if (text !== null && /^(?!-)[ -~\p{Alphabetic}\p{N}]*$/u.test(text)) return shellWord(text);
-  return `--hex-keys ${Array.from(data, (one) => hex(one, 2)).join("")}`;
+function keyArgument(...keys) {
+  const all = keys.map((key) => Uint8Array.from(key, (one) => one.charCodeAt(0)));
+  const texts = all.map(textOf).filter((text) => text !== null && /^(?!-)[ -~\p{Alphabetic}\p{N}]*$/u.test(text));
+  if (texts.length === keys.length) return texts.map((text) => shellWord(String(text))).join(" ");
+  return prose("--hex-keys", ...all.map((data) => Array.from(data, (one) => hex(one, 2)).join("")));
 }
 
 // --- Tooltips, messages and dialogs.
@@ -345,9 +358,10 @@ function told(text) {
  * @param {Child} body
  * @param {string | null} action
  * @param {boolean} [grave]
+ * @param {() => unknown} [submit] runs the action. If it fails, the dialog shows the error and keeps what was typed
  * @returns {Promise<boolean>}
  */
-function ask(title, body, action, grave = false) {
+function ask(title, body, action, grave = false, submit = undefined) {
   return new Promise((answer) => {
     const box = el("dialog", { "aria-labelledby": "asked" });
     const end = (/** @type {boolean} */ yes) => {
@@ -355,14 +369,24 @@ function ask(title, body, action, grave = false) {
       box.remove();
       answer(yes);
     };
+    const wrong = el("div", { role: "alert" });
+    const agree = async () => {
+      if (submit) await submit();
+      end(true);
+    };
+    const yes = action === null ? null : button(action, () => attempt(agree, wrong), { class: grave ? "grave" : "first" });
+    box.addEventListener("keydown", ({ key, target, isComposing }) => {
+      if (submit && key === "Enter" && !isComposing && target instanceof HTMLInputElement) yes?.click();
+    });
     put(
       box,
       el("h2", { id: "asked" }, title),
       body,
+      wrong,
       el(
         "footer",
         button(action ? "Cancel" : "Close", () => end(false)),
-        action && button(action, () => end(true), { class: grave ? "grave" : "first" }),
+        yes,
       ),
     );
     box.addEventListener("cancel", () => end(false));

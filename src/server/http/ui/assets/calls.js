@@ -13,6 +13,17 @@ class Refused extends Error {
   }
 }
 
+/** The error of a request whose user or cluster is no longer the page's. It is never shown. */
+class Dropped extends Error {}
+/** Aborts every request of one user in one cluster. */
+let ownership = new AbortController();
+function dropRequests() {
+  ownership.abort(new Dropped());
+  ownership = new AbortController();
+}
+/** The POST requests that change nothing. */
+const READS = /\/v3\/(kv\/range|watch|lease\/timetolive|auth\/(user|role)\/get)$/;
+
 /** Aborts every open request when the connections to the member turn out to be dead. */
 let connections = new AbortController();
 /** Browsers keep up to this many connections to a host. */
@@ -52,14 +63,14 @@ async function dropConnections() {
  * @returns {Promise<Response>}
  */
 async function request(path, options = {}) {
-  const token = feed.token;
+  const [token, owner] = [feed.token, ownership.signal];
   /** @type {Record<string, string>} */
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
   // Without this, a member that has no quorum blocks the call instead of failing it. Behind a proxy, the header also
   // shows the member that the call comes from its own page.
   headers["Grpc-Metadata-Quorate-Has-Alternatives"] = "true";
   const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
-  const signal = AbortSignal.any(limit ? [limit, connections.signal] : [connections.signal]);
+  const signal = AbortSignal.any([owner, connections.signal, ...(limit ? [limit] : [])]);
   const response = await fetch(path, { ...options, signal, headers, credentials, cache: "no-store" });
   if (response.ok) return response;
   const text = await response.text();
@@ -73,9 +84,13 @@ async function request(path, options = {}) {
   }
   const unknown =
     response.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(message);
-  if (!unknown || path.endsWith("/authenticate")) throw new Refused(response.status, message);
+  if (!unknown || /\/(authenticate|logout)$/.test(path)) throw new Refused(response.status, message);
   // Another call may have logged in while this one was under way.
   if (token === feed.token) await login();
+  // The cluster's state is the same for all users.
+  if (!path.startsWith("api/live")) owner.throwIfAborted();
+  if (options.method === "POST" && !READS.test(path))
+    throw new Error("your session had ended, so nothing was changed. Try again");
   return request(path, options);
 }
 
@@ -121,14 +136,15 @@ const signed = (id) => BigInt.asIntN(64, BigInt(`0x${id}`)).toString();
 /**
  * Without a quorum, this returns the member's local data, which may be stale, and sets `old`.
  * @param {Key} key
- * @param {{end?: Key, revision?: number, limit?: number, count_only?: boolean}} [options]
- * @returns {Promise<{pairs: Pair[], count: number, old: boolean}>}
+ * @param {{end?: Key, revision?: number, limit?: number, count_only?: boolean, keys_only?: boolean}} [options]
+ * @returns {Promise<{pairs: Pair[], count: number, revision: number, old: boolean}>}
  */
 async function range(key, { end, ...options } = {}) {
   const question = { key: btoa(key || "\0"), ...(end === undefined ? {} : { range_end: btoa(end) }), ...options };
   const ask = async (/** @type {boolean} */ old) => {
     const answer = await call("kv/range", { ...question, serializable: old }, old ? {} : { within: 5000 });
-    return { pairs: (answer.kvs ?? []).map(pairOf), count: Number(answer.count ?? 0), old };
+    const [count, revision] = [Number(answer.count ?? 0), Number(answer.header.revision)];
+    return { pairs: (answer.kvs ?? []).map(pairOf), count, revision, old };
   };
   const now = latest();
   if (now && !serves(now)) return ask(true);
@@ -164,6 +180,31 @@ async function write(seen, { put: puts = [], remove = [] }) {
     ],
   });
   return answer.succeeded ? Number(answer.header.revision) : null;
+}
+
+/**
+ * Deletes all keys with a prefix, unless one was written after revision `seen`. Resolves to null in that case.
+ * @param {Key} prefix
+ * @param {number} seen
+ */
+async function removePrefix(prefix, seen) {
+  const keys = { key: btoa(prefix), range_end: btoa(afterAll(prefix)) };
+  const { succeeded, responses, header } = await call("kv/txn", {
+    compare: [{ ...keys, target: "MOD", result: "LESS", mod_revision: seen + 1 }],
+    success: [{ request_delete_range: keys }],
+  });
+  return succeeded
+    ? { deleted: Number(responses[0].response_delete_range.deleted ?? 0), revision: Number(header.revision) }
+    : null;
+}
+/**
+ * The keys of a lease, or null if it has ended.
+ * @param {string} id
+ * @returns {Promise<Key[] | null>}
+ */
+async function keysOfLease(id) {
+  const { TTL = 0, keys = [] } = await call("lease/timetolive", { ID: signed(id), keys: true });
+  return Number(TTL) < 0 ? null : keys.map((/** @type {string} */ key) => atob(key)).sort();
 }
 
 /**
@@ -215,7 +256,7 @@ function whileSeen(open, failed = () => {}) {
       try {
         await open(controller.signal);
       } catch (error) {
-        if (!controller.signal.aborted) failed(error);
+        if (!controller.signal.aborted && !(error instanceof Dropped)) failed(error);
         // Back off if the member refuses. 502 and 504 come from a proxy that can't reach it.
         if (error instanceof Refused) wait = [502, 504].includes(error.status) ? 1000 : 3000;
       }

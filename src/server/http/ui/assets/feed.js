@@ -63,8 +63,6 @@ const feed = {
   ahead: 0,
   token: "",
   user: "",
-  /** The prefixes and keys that the user can read; empty if that is everything. @type {{key: Key, all: boolean}[]} */
-  readable: [],
 };
 
 // --- The stream.

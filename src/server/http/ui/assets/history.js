@@ -2,115 +2,47 @@
 
 /** Longer lists are cut off, with a count of the rest. */
 const ROWS = 200;
-/** How a key differs, and what an undo does to it. @type {Record<string, {name: string, verb: string, effect: string}>} */
-const KINDS = {
-  gone: { name: "deleted", verb: "restore", effect: "will be restored" },
-  changed: { name: "changed", verb: "overwrite", effect: "will be overwritten" },
-  new: { name: "created", verb: "delete", effect: "will be deleted" },
-};
-
-const totalOf = (/** @type {Record<string, number>} */ counts) => counts.gone + counts.changed + counts.new;
-const andMore = (/** @type {number} */ count) => count > 0 && el("p", { class: "note" }, `and ${grouped(count)} more`);
-
-/**
- * @param {string} headline
- * @param {string} reason
- * @param {Difference[]} all
- * @param {number} count
- */
-function keysNotice(headline, reason, all, count) {
-  if (!count) return null;
-  const rows = all.slice(0, 20);
-  return el(
-    "div",
-    { class: "notice" },
-    el("b", headline),
-    ` ${reason}`,
-    rows.map((row) => el("div", el("code", shown(row.key)))),
-    andMore(count - rows.length),
-  );
-}
-/**
- * Lists the keys whose lease is gone and those that may be locks, and says what the undo does with them.
- * @param {Plan} plan
- * @param {Preview} preview
- */
-function leaseNotices(plan, preview) {
-  const gone = `${counted(preview.lease_gone, "key", "keys")} whose lease is gone`;
-  const locks = `${counted(preview.locks, "key", "keys")} that may belong to a lock or an election`;
-  return [
-    keysNotice(
-      plan.without_lease ? `${gone} will never expire.` : `${gone} won't come back.`,
-      "A lock that is restored without its lease stays held until you delete it.",
-      preview.lease_gone_rows,
-      preview.lease_gone,
-    ),
-    keysNotice(
-      `${locks} will be ${plan.include_locks ? "reverted" : "skipped"}.`,
-      "Reverting a lock can give it two holders, or return it to a client that has released it.",
-      preview.lock_rows,
-      preview.locks,
-    ),
-  ];
-}
-/**
- * The result of an undo. It is green only if all announced keys were written, and no key differs unexpectedly.
- * @param {Scope} scope
- * @param {Plan} plan
- * @param {Undone} done
- */
-function undoneNotice(scope, plan, { written, checked, ...done }) {
-  const { earlier } = checked;
-  const keys = (/** @type {number} */ count) => counted(count, "key", "keys");
-  const missing = `${counted(checked.missing, "key is", "keys are")} still missing.`;
-  const differing = `${counted(checked.differing, "key still differs", "keys still differ")} from revision ${grouped(plan.from)}.`;
-  return el(
-    "div",
-    { class: checked.complete && checked.differing === checked.deselected && !earlier ? "notice good" : "notice" },
-    el("b", written ? `${keys(written)} reverted to revision ${grouped(plan.from)}.` : "Nothing was written."),
-    " ",
-    prose(
-      written > 0 && `The last write was revision ${grouped(done.revision)}.`,
-      done.overtaken > 0 && `Skipped ${keys(done.overtaken)} that changed in the meantime.`,
-      done.too_large > 0 && `Skipped ${keys(done.too_large)} that would exceed the request size limit.`,
-      checked.lease_gone > 0 && `Skipped ${keys(checked.lease_gone)} whose lease is gone.`,
-      checked.locks > 0 && `Skipped ${keys(checked.locks)} that may belong to a lock or an election.`,
-      done.without_lease > 0 && `Restored ${keys(done.without_lease)} without a lease.`,
-      checked.differing > checked.missing && differing,
-      checked.missing > 0 && missing,
-      !checked.differing && !earlier && (plan.missing ? "No keys are missing now." : "All keys match that revision now."),
-    ),
-    earlier && [
-      ` ${counted(earlier.keys, "key is", "keys are")} still missing because of an earlier mass deletion. `,
-      el("a", { href: momentAddress(scope, earlier.from) }, "Review and undo"),
-    ],
-  );
-}
 
 /** @type {ViewOf} */
 function historyView(box, address) {
-  const [, path, linked] = /^(.*?)(?:@(\d+))?$/s.exec(address) ?? [];
+  const [, path, linked, linkedLast] = /^(.*?)(?:@(\d+)(?:\.\.(\d+))?)?$/s.exec(address) ?? [];
   const scope = scopeOf(path, fromAddress);
   const past = new Past(scope);
   let [then, until, missingOnly, withoutLease, includeLocks] = [0, 0, false, false, false];
+  /** The last revision of the deletion that the handle is at, or 0, and whether the undo is limited to its keys. */
+  let [deletion, deletionOnly] = [0, true];
+  /** @type {Deletion[]} */
+  let deletions = [];
   const line = timeline(past, choose);
   const [begin, list, what] = [el("span"), el("ol", { class: "steps" }), el("section", { "aria-label": "Differences" })];
-  const notices = el("div");
+  const [notices, part] = [el("div"), el("div")];
   const search = new AbortController();
   put(what, el("p", { class: "note" }, "Loading…"));
   put(
     box,
     heading(
       "History",
-      "Drag the handle to a point in time to see what has changed since then, and to undo it.",
+      "Drag the handle to a point in time to see what has changed since then, and to undo it. A prefix ends in / or *.",
       el("div", { class: "tools find" }, scopeField(scope, "history", "Key or prefix", "Show")),
     ),
+    part,
     el("div", { class: "past" }, line.parts, el("div", { class: "ends" }, begin, el("span", "now"))),
     el("div", { class: "between" }, el("section", notices, el("h3", "Changes, newest first"), list), what),
   );
 
   async function start() {
-    await Promise.all([past.start(), loadTimes()]);
+    await loadGrants();
+    put(part, partNotice(scope));
+    [deletions] = await Promise.all([scope.all ? deletionsIfKnown(scope.key, search.signal) : [], past.start(), loadTimes()]);
+    const offer = (/** @type {Deletion} */ one) =>
+      el(
+        "li",
+        { class: one.undone && "over" },
+        button(deletionText(one), () => choose(past.placeAt(one.revision - 1, one), Infinity, one)),
+        el("small", moment(one.revision)),
+        one.undone && el("small", UNDONE),
+      );
+    put(notices, deletions.length > 0 && [el("h3", "Mass deletions"), el("ol", { class: "steps mass" }, deletions.map(offer))]);
     tellBegin();
   }
   function tellBegin() {
@@ -127,27 +59,23 @@ function historyView(box, address) {
   }
   /** Opens at the linked revision, or else just before a recent deletion, or else before the last change. */
   async function first() {
-    const [deletions] = await Promise.all([scope.all ? deletionsIfKnown(scope.key, search.signal) : [], start()]);
-    const placeAt = (/** @type {number} */ revision) => {
-      const deletion = deletions.find((one) => one.revision === revision + 1);
-      // Running clients have probably written fresh values since, and those should stay.
-      missingOnly = deletion !== undefined;
-      return past.placeAt(revision, deletion);
-    };
-    const offer = (/** @type {Deletion} */ deletion) =>
-      el(
-        "li",
-        button(deletionText(deletion), () => choose(placeAt(deletion.revision - 1), Infinity)),
-        el("small", moment(deletion.revision)),
-      );
-    put(
-      notices,
-      deletions.length > 0 && [el("h3", "Mass deletions"), el("ol", { class: "steps mass" }, deletions.slice(0, 5).map(offer))],
-    );
-    const lost = deletions.find(isRecent) ?? (linked ? undefined : await past.smallDeletion(search.signal));
+    await start();
+    if (past.closed) return;
+    // A name without any history is more likely the start of other keys.
+    if (
+      !scope.all &&
+      !past.steps.length &&
+      !linked &&
+      grantedParts("read", scopeOfPrefix(scope.key)).some((part) => !isOneKey(part))
+    )
+      return location.replace(`#history/${addressOf(scopeOfPrefix(scope.key))}`);
+    const lost = linked
+      ? deletions.find((one) => one.revision === Number(linked) + 1)
+      : (deletions.find((one) => isRecent(one) && !one.undone) ?? (await past.smallDeletion(search.signal)));
+    [deletion, deletionOnly] = [Number(linkedLast ?? lost?.last ?? 0), true];
     const revision = linked ? Number(linked) : lost && lost.revision - 1;
     const isCompacted = linked !== undefined && Number(linked) < past.oldest;
-    move(isCompacted ? Infinity : revision === undefined ? past.steps.length - 1 : placeAt(revision), Infinity);
+    move(isCompacted ? Infinity : revision === undefined ? past.steps.length - 1 : past.placeAt(revision, lost), Infinity);
     if (isCompacted) {
       asked++;
       const oldest = el("p", { class: "lead" }, `The oldest available revision is ${grouped(past.oldest)}.`);
@@ -159,15 +87,19 @@ function historyView(box, address) {
    * Moves the handles at the user's request, and keeps the address in step so that it can be shared.
    * @param {number} from
    * @param {number} to
+   * @param {Deletion} [chosen] the deletion to undo
    */
-  function choose(from, to) {
+  function choose(from, to, chosen) {
+    [deletion, deletionOnly] = [chosen?.last ?? 0, true];
     move(from, to);
     const next = past.steps[then];
-    const address = next ? momentAddress(scope, next.revision - 1) : `#history/${scope.address}`;
+    const address = next ? addressAt(next.revision - 1) : `#history/${scope.address}`;
     // Browsers limit how often a page may change its address.
     clearTimeout(linking);
     linking = setTimeout(() => history.replaceState(null, "", address), 200);
   }
+  const addressAt = (/** @type {number} */ from) =>
+    momentAddress(scope, from) + (deletion && deletionOnly ? `..${deletion}` : "");
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let linking;
 
@@ -204,10 +136,13 @@ function historyView(box, address) {
     const name = count === 1 ? shown(key.slice(folder.length)) : counted(count, "key", "keys");
     return el(
       "li",
-      { class: i >= then && i < until && "undone", "aria-current": i === then ? "step" : null },
+      {
+        class: i >= then && i < until && !(deletion && deletionOnly && revision > deletion) && "undone",
+        "aria-current": i === then ? "step" : null,
+      },
       button(
         count ? `${deleted === count ? "Deleted" : deleted ? "Changed" : "Wrote"} ${name}` : "More changes (not listed)",
-        () => choose(i, until),
+        () => choose(i, until, until < past.steps.length ? undefined : deletions.find((one) => one.revision === revision)),
       ),
       el("small", moment(revision) + (by ? `, by ${by}` : "")),
     );
@@ -228,13 +163,20 @@ function historyView(box, address) {
     const newest = frame && !serves(frame) ? past.steps[past.steps.length - 1].revision : 0;
     const revisions = { from: next.revision - 1, to: until < past.steps.length ? past.steps[until].revision - 1 : newest };
     // The button that is drawn below must do what it says, even after a checkbox has changed.
-    const plan = { ...revisions, missing: missingOnly, without_lease: withoutLease, include_locks: includeLocks };
+    const only = deletionOnly ? deletion : 0;
+    const plan = {
+      ...revisions,
+      deletion: only,
+      missing: missingOnly || only > 0,
+      without_lease: withoutLease,
+      include_locks: includeLocks,
+    };
     const preview = await previewOf(scope, plan, search.signal);
     if (turn !== asked) return;
     revisions.to = plan.to = preview.to;
     const { rows, differing: counts } = preview;
     const all = totalOf(counts);
-    if (!all) return put(what, el("h3", "No differences"), hint);
+    if (!all && !only) return put(what, el("h3", "No differences"), hint);
     const since = line.nameOfPlace(then).split(", ")[0];
     const span =
       until < past.steps.length ? `Between ${since} and ${line.nameOfPlace(until).split(", ")[0]}` : `Since ${since}`;
@@ -242,6 +184,9 @@ function historyView(box, address) {
       counts[kind] ? [`${grouped(counts[kind])} ${name}`] : [],
     );
     const total = totalOf(preview.reverted);
+    const stillMissing = total + (plan.without_lease ? 0 : preview.lease_gone) + (plan.include_locks ? 0 : preview.locks);
+    const state = stillMissing ? `: ${counted(stillMissing, "key is", "keys are")} missing` : " has been undone";
+    const title = only ? `The deletion at ${moment(next.revision)}${state}` : `${span}: ${kinds.join(", ")}`;
     const effects = Object.keys(KINDS).filter((kind) => preview.reverted[kind]);
     const actions = listed(effects.map((kind) => `${KINDS[kind].verb} ${counted(preview.reverted[kind], "key", "keys")}`));
     /**
@@ -256,10 +201,10 @@ function historyView(box, address) {
       };
       return el("label", el("input", { type: "checkbox", checked, onchange }), ` ${label}`);
     };
-    const link = new URL(momentAddress(scope, revisions.from), location.href).href;
+    const link = new URL(addressAt(revisions.from), location.href).href;
     put(
       what,
-      el("h3", `${span}: ${kinds.join(", ")}`),
+      el("h3", title),
       el(
         "div",
         { class: "tools apart" },
@@ -267,10 +212,15 @@ function historyView(box, address) {
           ? button("Compare with now", () => move(then, past.steps.length))
           : [
               total > 0 &&
+                grantedParts("write", scope).length > 0 &&
                 button(`${capital(actions)}…`, () => attempt(() => back(plan, preview, since)), {
                   class: "first wraps",
                 }),
-              (plan.missing || counts.gone > 0) &&
+              deletion > 0 &&
+                (!only || all > stillMissing) &&
+                choice("Only undo this deletion", only > 0, (on) => (deletionOnly = on)),
+              !only &&
+                (plan.missing || counts.gone > 0) &&
                 counts.gone < all &&
                 choice("Only restore deleted keys", plan.missing, (on) => (missingOnly = on)),
               preview.lease_gone > 0 &&
@@ -333,48 +283,9 @@ function historyView(box, address) {
    * @param {string} since
    */
   async function back(plan, preview, since) {
-    const [rows, total] = [preview.rows, totalOf(preview.reverted)];
-    const boxes = rows.map((row, i) => {
-      const check = el("input", { type: "checkbox", checked: true, hidden: !writes(), autofocus: i === 0 && writes() });
-      const will = KINDS[row.kind].effect;
-      return {
-        row,
-        check,
-        line: el("tr", el("td", el("label", check, " ", el("code", shown(row.key)))), el("td", { class: "end" }, will)),
-      };
-    });
-    const how =
-      "The old values are written as new revisions, so you can undo this too. Keys that change in the meantime are skipped.";
-    const question = el(
-      "div",
-      el("p", { class: "lead" }, how),
-      el(
-        "div",
-        { class: "scroll plan", tabindex: writes() ? null : 0, role: "group", "aria-label": "Keys" },
-        el(
-          "table",
-          el(
-            "tbody",
-            boxes.map((one) => one.line),
-          ),
-        ),
-      ),
-      andMore(total - rows.length),
-      leaseNotices(plan, preview),
-    );
-    oneTabStop(question, "input");
-    const flags = prose(
-      scope.all && "--prefix",
-      plan.missing && "--missing",
-      plan.without_lease && "--without-lease",
-      plan.include_locks && "--include-locks",
-      `--to ${plan.from}`,
-    );
-    const title = `Revert ${counted(total, "key", "keys")} to ${total === 1 ? "its" : "their"} state at ${since}?`;
-    if (!(await confirmChange(title, question, "Undo changes", `${program()} revert ${flags} ${keyArgument(scope.key)}`)))
-      return;
-    const except = boxes.filter(({ check }) => !check.checked).map(({ row }) => row.key);
-    const chosen = total - except.length;
+    const except = await confirmUndo(scope, plan, preview, since);
+    if (!except) return;
+    const chosen = totalOf(preview.reverted) - except.length;
     if (!chosen) return;
     let written = 0;
     const progress = () => `${grouped(written)} of ${counted(chosen, "key", "keys")}`;
@@ -389,6 +300,7 @@ function historyView(box, address) {
     try {
       done = await undo(scope, plan, { keys: chosen, except }, advance);
     } catch (error) {
+      if (error instanceof Dropped) throw error;
       if (past.closed) return told(`Undo stopped after ${progress()}. ${reasonOf(error)}`);
       const again = button("Show what is left", () => move(then, until));
       return put(what, el("h3", `Undo stopped after ${progress()}`), failure(error), again);
@@ -402,7 +314,7 @@ function historyView(box, address) {
     move(past.steps.length, past.steps.length);
     // Discard any pending comparison, so that it can't replace this result.
     asked++;
-    const { pairs, count } = await range(scope.key, { end: scope.end, limit: 20 });
+    const { pairs, count } = await firstPairs(scope);
     const shownNow = pairTable(pairs, scope.all ? scope.key : "", count);
     put(
       what,
@@ -412,7 +324,7 @@ function historyView(box, address) {
         { class: "tools apart" },
         written > 0 && button("Undo this…", () => attempt(undoThis)),
         (!done.checked.complete || done.checked.differing > 0) && button("Compare again", () => attempt(first)),
-        linkButton(`#keys/${inAddress(scope.key)}`, "Open in Keys"),
+        linkButton(scope.all ? `#keys/${inAddress(scope.key)}` : keyAddress(scope.key), "Open in Keys"),
       ),
       shownNow,
     );
@@ -440,7 +352,10 @@ function historyView(box, address) {
  */
 function scopeField(scope, view, label, action) {
   const open = () => {
-    location.hash = `${view}/${scopeOf(field.value, typed).address}`;
+    const address = `#${view}/${scopeOf(field.value, typed).address}`;
+    // The same address loads the view again.
+    if (location.hash === address) show();
+    else location.hash = address;
   };
   const field = el("input", {
     type: "text",

@@ -1,31 +1,52 @@
-// The Keys view: list a folder, and read, edit or delete a key. Saving fails if the key has changed meanwhile.
+// The Keys view: list a folder, and read or delete keys. A delete fails if a key has changed since it was shown.
 
 /** @type {ViewOf} */
 function keysView(box, address) {
-  let chosen = "";
-  /** Cancels the search for deletions in the previously selected folder. */
-  let search = new AbortController();
+  let chosen = EVERYTHING;
+  /** Is aborted when another key or folder is selected. */
+  let selection = new AbortController();
+  /** @type {ReturnType<typeof keyEditor> | null} */
+  let editor = null;
+  const unsaved = () => editor?.unsaved() ?? false;
+  const closeEditor = () => {
+    editor?.close();
+    editor = null;
+  };
   const value = el("section", { class: "value", "aria-label": "Value" });
-  const tree = keyTree((key, folder) => {
+  const tree = keyTree((key, folder, isStep) => {
     if (!box.isConnected) return;
-    chosen = key;
-    search.abort();
-    search = new AbortController();
-    history.replaceState(null, "", `#keys/${inAddress(key)}`);
-    attempt(() => (folder ? showFolder(key) : showKey(key)), value);
+    chosen = { key, all: folder };
+    closeEditor();
+    selection.abort();
+    selection = new AbortController();
+    const address = folder ? `#keys/${inAddress(key)}` : keyAddress(key);
+    history[isStep && address !== location.hash ? "pushState" : "replaceState"](null, "", address);
+    const { signal } = selection;
+    const outdated = (/** @type {unknown} */ error) => signal.aborted || Promise.reject(error);
+    attempt(() => (folder ? showFolder(key) : showKey(key)).catch(outdated), value);
   });
   const total = el("span");
   let going = Promise.resolve();
-  /** Selections load one at a time, so that the last one wins. */
-  const go = (/** @type {Key} */ key) => (going = going.then(() => attempt(() => tree.go(key), value)));
+  /**
+   * Selections load one at a time, so that the last one wins.
+   * @param {Key} key
+   * @param {{isKey?: boolean, isStep?: boolean, refresh?: boolean}} [options]
+   */
+  function go(key, options = {}) {
+    const load = async () => {
+      await loadGrants();
+      if (options.refresh) await tree.reload();
+      await tree.go(key, options);
+    };
+    return (going = going.then(() => attempt(load, value)));
+  }
+  const goToAddress = (/** @type {string} */ next) => go(fromAddress(next), { isKey: /%2f$/i.test(next) });
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let typing;
   const goToField = () => {
     clearTimeout(typing);
-    if (mayLeave()) go(typed(field.value));
+    if (mayLeave()) go(typed(field.value), { isStep: true });
   };
-  /** Whether the editor has unsaved changes. */
-  let unsaved = () => false;
   const field = el("input", {
     type: "search",
     class: "mono grow",
@@ -41,14 +62,17 @@ function keysView(box, address) {
       if (!unsaved()) typing = setTimeout(goToField, 300);
     },
   });
+  const create = async () => {
+    if (!mayLeave()) return;
+    const key = await createKey(chosen.all && chosen.key.endsWith("/") ? chosen.key : "");
+    if (key) go(key, { isKey: true, isStep: true, refresh: true });
+  };
+  const creator = changing("New key…", () => `${program()} put KEY VALUE`, create);
+  const refresh = () => mayLeave() && go(chosen.key, { isKey: !chosen.all, refresh: true });
   put(
     box,
-    heading(
-      total,
-      "Keys are grouped at each slash.",
-      changing("New key…", () => `${program()} put ${keyArgument(chosen || "KEY")} VALUE`, create),
-    ),
-    el("div", { class: "tools" }, field, button("Go", goToField)),
+    heading(total, "Keys are grouped at each slash.", creator),
+    el("div", { class: "tools" }, field, button("Go", goToField), button("Refresh", refresh)),
     el("div", { class: "browser" }, tree.box, value),
   );
 
@@ -56,9 +80,10 @@ function keysView(box, address) {
 
   /** @param {Key} prefix */
   async function showFolder(prefix) {
-    const { pairs, count, old } = await range(prefix, { end: afterAll(prefix), limit: 20 });
-    if (chosen !== prefix) return;
-    const scope = scopeOfPrefix(prefix);
+    const [scope, { signal }] = [scopeOfPrefix(prefix), selection];
+    const { pairs, count, old } = await firstPairs(scope);
+    if (signal.aborted) return;
+    const isWhole = isGranted("read", scope);
     const [missing, space] = [el("div"), el("div")];
     const measure = async () => {
       put(space, el("p", { class: "note apart" }, "Measuring…"));
@@ -69,7 +94,11 @@ function keysView(box, address) {
     put(
       value,
       el("h2", shown(prefix) || "All keys"),
-      el("p", { class: "lead" }, `${counted(count, "key", "keys")}${prefix ? " with this prefix" : ""}`),
+      el(
+        "p",
+        { class: "lead" },
+        prose(counted(count, "key", "keys"), prefix && "with this prefix", !isWhole && "that you can read"),
+      ),
       old && mayBeOld(),
       missing,
       el(
@@ -77,74 +106,88 @@ function keysView(box, address) {
         { class: "tools apart" },
         linkButton(`#history/${addressOf(scope)}`, "History"),
         linkButton(`#watch/${addressOf(scope)}`, "Watch"),
-        count > 0 && button("Show space used", () => attempt(measure, space)),
-        prefix && count > 0 && button("Delete all…", () => attempt(() => removeAll(prefix)), { class: "grave" }),
+        isWhole && count > 0 && button("Show space used", () => attempt(measure, space)),
+        prefix &&
+          isWhole &&
+          isGranted("write", scope) &&
+          count > 0 &&
+          button("Delete all…", () => attempt(() => removeAll(prefix)), { class: "grave" }),
       ),
       space,
       pairTable(pairs, prefix, count),
     );
-    const lost = await lastDeletion(prefix);
-    if (lost) {
-      put(
-        missing,
-        el(
-          "div",
-          { class: "notice" },
-          `${counted(lost.keys, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `,
-          el("a", { href: momentAddress(scope, lost.revision - 1) }, "Review and undo"),
-        ),
-      );
-    }
+    const lost = await lastDeletion(prefix, signal);
+    if (!lost) return;
+    const text = `${counted(lost.keys, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `;
+    const next = lost.undone ? UNDONE : el("a", { href: undoAddress(lost) }, "Review and undo");
+    put(missing, el("div", { class: lost.undone ? "notice good" : "notice" }, text, next));
   }
   /**
-   * A recent mass deletion, or else a smaller one among the latest changes.
+   * A recent mass deletion, or else a smaller one among the latest changes, or else one that has been undone.
    * @param {Key} prefix
+   * @param {AbortSignal} signal
    */
-  async function lastDeletion(prefix) {
+  async function lastDeletion(prefix, signal) {
     // Keys can be browsed without a quorum, but their latest changes can't.
     const frame = latest();
     if (frame && !serves(frame)) return undefined;
-    const large = (await deletionsIfKnown(prefix, search.signal)).find(isRecent);
-    if (large || chosen !== prefix) return large;
+    const large = (await deletionsIfKnown(prefix, signal)).filter(isRecent);
+    const open = large.find((one) => !one.undone);
+    if (open || signal.aborted) return open;
     const past = new Past(scopeOfPrefix(prefix));
     await Promise.all([past.more(0), loadTimes()]);
-    return past.smallDeletion(search.signal);
+    return (await past.smallDeletion(signal)) ?? large.at(0);
   }
   /** @param {Key} prefix */
   async function removeAll(prefix) {
-    const { count } = await range(prefix, { end: afterAll(prefix), count_only: true });
-    const yes = await confirmChange(
-      `Delete ${counted(count, "key", "keys")}?`,
-      el("div", el("p", "This deletes every key that starts with ", el("code", shown(prefix))), kept()),
-      "Delete",
-      `${program()} del --prefix ${keyArgument(prefix)}`,
-      true,
+    const line = `${program()} del --prefix ${keyArgument(prefix)}`;
+    const changed = el(
+      "div",
+      el("div", { class: "notice" }, "Nothing was deleted, because keys with this prefix were written in the meantime."),
+      el("p", { class: "lead" }, "If clients keep writing, this command deletes the keys anyway:"),
+      command(line),
     );
-    if (!yes) return;
-    const answer = await call("kv/deleterange", { key: btoa(prefix), range_end: btoa(afterAll(prefix)) });
-    told(
-      `${counted(Number(answer.deleted ?? 0), "key", "keys")} deleted at revision ${grouped(Number(answer.header.revision))}.`,
-    );
-    await tree.refresh(prefix);
+    for (let isAgain = false; ; isAgain = true) {
+      const { count, revision } = await range(prefix, { end: afterAll(prefix), count_only: true });
+      if (!count) {
+        told("These keys have already been deleted.");
+        break;
+      }
+      const effects = el("div", el("p", "This deletes every key that starts with ", el("code", shown(prefix))), kept());
+      if (
+        !(await confirmChange(`Delete ${counted(count, "key", "keys")}?`, [effects, isAgain && changed], "Delete", line, true))
+      ) {
+        if (isAgain) break;
+        return;
+      }
+      const done = await removePrefix(prefix, revision);
+      if (!done) continue;
+      told(`${counted(done.deleted, "key", "keys")} deleted at revision ${grouped(done.revision)}.`);
+      break;
+    }
+    await go(prefix, { refresh: true });
   }
   const kept = () => el("p", { class: "lead" }, "You can undo this in History, at least until the next compaction.");
 
   // --- One key.
 
-  /**
-   * @param {Key} key
-   * @param {string} [kind]
-   */
-  async function showKey(key, kind) {
+  /** @param {Key} key */
+  async function showKey(key) {
+    const { signal } = selection;
     const { pairs, old } = await range(key);
-    if (chosen !== key) return;
-    if (pairs[0]) showPair(pairs[0], old, kind);
+    if (signal.aborted || chosen.key !== key) return;
+    closeEditor();
+    if (pairs[0]) showPair(pairs[0], old);
     else {
       put(
         value,
         el("h2", shown(key)),
         el("p", { class: "lead" }, "This key doesn't exist."),
-        el("div", { class: "tools apart" }, el("a", { class: "button", href: `#history/${inAddress(key)}` }, "History")),
+        el(
+          "div",
+          { class: "tools apart" },
+          el("a", { class: "button", href: `#history/${addressOf({ key, all: false })}` }, "History"),
+        ),
       );
     }
   }
@@ -159,7 +202,8 @@ function keysView(box, address) {
     const ways = [...kinds.keys()];
     const kind = wanted && kinds.has(wanted) ? wanted : ways[0];
     const text = textOf(pair.value);
-    const editable = text !== null && !kinds.has("Kubernetes") && pair.value.length <= LONG;
+    const isWritable = isGranted("write", { key: pair.key, all: false });
+    const editable = isWritable && text !== null && !kinds.has("Kubernetes") && pair.value.length <= LONG;
     const remove = async () => {
       const yes = await confirmChange(
         "Delete this key?",
@@ -178,7 +222,7 @@ function keysView(box, address) {
       const revision = await write([[pair.key, pair.mod]], { remove: [pair.key] });
       if (revision === null) told("Not deleted: the key has changed since you opened it.");
       else told(`Deleted at revision ${grouped(revision)}.`);
-      await (revision === null ? showKey(pair.key) : tree.refresh(pair.key.slice(0, pair.key.lastIndexOf("/") + 1)));
+      await (revision === null ? showKey(pair.key) : go(pair.key.slice(0, pair.key.lastIndexOf("/") + 1), { refresh: true }));
     };
     put(
       value,
@@ -205,150 +249,36 @@ function keysView(box, address) {
         editable &&
           changing(
             "Edit",
-            () => `${program()} put ${keyArgument(pair.key)} < FILE`,
-            () => edit(pair, text),
+            () => `${program()} put ${pair.lease ? "--ignore-lease " : ""}${keyArgument(pair.key)} < FILE`,
+            () => (editor = keyEditor(value, pair, text, () => showKey(pair.key))),
           ),
         el("a", { class: "button", href: `#history/${address}` }, "History"),
         el("a", { class: "button", href: `#watch/${address}` }, "Watch"),
         pair.value.length > 4096 && button("Download", () => download(pair)),
-        button("Delete…", () => attempt(remove), { class: "grave" }),
+        isWritable && button("Delete…", () => attempt(remove), { class: "grave" }),
       ),
       kinds.get(kind)?.(),
     );
   }
 
-  /** Cancels the watch that notifies the editor of concurrent changes. */
-  let alone = () => {};
-  /**
-   * @param {Pair} pair
-   * @param {string} text
-   */
-  function edit(pair, text) {
-    alone();
-    let seen = pair.mod;
-    const area = el("textarea", { spellcheck: "false", "aria-label": "New value", value: text });
-    const warning = el("div", { role: "status" });
-    const original = area.value;
-    unsaved = () => area.isConnected && area.value !== original;
-    const done = () => {
-      alone();
-      return showKey(pair.key);
-    };
-    const save = async () => {
-      if (
-        isJson(text) &&
-        !isJson(area.value) &&
-        !(await ask("This isn't valid JSON", el("p", "The value was valid JSON before you edited it."), "Save anyway"))
-      )
-        return;
-      const revision = await write([[pair.key, seen]], { put: [[pair.key, utf8.encode(withLineEnds(text, area.value))]] });
-      if (revision === null) return conflict();
-      told(`Saved as revision ${grouped(revision)}.`);
-      await done();
-    };
-    const conflict = async () => {
-      const theirs = (await range(pair.key)).pairs[0];
-      put(
-        warning,
-        el(
-          "div",
-          { class: "notice" },
-          el("b", "Not saved: the key has changed since you opened it."),
-          " Your text compared with the current value:",
-        ),
-        diff(theirs ? (textOf(theirs.value) ?? "") : "", withLineEnds(text, area.value)),
-        el(
-          "div",
-          { class: "tools apart" },
-          button("Overwrite with my changes", () =>
-            attempt(() => {
-              seen = theirs?.mod ?? 0;
-              return save();
-            }),
-          ),
-          theirs && button("Discard my changes", () => edit(theirs, textOf(theirs.value) ?? "")),
-        ),
-      );
-    };
-    put(
-      value,
-      el("h2", shown(pair.key)),
-      el(
-        "p",
-        { class: "lead" },
-        `You are editing revision ${grouped(pair.mod)}. If the key changes in the meantime, you'll be asked before it is overwritten.`,
-      ),
-      warning,
-      area,
-      el(
-        "div",
-        { class: "tools apart" },
-        button("Save", () => attempt(save), { class: "first" }),
-        button("Cancel", () => mayLeave() && attempt(done)),
-      ),
-    );
-    area.focus();
-    alone = follow(pair.key, undefined, pair.mod + 1, ([change]) => {
-      if (!change || !area.isConnected || warning.childElementCount) return;
-      put(
-        warning,
-        el(
-          "div",
-          { class: "notice" },
-          `This key was just changed (revision ${grouped(change.revision)}). Your edits are still here.`,
-        ),
-      );
-    });
-  }
-  async function create() {
-    if (!mayLeave()) return;
-    const name = el("input", {
-      type: "text",
-      class: "mono",
-      id: "new-key",
-      value: chosen.endsWith("/") ? shown(chosen) : "",
-      spellcheck: "false",
-    });
-    const text = el("textarea", { id: "new-value", rows: 5 });
-    const yes = await ask(
-      "New key",
-      el(
-        "div",
-        el(
-          "div",
-          { class: "fields" },
-          el("label", { for: "new-key" }, "Key"),
-          name,
-          el("label", { for: "new-value" }, "Value"),
-          text,
-        ),
-        el("p", { class: "note" }, "An existing key is never overwritten."),
-      ),
-      "Create",
-    );
-    const key = typed(name.value);
-    if (!yes || !key) return;
-    const revision = await write([[key, 0]], { put: [[key, utf8.encode(text.value)]] });
-    told(revision === null ? "Not created: the key already exists." : `Created at revision ${grouped(revision)}.`);
-    await tree.refresh(key);
-  }
-
-  go(fromAddress(address));
+  goToAddress(address);
   return {
-    go: (next) => {
-      alone();
-      go(fromAddress(next));
+    go: goToAddress,
+    unsaved,
+    slowly() {
+      say(total, isGranted("read", EVERYTHING) ? counted(latest()?.keys ?? 0, "key", "keys") : "Keys");
+      creator.hidden = !grants.write.length;
     },
-    unsaved: () => unsaved(),
-    slowly: () => say(total, counted(latest()?.keys ?? 0, "key", "keys")),
     leave() {
       clearTimeout(typing);
-      search.abort();
-      alone();
+      selection.abort();
+      closeEditor();
     },
   };
 }
 
+/** A link to a key. If it ends in a slash, that is escaped, or the link would open the folder. @param {Key} key */
+const keyAddress = (key) => `#keys/${addressOf({ key, all: false })}`;
 const mayBeOld = () =>
   el("div", { class: "notice" }, "A quorum didn't respond. This is the member's own copy, which may be stale.");
 /**
@@ -387,11 +317,7 @@ function pairTable(pairs, prefix, count) {
           "tr",
           el(
             "td",
-            el(
-              "a",
-              { href: `#keys/${inAddress(pair.key)}` },
-              el("code", shown(pair.key.slice(prefix.length)) || shown(pair.key)),
-            ),
+            el("a", { href: keyAddress(pair.key) }, el("code", shown(pair.key.slice(prefix.length)) || shown(pair.key))),
           ),
           el("td", el("code", { class: "lead" }, preview(pair))),
           el("td", { class: "number note" }, grouped(pair.mod)),

@@ -88,6 +88,7 @@ function leasesView(box) {
       el("td", grouped(holder.create)),
     );
   }
+  const mayRevoke = (/** @type {Lease} */ { keys }) => keys.every((key) => isGranted("write", { key: atob(key), all: false }));
   /** @param {Lease} lease */
   function leaseRow(lease) {
     const all = open.has(lease.id);
@@ -110,21 +111,17 @@ function leasesView(box) {
       el("td", lasted(lease.ttl * 1000)),
       el(
         "td",
-        keys.map((key) => el("div", el("a", { href: `#keys/${inAddress(atob(key))}` }, el("code", shown(atob(key)))))),
+        keys.map((key) => el("div", el("a", { href: keyAddress(atob(key)) }, el("code", shown(atob(key)))))),
         all && lease.more > 0 && el("div", { class: "note" }, `and ${grouped(lease.more)} more`),
         !keys.length && el("span", { class: "note" }, "none"),
         rest > 0 && button(all ? "Show fewer" : `and ${grouped(rest)} more`, toggle, { class: "link note" }),
       ),
-      el(
-        "td",
-        { class: "end" },
-        button("Revoke…", () => attempt(() => end(lease)), { class: "grave" }),
-      ),
+      el("td", { class: "end" }, mayRevoke(lease) && button("Revoke…", () => attempt(() => end(lease)), { class: "grave" })),
     );
   }
   function draw() {
     bars = [];
-    say(total, `${counted(found.total, "lease", "leases")}. `);
+    say(total, `${counted(found.total, "lease", "leases")}${isGranted("read", EVERYTHING) ? "" : " that you can read"}. `);
     put(
       locks,
       found.held.length ? found.held.map(lockRow) : el("tr", el("td", { class: "note", colspan: 6 }, "No locks or elections.")),
@@ -134,19 +131,26 @@ function leasesView(box) {
       found.leases.length ? found.leases.map(leaseRow) : el("tr", el("td", { class: "note", colspan: 5 }, "No leases.")),
     );
   }
-  /** @param {Lease} lease */
-  async function end(lease) {
+  /**
+   * @param {Lease} lease
+   * @param {boolean} [isAgain]
+   */
+  async function end(lease, isAgain = false) {
+    const keys = await keysOfLease(lease.id);
+    if (!keys) return told("This lease has already ended.");
     const held = found.held.find((one) => one.holder.lease === lease.id);
     const yes = await confirmChange(
       "Revoke this lease?",
       el(
         "div",
-        el("p", `This deletes ${counted(lease.keys.length + lease.more, "key", "keys")}.`),
+        isAgain && el("div", { class: "notice" }, "The lease was not revoked, because its keys have changed."),
+        el("p", `This deletes ${counted(keys.length, "key", "keys")}.`),
         el(
           "ul",
           { class: "plain" },
-          lease.keys.slice(0, 20).map((key) => el("li", el("code", shown(atob(key))))),
+          keys.slice(0, 20).map((key) => el("li", el("code", shown(key)))),
         ),
+        andMore(keys.length - 20),
         held &&
           el(
             "p",
@@ -162,6 +166,8 @@ function leasesView(box) {
       true,
     );
     if (!yes) return;
+    // A revoke can't be part of a transaction, so this is the closest check there is.
+    if (JSON.stringify(await keysOfLease(lease.id)) !== JSON.stringify(keys)) return end(lease, true);
     await call("lease/revoke", { ID: signed(lease.id) });
     told("Lease revoked.");
     await load();

@@ -1,10 +1,14 @@
-// Logging in. The token stays in this page's memory, so no other site can use it and a reload logs the user out.
+// Logging in and out. The token stays in this page's memory, so no other site can use it and a reload logs the user out.
 
 /** @type {Promise<void> | null} */
 let asking = null;
-/** One dialog for all requests that need it. */
-function login() {
+/**
+ * One dialog for all requests that need it. The same user gets the screen back, and any other user starts afresh.
+ * @param {Child} [notice]
+ */
+function login(notice) {
   asking ??= new Promise((done) => {
+    hideScreen();
     const name = el("input", {
       type: "text",
       id: "user",
@@ -14,31 +18,39 @@ function login() {
       value: feed.user,
     });
     const password = el("input", { type: "password", id: "password", autocomplete: "current-password" });
-    const wrong = el("div", { role: "alert" });
+    const wrong = el("div", { role: "alert" }, notice);
+    let isBusy = false;
     const enter = async () => {
+      const user = name.value;
       const { token } = await call(
         "auth/authenticate",
-        { name: name.value, password: password.value },
-        { within: 15_000 },
+        { name: user, password: password.value },
+        // Other logins of this user can share a token, and logging out must not end theirs.
+        { within: 15_000, headers: { "Grpc-Metadata-Quorate-Private-Token": "true" } },
       ).catch(explainOutage);
-      Object.assign(feed, { token, user: name.value });
-      // This only chooses where the views open.
-      feed.readable = await readableScopes().catch(() => []);
+      if (user !== feed.user) {
+        forgetScreen();
+        forgetGrants();
+      }
+      Object.assign(feed, { token, user });
+      await loadGrants();
       box.remove();
       asking = null;
       feed.heard = Date.now();
-      header();
+      restoreScreen();
       done();
     };
     const box = el(
       "dialog",
-      { "aria-labelledby": "who" },
+      { id: "login", "aria-labelledby": "who" },
       el(
         "form",
         {
           onsubmit: (/** @type {Event} */ event) => {
             event.preventDefault();
-            attempt(enter, wrong);
+            if (isBusy) return;
+            isBusy = true;
+            attempt(enter, wrong).then(() => (isBusy = false));
           },
         },
         el("h2", { id: "who" }, "Log in"),
@@ -79,19 +91,30 @@ function explainOutage(error) {
   );
 }
 
-/** The prefixes and single keys that the user's roles can read. Empty if the user can read everything. */
-async function readableScopes() {
-  /** @type {{roles?: string[]}} */
-  const { roles = [] } = await call("auth/user/get", { name: feed.user }, { within: 3000 });
-  if (roles.includes("root")) return [];
-  const answers = await Promise.all(roles.map((role) => call("auth/role/get", { role }, { within: 3000 })));
-  /** @type {Map<Key, boolean>} */
-  const scopes = new Map();
-  for (const { permType, key = "", range_end: rangeEnd = "" } of answers.flatMap(({ perm = [] }) => perm)) {
-    const [start, end] = [atob(key), atob(rangeEnd)];
-    if (permType === "WRITE") continue;
-    if (end === "\0" && start <= "\0") return [];
-    if (end === afterAll(start) || (end === "" && !scopes.has(start))) scopes.set(start, end !== "");
+/** Ends the page's token on every member. Resolves to why it stays valid, or to "" if it has ended. */
+async function endToken() {
+  try {
+    const response = await request("api/logout", { method: "POST", keepalive: true, within: 5000 });
+    if ((await response.json()).ended) return "";
+    return feed.token.split(".").length > 2
+      ? "A JWT can't be revoked."
+      : "Tokens can be revoked only once all members are upgraded.";
+  } catch (error) {
+    const isOver = error instanceof Refused && /invalid auth token|auth store is old/.test(error.message);
+    return isOver ? "" : `The logout wasn't confirmed: ${reasonOf(error)}`;
   }
-  return [...scopes.keys()].sort().map((key) => ({ key, all: Boolean(scopes.get(key)) }));
+}
+function logOut() {
+  if (!mayLeave()) return;
+  byId("logout").hidden = true;
+  forgetScreen();
+  put(byId("main"), el("p", { class: "note view", role: "status" }, "Logging out…"));
+  // This keeps the views and the login dialog closed until the member has answered.
+  asking = endToken().then((why) => {
+    Object.assign(feed, { token: "", user: "" });
+    dropRequests();
+    asking = null;
+    const warning = `This page has forgotten your token, but a copy of it would work until it expires. ${why}`;
+    return login(el("div", { class: why ? "notice" : "notice good" }, why ? warning : "You are logged out."));
+  });
 }

@@ -62,6 +62,8 @@ const confirmChange = (title, effects, action, line, grave) =>
 /** @param {unknown} error */
 function reasonOf(error) {
   if (isDenied(error)) return `${feed.user} doesn't have permission to do this.`;
+  if (error instanceof Refused && /has been compacted/.test(error.message))
+    return "The history that this needs has been compacted.";
   if (error instanceof DOMException) return "The request timed out.";
   if (error instanceof TypeError && /fetch|network|load failed/i.test(error.message)) return "The member can't be reached.";
   return `${capital(error instanceof Error ? error.message : String(error)).replace(/\.$/, "")}.`;
@@ -77,6 +79,7 @@ async function attempt(action, box) {
   try {
     await action();
   } catch (error) {
+    if (error instanceof Dropped) return;
     if (box) put(box, failure(error));
     else told(reasonOf(error));
   }
@@ -84,16 +87,15 @@ async function attempt(action, box) {
 
 // --- Addresses: #VIEW/KEY.
 
-/** @type {{name: string, view: View} | null} */
+/** @type {{name: string, view: View, box: HTMLElement} | null} */
 let current = null;
 /** Asks first if an edit would be lost. */
 const mayLeave = () => !current?.view.unsaved?.() || confirm("Discard your unsaved changes?");
 function show() {
+  if (asking) return;
   untip();
   const [, name, asked] = /^#?([^/]*)\/?(.*)$/s.exec(location.hash) ?? [];
-  // A user who can't read everything starts at the first prefix that they can read.
-  const [home] = feed.readable;
-  const address = asked || (home ? (name === "keys" ? inAddress(home.key) : addressOf(home)) : "");
+  const address = asked || (name === "keys" ? inAddress(home().key) : addressOf(home()));
   const id = Object.hasOwn(VIEWS, name) ? name : "overview";
   if (current?.name === id && current.view.go) return current.view.go(address);
   current?.view.leave?.();
@@ -105,17 +107,17 @@ function show() {
   const box = el("div", { class: "view" });
   put(byId("main"), lost, box);
   scrollTo(0, 0);
-  current = { name: id, view: open(box, address) };
+  current = { name: id, view: open(box, address), box };
   current.view.slowly?.();
 }
 function header() {
   const { hello } = feed;
   if (!hello) return;
   const place = hello.dev ? "quorate dev" : `${hello.cluster}, via ${nameOf(hello.me)}`;
+  const text = prose(feed.user && `${feed.user} at`, place);
   put(
     byId("where"),
-    feed.user && `${feed.user} at `,
-    place,
+    el("span", { class: "place", title: text }, text),
     hello.mode === "read" &&
       el(
         "span",
@@ -128,9 +130,15 @@ function header() {
   );
   byId("logout").hidden = !feed.user;
 }
-let known = "";
-/** Updates the page if the members or the page's mode have changed. */
+let [known, knownCluster] = ["", ""];
+/** Updates the page if the cluster, its members or the page's mode have changed. */
 function changed() {
+  if (knownCluster && knownCluster !== feed.hello?.cluster) {
+    forgetScreen();
+    known = "";
+    told("Another cluster now answers at this address.");
+  }
+  knownCluster = feed.hello?.cluster ?? "";
   // Ignore URLs, because a new member publishes them late. They are looked up when needed.
   const members = feed.members.map(({ id, name, learner }) => [id, name, learner]);
   const state = JSON.stringify([members, feed.hello?.mode, feed.hello?.dev]);
@@ -144,6 +152,44 @@ function changed() {
     current = null;
     show();
   }
+}
+
+// --- The screen belongs to one user and one cluster.
+
+/** The dialogs that were open when the session ended, and the address at that time. */
+const hidden = { dialogs: /** @type {Element[]} */ ([]), address: "" };
+const openDialogs = () => [...document.querySelectorAll("dialog:not(#login)")];
+/** Takes everything off the screen while the page waits for a login. */
+function hideScreen() {
+  Object.assign(hidden, { dialogs: openDialogs(), address: location.hash });
+  for (const part of [...hidden.dialogs, ...byId("main").children]) part.remove();
+  byId("said").hidden = true;
+  untip();
+  header();
+}
+function restoreScreen() {
+  header();
+  if (current) {
+    history.replaceState(null, "", hidden.address || "#");
+    put(byId("main"), lost, current.box);
+  } else if (feed.hello) show();
+  for (const dialog of /** @type {HTMLDialogElement[]} */ (hidden.dialogs.splice(0))) {
+    dialog.close();
+    document.body.append(dialog);
+    dialog.showModal();
+  }
+}
+/** Drops the view, its questions and requests, and everything that was read with the user's permissions. */
+function forgetScreen() {
+  dropRequests();
+  for (const dialog of [...hidden.dialogs.splice(0), ...openDialogs()]) dialog.dispatchEvent(new Event("cancel"));
+  current?.view.leave?.();
+  // The address can name a key.
+  if (current) history.replaceState(null, "", `#${current.name}`);
+  current = null;
+  byId("said").hidden = true;
+  Object.assign(deleted, { list: [], revision: 0 });
+  Object.assign(measured, { usage: null, size: 0 });
 }
 
 // --- The state of the cluster, in the tab and above every view.
@@ -232,11 +278,18 @@ function begin() {
   );
   put(byId("main"), lost, el("p", { class: "note view", role: "status" }, "Connecting…"));
   addEventListener("hashchange", (event) => {
+    if (asking) return;
     if (!mayLeave()) history.replaceState(null, "", event.oldURL);
     else if (feed.hello) show();
   });
   addEventListener("beforeunload", (event) => current?.view.unsaved?.() && event.preventDefault());
-  byId("logout").addEventListener("click", () => location.reload());
+  byId("logout").addEventListener("click", logOut);
+  addEventListener("pagehide", () => feed.token && endToken());
+  // Its address would open the overview.
+  byId("skip").addEventListener("click", (event) => {
+    event.preventDefault();
+    byId("main").focus();
+  });
   addEventListener("scroll", untip, { passive: true });
   pollWhileHidden(announce);
   whileSeen(listen, (error) => {

@@ -1,4 +1,4 @@
-// The changes under a prefix, and undo, which the member runs. The changes loaded here only draw the timeline.
+// The changes and mass deletions under a prefix. The changes loaded here only draw the timeline.
 
 /** @typedef {{key: Key, revision: number, gone: boolean, value: Uint8Array, by: string}} Change */
 /**
@@ -13,7 +13,9 @@
 /** Two revisions to compare. A `to` of 0 means the latest. @typedef {{from: number, to: number}} Revisions */
 /**
  * Many keys deleted at once, in one revision or a burst of them. `t` is 0 if the time is unknown.
- * @typedef {{revision: number, last: number, keys: number, prefix: Key, by: string, t: number}} Deletion
+ * It is `undone` once all its keys have been written again. Until then, `missing` is one that hasn't.
+ * @typedef {{revision: number, last: number, keys: number, prefix: Key, by: string, t: number, span: Span, undone?: boolean,
+ *   missing?: Key}} Deletion
  */
 /** @typedef {{key: Key, all: boolean, end: Key | undefined, address: string, text: string}} Scope */
 
@@ -44,6 +46,12 @@ const scopeOfPrefix = (/** @type {Key} */ key) => ({ key, all: true });
  * @param {number} revision
  */
 const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revision}`;
+/**
+ * A link to the undo of one deletion, such as #history/shop/@51083..51090.
+ * @param {{prefix: Key, revision: number, last: number}} deletion
+ */
+const undoAddress = ({ prefix, revision, last }) => `${momentAddress(scopeOfPrefix(prefix), revision - 1)}..${last}`;
+const UNDONE = "Undone: all of these keys have been written again.";
 
 /**
  * Loads mass deletions, newest first. The member finds them even after many later changes.
@@ -54,16 +62,44 @@ const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revis
  * @returns {Promise<{list: Deletion[], revision: number}>}
  */
 async function deletionsOf(prefix, signal, after = 0, min = 0) {
-  const { deletions, revision } = await look("deletions", { prefix: btoa(prefix), after, min }, signal);
-  if (deletions.length) await loadTimes();
+  const parts = grantedParts("read", scopeOfPrefix(prefix)).filter((part) => !isOneKey(part));
+  const answers = await Promise.all(parts.map((part) => look("deletions", { ...spanQuery(part), after, min }, signal)));
+  if (answers.some(({ deletions }) => deletions.length)) await loadTimes();
   /** @type {Deletion[]} */
-  const list = deletions.map((/** @type {any} */ one) => ({
-    ...one,
-    last: one.last_revision,
-    prefix: atob(one.prefix),
-    t: isUntimed(one.revision) ? 0 : (whenOf(one.revision) ?? 0),
-  }));
-  return { list: list.filter((one) => !isRoutine(one.prefix)), revision };
+  const list = answers.flatMap(({ deletions }, i) =>
+    deletions.map((/** @type {any} */ one) => {
+      const narrowest = atob(one.prefix).length > prefix.length ? atob(one.prefix) : prefix;
+      return {
+        ...one,
+        last: one.last_revision,
+        prefix: narrowest,
+        span: clipped([parts[i]], spanOf(scopeOfPrefix(narrowest)))[0],
+        t: isUntimed(one.revision) ? 0 : (whenOf(one.revision) ?? 0),
+      };
+    }),
+  );
+  const revision = answers.length ? Math.min(...answers.map((answer) => answer.revision)) : after;
+  return { list: list.filter((one) => !isRoutine(one.prefix)).sort((a, b) => b.last - a.last), revision };
+}
+/**
+ * Brings `undone` up to date. If the member can't tell, the deletion stays on offer, and its preview shows why.
+ * @param {Deletion} deletion
+ * @param {AbortSignal} [signal]
+ */
+async function checkUndone(deletion, signal) {
+  const { span, revision, last, by, missing, undone } = deletion;
+  try {
+    // Asking about one key is much cheaper than comparing all of them.
+    if (
+      undone ||
+      (missing && (await changesOf({ key: missing, all: false }, 1, { keys_only: "true" })).changes[0]?.revision <= last)
+    )
+      return;
+    const { key } = await look("missing", { ...spanQuery(span), from: revision - 1, deletion: last, by }, signal);
+    Object.assign(deletion, { undone: key === null, missing: atob(key ?? "") });
+  } catch (error) {
+    if (error instanceof Dropped) throw error;
+  }
 }
 /**
  * Kubernetes' events and the load of `quorate dev` are deleted by the hundred all the time.
@@ -71,15 +107,16 @@ async function deletionsOf(prefix, signal, after = 0, min = 0) {
  */
 const isRoutine = (key) => key.startsWith("/registry/events/") || (Boolean(feed.hello?.dev) && key.startsWith("load/"));
 /**
- * Like deletionsOf(), for views that also work without the result.
+ * The latest few mass deletions, for views that also work without them.
  * @param {Key} prefix
  * @param {AbortSignal} signal
  */
-const deletionsIfKnown = (prefix, signal) =>
-  deletionsOf(prefix, signal).then(
-    ({ list }) => list,
-    () => [],
-  );
+async function deletionsIfKnown(prefix, signal) {
+  const { list } = await deletionsOf(prefix, signal).catch(() => ({ list: [] }));
+  const newest = list.slice(0, 5);
+  await Promise.all(newest.map((one) => checkUndone(one, signal)));
+  return newest;
+}
 /** @param {Deletion} deletion */
 const isRecent = ({ t }) => !t || now() - t < 8.64e7;
 /** @param {Deletion} deletion */
@@ -97,8 +134,8 @@ const deletionText = ({ keys, prefix, by }) =>
  * @param {Partial<Place> & {keys_only?: string}} [options]
  * @returns {Promise<{changes: Change[], next: Place | null, oldest: number}>}
  */
-async function changesOf({ key, all }, limit, options) {
-  const answer = await look("changes", { prefix: btoa(key), limit, ...options, ...(all ? {} : { one: "true" }) });
+async function changesOf(scope, limit, options) {
+  const answer = await look("changes", { ...keysQuery(scope), limit, ...options });
   /** @type {Change[]} */
   const changes = answer.changes.map((/** @type {any} */ one) => ({
     key: atob(one.key),
@@ -183,56 +220,4 @@ class Past {
         .reduce((sum, step) => sum + step.missing, 0);
     return list.find((one) => missing(one) > 1);
   }
-}
-
-/**
- * `missing` restores only deleted keys. `without_lease` also restores keys whose lease is gone.
- * `include_locks` also reverts keys that may belong to a lock or an election.
- * @typedef {Revisions & {missing: boolean, without_lease: boolean, include_locks: boolean}} Plan
- */
-/**
- * `differing` counts all keys by kind, and `reverted` those that the undo changes. The lists have only the first keys.
- * @typedef {{to: number, differing: Record<string, number>, reverted: Record<string, number>, rows: Difference[],
- *   lease_gone: number, lease_gone_rows: Difference[], locks: number, lock_rows: Difference[]}} Preview
- */
-/**
- * @typedef {{written: number, revision: number, without_lease: number, overtaken: number, too_large: number,
- *   checked: {complete: boolean, differing: number, missing: number, lease_gone: number, locks: number, deselected: number,
- *   earlier: {keys: number, from: number} | null}}} Undone
- */
-/**
- * @param {Scope} scope
- * @param {Plan} plan
- */
-const undoQuery = ({ key, all }, plan) =>
-  Object.fromEntries(Object.entries({ prefix: btoa(key), one: !all, ...plan }).map(([name, value]) => [name, String(value)]));
-/**
- * @param {Scope} scope
- * @param {Plan} plan
- * @param {AbortSignal} signal
- * @returns {Promise<Preview>}
- */
-async function previewOf(scope, plan, signal) {
-  const preview = await look("undo", undoQuery(scope, plan), signal);
-  for (const row of [...preview.rows, ...preview.lease_gone_rows, ...preview.lock_rows]) row.key = atob(row.key);
-  return preview;
-}
-/**
- * Asks the member to run an undo and check the result.
- * @param {Scope} scope
- * @param {Plan} plan
- * @param {{keys: number, except: Key[]}} confirmed how many keys were announced, and which were deselected
- * @param {(written: number) => void} progress
- * @returns {Promise<Undone>}
- */
-async function undo(scope, plan, { keys, except }, progress) {
-  const body = JSON.stringify({ keys, except: except.map((key) => btoa(key)) });
-  const response = await request(`api/undo?${new URLSearchParams(undoQuery(scope, plan))}`, { method: "POST", body });
-  for await (const line of linesOf(response)) {
-    const report = JSON.parse(line);
-    progress(report.written);
-    if (report.error !== undefined) throw new Refused(500, report.error);
-    if (report.checked) return report;
-  }
-  throw new Error("the connection to the member was lost");
 }

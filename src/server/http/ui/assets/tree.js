@@ -2,34 +2,62 @@
 
 const ROW = 28;
 /**
- * A folder or key. `children` is null until loaded. `skipped` means that the first children aren't loaded.
+ * A folder or key. `children` is null until loaded. The children up to `after` aren't loaded.
  * @typedef {{key: Key, name: string, folder: boolean, count: number, depth: number, open: boolean, children: Branch[] | null,
- *   more: boolean, skipped: boolean}} Branch
+ *   more: boolean, after: Key}} Branch
  */
 /**
  * A visible row: a branch, or a link that loads more of a folder.
  * @typedef {{branch: Branch, rest?: "before" | "after"}} Row
  */
 
-/** @returns {Branch} */
-const newRoot = () => ({
-  key: "",
-  name: "",
-  folder: true,
-  count: 0,
-  depth: -1,
-  open: true,
-  children: null,
-  more: false,
-  skipped: false,
-});
+const CHILDREN = 200;
 
-/** @param {(key: Key, folder: boolean) => void} picked */
+/**
+ * One page of the keys and folders that the user can read directly under a prefix. A `count` of 0 means unknown.
+ * @param {Key} prefix
+ * @param {Key} after
+ * @returns {Promise<{children: {key: Key, folder: boolean, count: number}[], more: boolean}>}
+ */
+async function childrenOf(prefix, after) {
+  if (isGranted("read", scopeOfPrefix(prefix))) {
+    const { children, more } = await look("children", { prefix: btoa(prefix), after: btoa(after), limit: CHILDREN });
+    return {
+      children: children.map((/** @type {any} */ { key, folder, count = 1 }) => ({ key: atob(key), folder, count })),
+      more,
+    };
+  }
+  // The member lists only folders that the user can read in full, so this finds the others' children among their keys.
+  const behind = (/** @type {Key} */ key) => spanOf({ key, all: key !== prefix && key.endsWith("/") }).end;
+  const children = [];
+  let start = after && behind(after);
+  for (;;) {
+    const [part] = clipped(grantedParts("read", scopeOfPrefix(prefix)), { start, end: NO_END });
+    if (!part || children.length >= CHILDREN) return { children, more: part !== undefined };
+    const { pairs } = await range(part.start, { end: rangeEndOf(part), limit: CHILDREN, keys_only: true });
+    for (const { key } of pairs) {
+      if (key < start) continue;
+      const folder = key.slice(0, key.indexOf("/", prefix.length) + 1);
+      children.push({ key: folder || key, folder: folder !== "", count: 0 });
+      start = behind(folder || key);
+    }
+    if (pairs.length < CHILDREN && start < part.end) start = part.end;
+  }
+}
+
+/**
+ * `isStep` says whether the choice is a step that the browser's Back button should undo.
+ * @param {(key: Key, folder: boolean, isStep: boolean) => void} picked
+ */
 function keyTree(picked) {
-  let root = newRoot();
+  /** @type {Branch} */
+  const root = { key: "", name: "", folder: true, count: 0, depth: -1, open: true, children: null, more: false, after: "" };
   /** @type {Row[]} */
   let rows = [];
-  let chosen = "";
+  let chosen = { key: "", folder: true };
+  // A folder and a key that ends in a slash have the same name.
+  const isChosen = (/** @type {Row} */ { branch, rest }) =>
+    !rest && branch.key === chosen.key && branch.folder === chosen.folder;
   const all = el("div", { class: "all" });
   const tree = el("div", { class: "tree", role: "tree", tabindex: 0, "aria-label": "Keys by prefix" }, all);
 
@@ -39,23 +67,17 @@ function keyTree(picked) {
    * @param {Branch[]} [known] the children to keep
    */
   async function load(branch, after = "", known = branch.children ?? []) {
-    // A user who can't list the top level sees the prefixes that they can read there.
-    const answer =
-      branch === root && feed.readable.length
-        ? { children: feed.readable.map(({ key, all }) => ({ key: btoa(key), folder: all, count: 0 })), more: false }
-        : await look("children", { prefix: btoa(branch.key), after: btoa(after), limit: 200 });
+    const answer = await childrenOf(branch.key, after);
     const found = answer.children.map(
-      (/** @type {any} */ child) =>
+      (child) =>
         /** @type {Branch} */ ({
-          key: atob(child.key),
-          name: shown(atob(child.key).slice(branch.key.length)),
-          folder: child.folder,
-          count: child.count ?? 1,
+          ...child,
+          name: shown(child.key.slice(branch.key.length)),
           depth: branch.depth + 1,
           open: false,
           children: null,
           more: false,
-          skipped: false,
+          after: "",
         }),
     );
     branch.children = [...known, ...found];
@@ -69,18 +91,26 @@ function keyTree(picked) {
   async function reload(branch, after) {
     const open = new Map(branch.children?.filter((child) => child.open).map((child) => [child.key, child]));
     await load(branch, after, []);
-    branch.skipped = after !== "";
+    branch.after = after;
     branch.children = (branch.children ?? []).map((child) => {
       const known = child.folder && open.get(child.key);
       return known ? Object.assign(known, { count: child.count }) : child;
     });
   }
   /**
+   * Lists a folder and its open subfolders again.
+   * @param {Branch} branch
+   */
+  async function reloadOpen(branch) {
+    await reload(branch, branch.after);
+    await Promise.all((branch.children ?? []).filter((child) => child.open).map(reloadOpen));
+  }
+  /**
    * @param {Branch} branch
    * @returns {Row[]}
    */
   const below = (branch) => [
-    ...(branch.skipped ? [{ branch, rest: /** @type {const} */ ("before") }] : []),
+    ...(branch.after ? [{ branch, rest: /** @type {const} */ ("before") }] : []),
     ...(branch.children ?? []).flatMap((child) => [{ branch: child }, ...(child.open ? below(child) : [])]),
     ...(branch.more ? [{ branch, rest: /** @type {const} */ ("after") }] : []),
   ];
@@ -120,7 +150,7 @@ function keyTree(picked) {
         role: "treeitem",
         style,
         "aria-level": depth + 1,
-        "aria-selected": branch.key === chosen,
+        "aria-selected": isChosen(row),
         "aria-expanded": branch.folder ? branch.open : null,
         onclick: () => press(branch),
       },
@@ -145,7 +175,7 @@ function keyTree(picked) {
   /** @param {Branch} branch */
   async function turn(branch) {
     branch.open = !branch.open;
-    if (branch.open && !branch.children) await load(branch);
+    if (branch.open) await reloadOpen(branch);
     list();
     // Keep expanding while there is only one subfolder, such as /registry/.
     const only = branch.children?.length === 1 ? branch.children[0] : null;
@@ -154,21 +184,22 @@ function keyTree(picked) {
   /** @param {Branch} branch */
   function press(branch) {
     if (!mayLeave()) return;
-    choose(branch.key, branch.folder);
+    choose(branch.key, branch.folder, true);
     if (branch.folder) attempt(() => turn(branch));
   }
   /**
    * Opens the folders that lead to a key, and scrolls to it or to the closest match.
    * @param {Key} path
+   * @param {{isKey?: boolean, isStep?: boolean}} [options] `isKey` chooses a key that ends in a slash, and not the folder
    */
-  async function go(path) {
+  async function go(path, { isKey = false, isStep = false } = {}) {
     let branch = root;
     for (;;) {
       const leads = (/** @type {Branch} */ child) => child.key === path || (child.folder && path.startsWith(child.key));
       const cut = path.indexOf("/", branch.key.length);
       const wanted = cut < 0 ? path : path.slice(0, cut + 1);
-      // The key may be newer than the folder's listing, or in a part of it that isn't loaded.
-      if (!branch.children?.some(leads)) await reload(branch, "");
+      // The key may have been created or deleted since the folder was listed, or be in a part that isn't loaded.
+      if (!branch.children?.find(leads)?.folder) await reload(branch, "");
       const last = branch.children?.at(-1);
       if (last && branch.more && !branch.children?.some(leads) && wanted > last.key) {
         const before = String.fromCharCode(Math.max(0, wanted.charCodeAt(wanted.length - 1) - 1));
@@ -177,16 +208,16 @@ function keyTree(picked) {
       const next = branch.children?.find(leads);
       if (!next) break;
       branch = next;
-      if (!next.folder || next.key === path) break;
+      if (!next.folder || (next.key === path && !isKey)) break;
       next.open = true;
     }
     if (branch.folder && branch !== root) {
       branch.open = true;
-      if (branch.key === path) await reload(branch, "");
+      if (branch.key === path) await reloadOpen(Object.assign(branch, { after: "" }));
     }
     const partial = !branch.folder || branch.key === path;
     list();
-    choose(partial ? branch.key : path, branch.folder);
+    choose(partial ? branch.key : path, branch.folder && !isKey, isStep);
     const place = rows.findIndex((row) => !row.rest && (partial ? row.branch === branch : row.branch.key >= path));
     tree.scrollTop = Math.max(0, ((place < 0 ? rows.length : place) - 5) * ROW);
     draw();
@@ -194,18 +225,16 @@ function keyTree(picked) {
   /**
    * @param {Key} key
    * @param {boolean} folder
+   * @param {boolean} isStep
    */
-  function choose(key, folder) {
-    chosen = key;
+  function choose(key, folder, isStep) {
+    chosen = { key, folder };
     draw();
-    picked(key, folder);
+    picked(key, folder, isStep);
   }
   tree.addEventListener("scroll", draw, { passive: true });
   tree.addEventListener("keydown", (event) => {
-    const at = Math.max(
-      0,
-      rows.findIndex((row) => !row.rest && row.branch.key === chosen),
-    );
+    const at = Math.max(0, rows.findIndex(isChosen));
     const { branch } = rows[at] ?? {};
     const to = { ArrowDown: at + 1, ArrowUp: at - 1, PageDown: at + 15, PageUp: at - 15, Home: 0, End: rows.length - 1 }[
       event.key
@@ -214,7 +243,7 @@ function keyTree(picked) {
     if (to !== undefined) {
       const row = rows[Math.max(0, Math.min(rows.length - 1, to))];
       if (row.rest) attempt(() => rest(row));
-      else if (mayLeave()) choose(row.branch.key, row.branch.folder);
+      else if (mayLeave()) choose(row.branch.key, row.branch.folder, false);
     } else if (
       branch.folder &&
       ((event.key === "ArrowRight" && !branch.open) || (event.key === "ArrowLeft" && branch.open) || event.key === "Enter")
@@ -222,20 +251,14 @@ function keyTree(picked) {
       press(branch);
     else return;
     event.preventDefault();
-    const y = rows.findIndex((row) => !row.rest && row.branch.key === chosen) * ROW;
+    const y = rows.findIndex(isChosen) * ROW;
     tree.scrollTop = Math.min(y, Math.max(tree.scrollTop, y - tree.clientHeight + ROW));
     draw();
   });
   return {
     box: tree,
     go,
-    /**
-     * Updates the tree after keys were created or deleted.
-     * @param {Key} near
-     */
-    refresh(near) {
-      root = newRoot();
-      return go(near);
-    },
+    /** Lists the open folders again. */
+    reload: () => reloadOpen(root),
   };
 }

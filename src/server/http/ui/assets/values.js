@@ -205,7 +205,11 @@ function kubernetesTable(object) {
  * @param {string} after
  */
 function diff(before, after) {
-  const linesOf = (/** @type {string} */ text) => (text === "" ? [] : shownText(text).replace(/\n$/, "").split("\n"));
+  const marksEnd = before !== "" && after !== "" && before.endsWith("\n") !== after.endsWith("\n");
+  const linesOf = (/** @type {string} */ text) => {
+    const marked = marksEnd && !text.endsWith("\n") ? `${text}\n(no newline at the end)` : text;
+    return text === "" ? [] : shownText(marked).replace(/\n$/, "").split("\n");
+  };
   const [a, b] = [linesOf(before), linesOf(after)];
   let [start, end] = [0, 0];
   while (start < Math.min(a.length, b.length) && a[start] === b[start]) start++;

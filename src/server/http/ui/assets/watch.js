@@ -82,9 +82,10 @@ function watchView(box, address) {
   const [count, trouble, gap, list] = [el("span"), el("div"), el("div"), el("div")];
   put(
     box,
-    heading("Watch", "See changes to a key or prefix as they happen."),
+    heading("Watch", "See changes to a key or prefix as they happen. A prefix ends in / or *."),
     el("div", { class: "tools" }, scopeField(scope, "watch", "Key or prefix to watch", "Watch"), filter, pausing),
     el("div", { class: "tools counted" }, count),
+    partNotice(scope),
     trouble,
     gap,
     el(
@@ -97,7 +98,7 @@ function watchView(box, address) {
       ),
       list,
     ),
-    command(`${program()} watch ${scope.all ? "--prefix " : ""}${keyArgument(scope.key)}`),
+    command(`${program()} watch ${keysArguments(scope)}`),
   );
 
   /** @param {{change: Change, time: string}} line */
@@ -110,7 +111,7 @@ function watchView(box, address) {
       el("span", { class: "note" }, time),
       el("span", grouped(change.revision)),
       el("span", { class: change.gone ? "delete" : "put" }, change.gone ? "delete" : "put"),
-      el("a", { href: `#keys/${inAddress(change.key)}` }, el("code", shown(change.key))),
+      el("a", { href: keyAddress(change.key) }, el("code", shown(change.key))),
       el("code", { class: "told-value" }, change.gone ? "" : shownText(text.replace(/\s+/g, " ").slice(0, 300))),
       el("span", { class: "number note" }, !change.gone && bytes(change.value.length)),
     );
@@ -118,9 +119,10 @@ function watchView(box, address) {
   const has = (/** @type {Change} */ change) =>
     !word || `${shown(change.key)} ${textOf(change.value) ?? ""}`.toLowerCase().includes(word);
 
+  const part = visiblePart(scope);
   const stop = follow(
-    scope.key,
-    scope.end,
+    part?.start ?? scope.key,
+    part ? rangeEndOf(part) : scope.end,
     0,
     (changes) => {
       total += changes.length;
