@@ -101,8 +101,10 @@ impl Plan {
         let (mut suspects, mut bytes) = (BTreeMap::new(), 0);
         let mut differences = cluster.differences(self.keys_until(self.seen));
         while bytes < SUSPECT_BYTES_MAX
-            && let Some(difference) = differences.try_next().await?
+            && let Some(mut difference) = differences.try_next().await?
         {
+            // Ended leases count too. Otherwise a sweep could stop being one between the preview and the writes.
+            difference.lease_ended = false;
             if lost_its_lease_by_deletion(&difference, self.target)
                 && let Some(then) = difference.then
             {
