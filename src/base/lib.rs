@@ -17,7 +17,7 @@
 //! | [`json_error`] | JSON errors without Rust type names |
 //! | [`commit`] | the commit that the program was built from |
 //! | [`canary`] | planted bugs |
-//! | [`mark`] [`knob`] | coverage marks for the simulation; constants that it varies |
+//! | [`mark`] [`knob`] [`witness`] | coverage marks for the simulation; constants that it varies; facts that it records |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod canary;
@@ -38,3 +38,4 @@ pub mod shell;
 pub mod telemetry;
 pub mod tls;
 pub mod types;
+pub mod witness;

@@ -4,7 +4,7 @@ use super::call::Pair;
 use super::operation::Operation;
 use super::request::Request;
 use super::roll_call::RollCallAnswer;
-use super::timeline::{LifeChange, LinkChange, Sample, Window};
+use super::timeline::{LifeChange, LinkChange, Note, Sample, Window};
 use super::watch::WatchStream;
 use crate::feature::Feature;
 use crate::namespace::Namespace;
@@ -37,6 +37,8 @@ pub struct Recording {
     pub links: Vec<LinkChange>,
     pub lives: Vec<LifeChange>,
     pub samples: Vec<Sample>,
+    /// In the order in which they happened. Only simulations record these.
+    pub notes: Vec<Note>,
     /// Each member's state after the clients stopped. Empty if it couldn't be read.
     pub final_states: Vec<FinalState>,
 }
@@ -135,6 +137,7 @@ impl Recording {
         lines(dir, "windows.jsonl", &self.windows, gzip)?;
         lines(dir, "links.jsonl", &self.links, gzip)?;
         lines(dir, "lives.jsonl", &self.lives, gzip)?;
+        lines(dir, "notes.jsonl", &self.notes, gzip)?;
         lines(dir, "samples.jsonl", &self.samples, gzip)
     }
 
@@ -150,6 +153,7 @@ impl Recording {
             about,
             requests: read_newer_lines(dir, "requests.jsonl")?,
             roll_calls: read_newer_lines(dir, "roll_calls.jsonl")?,
+            notes: read_newer_lines(dir, "notes.jsonl")?,
             schedule: read_one(dir, "schedule.json")?,
             final_states: read_one(dir, "final_states.json")?,
             operations: read_lines(dir, "operations.jsonl")?,

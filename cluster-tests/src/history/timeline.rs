@@ -96,3 +96,21 @@ pub struct Sample {
     /// How many times the process has been started.
     pub boot: u32,
 }
+
+/// Something that happened inside a simulated member, or that the member reported (`src/base/witness.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    pub at: u64,
+    pub node: usize,
+    pub fact: Fact,
+}
+
+/// `leader` and `member` are member IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fact {
+    Elected { leader: u64, term: u64 },
+    Truncated { entries: u64 },
+    ReportedLeader { leader: u64, term: u64 },
+    ReportedDiscard { member: u64, entries: u64 },
+}

@@ -24,6 +24,7 @@
 //! | [`liveness`] | the cluster serves while a majority can talk, and soon after each fault |
 //! | [`clients`] | a client that knows all endpoints is served as long as a majority can write |
 //! | [`raft`] | one leader per term, terms and indexes never decrease, and indexes are consistent |
+//! | [`journal`] | the elections and discarded entries that members report have really happened |
 //! | [`coverage`] | a run that proves nothing fails |
 //!
 //! Supporting modules: [`cause`] (groups findings by severity), [`withheld`], [`case`], [`log`] (the claimed order of
@@ -38,6 +39,7 @@ pub mod compaction;
 pub mod coverage;
 pub mod durability;
 pub mod finding;
+pub mod journal;
 pub mod lease;
 pub mod linearizable;
 pub mod liveness;
@@ -91,6 +93,7 @@ pub const JUDGES: &[Judge] = &[
     |case| vec![raft::leader_settles(case.recording)],
     |case| vec![raft::order(case.recording)],
     |case| vec![raft::progress(case.recording)],
+    |case| vec![journal::judge(case.recording)],
     |case| vec![coverage::faults(case.recording)],
     |case| vec![coverage::load(case.recording)],
 ];

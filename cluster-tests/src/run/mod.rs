@@ -181,6 +181,7 @@ fn recorded(
     let mut operations = notes.operations;
     operations.sort_by_key(|operation| operation.completed);
     Recording {
+        notes: Vec::new(),
         about: About {
             laboratory: format!("cluster-tests {}", env!("CARGO_PKG_VERSION")),
             cluster: plan.cluster.to_string(),

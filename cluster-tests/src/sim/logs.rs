@@ -41,6 +41,11 @@ pub(super) fn run_began_us() -> u64 {
     RUN_BEGAN_US.load(Relaxed)
 }
 
+/// The simulated time, and the member that is running.
+pub(super) fn turn() -> (u64, usize) {
+    (NOW_US.load(Relaxed), NODE.load(Relaxed))
+}
+
 /// Attributes log lines to one member until this guard is dropped.
 pub(super) struct Turn;
 

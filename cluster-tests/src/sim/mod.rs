@@ -15,6 +15,7 @@
 //! | `undo_client` | has accidents, and undoes them |
 //! | [`knobs`] | the values of the constants that the product lets a simulation vary |
 //! | [`marks`] | counts coverage marks, and kills members at them |
+//! | [`notes`] | records elections and truncations, and what members report about them |
 //! | [`logs`] | the members' logs, with simulated time |
 //! | [`trace`] | a hash of all events |
 //! | [`swarm`] | draws a run's configuration from its seed |
@@ -49,6 +50,7 @@ pub mod marks;
 mod member;
 pub mod minimize;
 pub mod net;
+pub mod notes;
 mod plain_client;
 pub mod process;
 pub mod regressions;

@@ -1,7 +1,7 @@
 //! Runs one seed's cluster, clients and schedule, and records the run.
 
 use super::world::{Setup, World};
-use super::{archive, channels, go_client, logs, plain_client, undo_client};
+use super::{archive, channels, go_client, logs, notes, plain_client, undo_client};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
@@ -96,6 +96,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     }
     let recording = result.lock().take();
     let mut recording = recording.context("the laboratory left nothing")??;
+    recording.notes = notes::take();
     recording.about.old_level = world.setup().old_levels.iter().map(|it| it.1).min();
     recording.about.auto_compaction_ms = compaction_s.map(|it| it * 1000);
     let losses = world.fabric().first_losses().into_iter();

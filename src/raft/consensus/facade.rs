@@ -485,7 +485,7 @@ impl Consensus {
         let may_name = match status.role {
             Role::Stopped => false,
             _ if let Some((leader, term)) = newer => {
-                status.leader = Some(leader);
+                (status.leader, status.leader_term) = (Some(leader), term);
                 self.is_leader_active(leader, term)
             }
             // A leader that has had no response from a quorum for an election timeout may have been deposed.

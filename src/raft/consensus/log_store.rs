@@ -17,6 +17,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::Position;
+use quorate_base::witness::{self, Fact};
 use quorate_store::state_machine::Command;
 use quorate_store::state_machine::codec::decode_batch;
 use std::fmt::Debug;
@@ -189,6 +190,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.election.begin_vote(vote);
+        if vote.committed {
+            let (leader, term) = (vote.leader_id.voted_for, vote.leader_id.term);
+            witness::note(Fact::Elected { leader, term });
+        }
         // Planted bug: the vote is not saved.
         let saved = match planted(Canary::VoteNotDurable) {
             true => Ok(()),

@@ -32,6 +32,8 @@ pub struct Status {
     pub role: Role,
     /// The leader, unless it has been silent for too long.
     pub leader: Option<NodeId>,
+    /// The term that `leader` leads. It is later than `term` if only heartbeats have announced that leader so far.
+    pub leader_term: u64,
     pub id: NodeId,
     /// The newest term that this member knows. It can be later than that of `saved_vote`.
     pub term: u64,
@@ -66,6 +68,7 @@ impl Status {
         Self {
             role,
             leader: metrics.current_leader,
+            leader_term: metrics.current_term,
             term: metrics.current_term,
             id: metrics.id,
             saved_vote: LogVote {

@@ -18,6 +18,7 @@ use quorate_base::env::threads::Joiner;
 use quorate_base::env::{Disk, DiskFile, Threads};
 use quorate_base::telemetry::metrics::{Durations, Latencies};
 use quorate_base::types::Position;
+use quorate_base::witness::{self, Fact};
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
@@ -321,7 +322,10 @@ impl SegmentedLog {
                 "cannot truncate after {keep}: it is not in the log"
             )));
         }
+        let (_, before) = inner.index.range();
         inner.index.truncate_after(last);
+        let entries = before.saturating_sub(inner.index.range().1);
+        witness::note(Fact::Truncated { entries });
         self.shared.submit(inner, Op::Truncate(last));
         Ok(())
     }

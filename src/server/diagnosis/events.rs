@@ -4,6 +4,7 @@
 use super::frame::{Frame, MemberState};
 use super::text::duration_text;
 use quorate_base::types::NodeId;
+use quorate_base::witness::{self, Fact};
 use quorate_node::Member;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -109,7 +110,9 @@ impl EventDetector {
         if !std::mem::take(&mut self.awaits_leader) && !is_new {
             return;
         }
-        if led.0 == 0 || !is_new {
+        let (leader, term) = self.last_leader;
+        witness::note(Fact::ReportedLeader { leader, term });
+        if led.0 == 0 || term <= led.1 {
             // This member has just started, or was partitioned, so the election may have happened long ago.
             let text = format!("{} is the leader (term {})", name(now.leader), now.term);
             return events.push(Event::new(now.t, "leader", text));
@@ -204,14 +207,18 @@ fn health(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &mu
 }
 
 fn election(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &mut Vec<Event>) {
-    if now.role == "candidate" && then.role != "candidate" {
+    // A candidate that was only silent for a while is still in the same election.
+    let is_news = now.term > then.term || (then.role != "candidate" && then.silent == 0);
+    if now.role == "candidate" && then.role != "candidate" && is_news {
         let text = format!("{name} started an election (term {})", now.term);
         events.push(Event::new(t, "vote", text));
     }
-    if then.own > 0 && now.own == 0 && now.silent == 0 {
-        let text = match then.own {
+    let (member, entries) = (now.id, now.evidence.discarded);
+    if entries > 0 {
+        witness::note(Fact::ReportedDiscard { member, entries });
+        let text = match entries {
             1 => format!("{name} discarded 1 uncommitted entry"),
-            own => format!("{name} discarded {own} uncommitted entries"),
+            _ => format!("{name} discarded {entries} uncommitted entries"),
         };
         let detail = "No acknowledged writes were affected.";
         events.push(Event::new(t, "healed", text).explained(detail));
@@ -262,7 +269,7 @@ fn joined(t: u64, before: &[Member], now: &[Member], events: &mut Vec<Event>) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::frame::Alarm;
+    use super::super::frame::{Alarm, Evidence};
     use super::*;
 
     fn members(ids: &[NodeId]) -> Vec<Member> {
@@ -277,12 +284,15 @@ mod tests {
     }
 
     fn frame(t: u64, (leader, term): (NodeId, u64), of: &[(NodeId, u64, u64)]) -> Frame {
-        let standing = |&(id, silent, own): &(NodeId, u64, u64)| MemberState {
+        let standing = |&(id, silent, discarded): &(NodeId, u64, u64)| MemberState {
             id,
             role: if silent > 0 { "silent" } else { "follower" },
             term,
-            own,
             silent,
+            evidence: Evidence {
+                discarded,
+                ..Evidence::default()
+            },
             ..MemberState::default()
         };
         Frame {

@@ -108,6 +108,8 @@ pub struct Evidence {
     /// The sync time for which its disk counts as slow.
     pub slow_sync_ms: f64,
     pub revision: i64,
+    /// The entries that it has discarded since the previous frame.
+    pub discarded: u64,
     /// `None` if it doesn't respond, or runs an older version.
     pub condition: Option<Condition>,
     pub repairs: RepairReport,

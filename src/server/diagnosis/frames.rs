@@ -3,6 +3,7 @@
 //! Each member builds one frame a second (`monitor`). `quorate dev` builds the same frames from outside, up to fifty a
 //! second. Rates and percentiles cover the last second in both cases.
 
+use super::claims::{self, Discards, common_index};
 use super::frame::{Alarm, Details, Evidence, Frame, MemberState};
 use super::health::{Progress, SlowDisk};
 use super::histories::share_history;
@@ -48,6 +49,9 @@ struct Tracked {
     rates: Rates,
     /// Whether `report` comes from this frame's Inspect call.
     is_fresh: bool,
+    discards: Discards,
+    /// The entries that it has discarded since the previous frame.
+    discarded: u64,
     progress: Progress,
     slow_disk: SlowDisk,
 }
@@ -78,11 +82,7 @@ impl Frames {
             let seen = seen.iter().find(|seen| seen.member == member.id);
             self.known.entry(member.id).or_default().note(t, seen);
         }
-        // A candidate can still report the previous term's leader.
-        let follows = |report: &&InspectResponse| report.leader != 0 && report.role != "candidate";
-        let claimed = self.live_reports().filter(follows);
-        let claimed = claimed.map(|report| (report.term, report.leader)).max();
-        let (claimed_term, leader) = claimed.unwrap_or((0, 0));
+        let (claimed_term, leader) = self.leadership().unwrap_or((0, 0));
         let since = self.leads_since(t, leader, claimed_term);
         let head = self.head(leader, claimed_term);
         self.note_votes(&head);
@@ -161,6 +161,17 @@ impl Frames {
         }
     }
 
+    /// The newest term for which a responding member names a leader, and that leader.
+    fn leadership(&self) -> Option<(u64, NodeId)> {
+        let claims = Vec::from_iter(self.live_reports().filter_map(claims::leadership));
+        let newest = *claims.iter().max()?;
+        // A deposed leader that wakes up reports its old term. Terms really go back only if a majority returns to an
+        // older history.
+        let agreeing = claims.iter().filter(|it| **it == newest).count();
+        let voters = self.members.iter().filter(|it| !it.is_learner).count();
+        (newest.0 >= self.leader.1 || 2 * agreeing > voters).then_some(newest)
+    }
+
     fn member_states(&self, t: u64, head: &InspectResponse) -> Vec<MemberState> {
         let state = |it: &Member| Some(self.known.get(&it.id)?.member_state(t, it.id, head));
         self.members.iter().filter_map(state).collect()
@@ -228,6 +239,7 @@ impl Frames {
 
 impl Tracked {
     fn note(&mut self, t: u64, seen: Option<&Observation>) {
+        self.discarded = 0;
         let answers = seen.is_some_and(|seen| seen.round_trip.is_some());
         let Some(report) = seen
             .and_then(|seen| seen.response.as_ref())
@@ -255,6 +267,7 @@ impl Tracked {
             .unwrap_or_default();
         self.reported = t.saturating_sub(u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
         self.report = report.clone();
+        self.discarded = self.discards.since_last(report);
         let span = self
             .begun
             .as_ref()
@@ -375,6 +388,7 @@ impl Tracked {
                 log_pending_ms: report.log_pending_ms,
                 slow_sync_ms: self.slow_disk.slow_micros(t).map_or(0.0, millis),
                 revision: report.revision,
+                discarded: self.discarded,
                 repairs: report
                     .repairs
                     .clone()
@@ -401,15 +415,11 @@ fn place(position: Option<Position>) -> (u64, u64) {
     position.map_or((0, 0), |at| (at.term, at.index))
 }
 
-/// The index up to which two logs match. Committed entries are in both. Beyond those, Raft's log matching property
-/// applies: if two logs have an entry with the same index and term, all earlier entries match too.
+/// The index up to which two logs match. Committed entries are in both.
 fn matching_index(log: &InspectResponse, head: &InspectResponse) -> u64 {
-    let of_a_term = log.term_ends.iter().filter_map(|end| {
-        let other = head.term_ends.iter().find(|other| other.term == end.term)?;
-        Some(end.index.min(other.index))
-    });
     let committed = place(log.committed).1.min(place(head.last_log).1);
-    of_a_term.max().unwrap_or(0).max(committed)
+    let common = common_index(&log.term_ends, &head.term_ends);
+    common.unwrap_or(0).max(committed)
 }
 
 fn less(now: &[u64], before: &[u64]) -> Vec<u64> {
@@ -437,7 +447,7 @@ fn millis(micros: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::peer::{Condition, LinkCondition};
+    use quorate_proto::peer::{Condition, LinkCondition, Vote};
 
     fn at(term: u64, index: u64) -> Position {
         Position { term, index }
@@ -454,6 +464,11 @@ mod tests {
                 role: role.to_owned(),
                 leader,
                 term: ends[0].term,
+                vote: Some(Vote {
+                    term: ends[0].term,
+                    node: leader,
+                    committed: true,
+                }),
                 last_log: ends.first().copied(),
                 term_ends: ends.to_vec(),
                 ..InspectResponse::default()
@@ -524,6 +539,25 @@ mod tests {
         assert_eq!((frame.leader, frame.term), (2, 6));
         let frame = frames.next(1020, &[stands, in_the_next("follower", 3)]);
         assert_eq!((frame.leader, frame.term), (0, 7));
+    }
+
+    #[test]
+    fn leader_known_only_from_heartbeats_is_not_given_the_old_term() {
+        let mut early = report(2, "follower", 1, &[at(2, 50)]);
+        early.response.as_mut().unwrap().leader = 3;
+        assert_eq!(frames(&[1, 2, 3]).next(1000, &[early]).leader, 0);
+    }
+
+    #[test]
+    fn deposed_leader_that_answers_first_is_not_the_leader_again() {
+        let mut frames = frames(&[1, 2, 3]);
+        let (old, new) = ([at(2, 50)], [at(3, 90), at(2, 50)]);
+        frames.next(1000, &[report(2, "follower", 3, &new)]);
+        let stale = report(1, "leader", 1, &old);
+        let frame = frames.next(2000, std::slice::from_ref(&stale));
+        assert_eq!((frame.leader, frame.head, frame.of[1].own), (0, 90, 0));
+        let frame = frames.next(3000, &[stale, report(3, "follower", 1, &old)]);
+        assert_eq!((frame.leader, frame.term), (1, 2), "a majority");
     }
 
     #[test]

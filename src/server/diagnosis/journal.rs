@@ -3,6 +3,7 @@
 use super::verdict::{Finding, Kind, Severity};
 use quorate_base::telemetry::UNLIMITED;
 use quorate_base::types::HexId;
+use quorate_base::witness::{self, Fact};
 use quorate_node::{Member, Replica};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -180,7 +181,7 @@ pub(super) async fn log_elections(replica: &Replica) {
         leaders.hint();
         let status = replica.raft_status();
         if let Some(leader) = status.leader
-            && (status.term, leader) != last
+            && (status.leader_term, leader) != last
         {
             let members = replica.members();
             let name = |id| members.iter().find(|it| it.id == id).map(Member::label);
@@ -188,11 +189,15 @@ pub(super) async fn log_elections(replica: &Replica) {
                 target: UNLIMITED,
                 leader = name(leader),
                 leader_id = %HexId(leader),
-                term = status.term,
+                term = status.leader_term,
                 previous = name(last.1),
                 "elected leader"
             );
-            last = (status.term, leader);
+            last = (status.leader_term, leader);
+            witness::note(Fact::ReportedLeader {
+                leader,
+                term: last.0,
+            });
         }
         // A member also learns of a leader from heartbeats, which don't wake this loop.
         leaders.changed(Duration::from_millis(250)).await;

@@ -10,6 +10,7 @@
 //! | [`start_files`] | whether the keys and log directories would allow a restart |
 //! | [`runs`] [`offline`] | how a member's last runs ended; why it isn't running |
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
+//! | [`claims`] | what one report proves about elections and discarded entries |
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
 //! | [`histories`] | whether two members have data of different origins |
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
@@ -21,6 +22,7 @@
 
 pub mod advice;
 mod archive;
+mod claims;
 pub mod events;
 mod findings;
 pub mod frame;

@@ -87,6 +87,7 @@ fn main() -> Result<ExitCode> {
         return Ok(quorate::program::fail(&unknown.to_string(), 2));
     }
     quorate_base::mark::observe(marks::reached);
+    quorate_base::witness::observe(cluster_tests::sim::notes::record);
     quorate_base::knob::turn_with(cluster_tests::sim::knobs::setting);
     match CommandLine::parse().command {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
