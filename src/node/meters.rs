@@ -1,8 +1,10 @@
 //! The metrics of a member's API side.
 
 use super::NodeError;
+use quorate_base::knob::Knob;
 use quorate_base::telemetry::metrics::{Counter, Gauge, GaugeGuard, Latencies};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Maximum number of long reads that can wait for the readers' thread. Further reads are rejected.
 pub(super) const LONG_READS_MAX: u64 = 16_384;
@@ -31,8 +33,10 @@ pub struct NodeMeters {
     pub leases_renewed: Counter,
     /// Expired leases that this member revoked as the leader.
     pub leases_expired: Counter,
-    /// Write latency, from arrival to response.
+    /// The latency of the writes that succeeded, from arrival to response.
     pub writes: Latencies,
+    /// Reads and writes of keys that this member could not serve.
+    pub failed_requests: Counter,
     /// Free space on the data directory's disk, or 0 if it is unknown.
     pub free_bytes: Gauge,
     /// How much more free space this member needs before its disk stops counting as full.
@@ -40,6 +44,17 @@ pub struct NodeMeters {
 }
 
 impl NodeMeters {
+    /// A failure can be much faster or slower than a write, so it would distort the latency.
+    pub fn time_write(&self, took: Duration, has_succeeded: bool) {
+        if has_succeeded || !separates_failures() {
+            self.writes.observe(took);
+        }
+    }
+
+    pub(super) fn reported_failures(&self) -> u64 {
+        u64::from(separates_failures()) * self.failed_requests.value()
+    }
+
     /// Reserves a queue slot for a long read. Short reads need none, because they run on the thread that received them.
     pub(super) fn long_read(&self) -> Result<GaugeGuard<'_>, NodeError> {
         let slot = self.long_reads_pending.raised();
@@ -55,6 +70,10 @@ impl NodeMeters {
             self.rejected.increment();
         }
     }
+}
+
+fn separates_failures() -> bool {
+    Knob::SeparatesFailures.or(1_u32) != 0
 }
 
 #[cfg(test)]

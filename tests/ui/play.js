@@ -229,7 +229,7 @@ export class Play {
       quota: this.quota,
       watchers: 38,
       leases: 4,
-      refused: 0,
+      failed: 0,
       alarms: this.alarms,
       verdict: this.verdict ?? this.count(),
       ...(this.dev ? { cuts: [...this.cuts], acknowledged: this.head, lost: this.lost } : {}),

@@ -28,8 +28,9 @@ pub struct Frame {
     pub of: Vec<MemberState>,
     /// Reads per second, summed over the members that report them.
     pub reads: u64,
-    pub refused: u64,
-    /// Write latencies in milliseconds. `None` if there were no writes.
+    /// Requests per second that failed through no fault of their clients.
+    pub failed: u64,
+    /// The latencies of successful writes, in milliseconds. `None` if there were none.
     pub p50: Option<f64>,
     pub p99: Option<f64>,
     pub keys: u64,

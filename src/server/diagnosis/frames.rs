@@ -59,7 +59,7 @@ struct Tracked {
 #[derive(Default)]
 struct Rates {
     reads: u64,
-    refused: u64,
+    failed: u64,
     writes: Vec<u64>,
     disk: Option<f64>,
 }
@@ -114,7 +114,7 @@ impl Frames {
         let state = fullest.cloned().unwrap_or_default();
         let rates = || self.known.values().map(|known| &known.rates);
         let writes = rates().fold(Vec::new(), |sum, rates| added(sum, &rates.writes));
-        // Omit latencies while there is no leader, because they would measure only failed writes.
+        // Released versions also time failed writes, and without a leader there are no others.
         let latency = |percent| percentile(&writes, percent).filter(|_| is_led).map(millis);
         let quotas = live_reports().map(|it| it.quota_bytes);
         Frame {
@@ -134,8 +134,8 @@ impl Frames {
             reads: rates()
                 .map(|rates| rates.reads)
                 .fold(0, u64::saturating_add),
-            refused: rates()
-                .map(|rates| rates.refused)
+            failed: rates()
+                .map(|rates| rates.failed)
                 .fold(0, u64::saturating_add),
             p50: latency(50),
             p99: latency(99),
@@ -287,7 +287,9 @@ impl Tracked {
                 self.slow_disk.note(t, &log);
                 self.rates = Rates {
                     reads: a_second(report.reads, before.reads),
-                    refused: a_second(report.turned_away, before.turned_away),
+                    // Released versions count only the requests that they reject under overload.
+                    failed: a_second(report.failed_requests, before.failed_requests)
+                        .max(a_second(report.turned_away, before.turned_away)),
                     writes: less(&report.write_latencies, &before.write_latencies),
                     // Without new log writes, keep the previous disk latency.
                     disk: disk.or(self.rates.disk),

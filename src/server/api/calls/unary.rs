@@ -16,6 +16,7 @@ use http::request::Parts;
 use http::{HeaderMap, Request, Response};
 use http_body::Body;
 use prost::Message;
+use quorate_raft::RELAYED_FOR;
 use quorate_store::state_machine::Caller;
 use std::future::Future;
 use std::sync::Arc;
@@ -84,6 +85,23 @@ impl EtcdService {
         }
     }
 
+    /// Counts a read or write that the cluster could not serve, for the page. A client's own mistakes don't count.
+    fn count_failure(&self, path: &str, headers: &HeaderMap, failure: &Status) {
+        let is_clusters_fault = matches!(
+            failure.code(),
+            Code::Unavailable
+                | Code::DeadlineExceeded
+                | Code::ResourceExhausted
+                | Code::DataLoss
+                | Code::Internal
+        );
+        // The member that relayed a call counts it.
+        let is_own = !headers.contains_key(RELAYED_FOR);
+        if is_clusters_fault && is_own && path.starts_with("/etcdserverpb.KV/") {
+            self.inner.node.replica.meters.failed_requests.increment();
+        }
+    }
+
     /// Reads the request message, sets the deadline, and checks the preconditions that apply to every call.
     async fn receive<B>(
         self,
@@ -113,6 +131,7 @@ impl EtcdService {
         let extra = self.inner.node.reads.time_behind_deletion();
         let deadline = Deadline::new(begun, left, limits.request_timeout + extra);
         if let Err(status) = self.admit(rpc, metadata) {
+            self.count_failure(rpc.path, headers, &status);
             if status::is_unserved(&status) {
                 Box::pin(self.delay_refusal(Library::of(headers), rpc.path, &bytes, left)).await;
             }
@@ -228,6 +247,7 @@ impl Call {
             record.withdraw();
             return Ok(None);
         }
+        service.count_failure(path, headers, &failure);
         match is_relayed {
             true => record.decide_relayed(Some(&failure)),
             false => record.decide(Some(&failure)),

@@ -204,7 +204,10 @@ pub(in crate::api) async fn propose(
         )
         .await;
     drop(admission.disk_space);
-    node.replica.meters.writes.observe(call.info.elapsed());
+    let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
+    node.replica
+        .meters
+        .time_write(call.info.elapsed(), has_succeeded);
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match reply.result.map_err(status::refused)? {
         Outcome::Omitted { bytes } => Err(status::answer_too_long(bytes)),

@@ -2,7 +2,7 @@
 
 function charts() {
   const LEFT = 44;
-  const numbers = { writes: el("b"), reads: el("b"), p50: el("b"), p99: el("b") };
+  const numbers = { writes: el("b"), reads: el("b"), failed: el("b"), p50: el("b"), p99: el("b") };
   const picture = (/** @type {string} */ label) => sv("svg", { role: "img", "aria-label": `${label}, last five minutes` });
   const [traffic, latency, roles] = [picture("Writes and reads per second"), picture("Write latency"), picture("Member roles")];
   const figure = (/** @type {string} */ colour, /** @type {Element} */ number, /** @type {string} */ words, dashed = false) =>
@@ -12,7 +12,12 @@ function charts() {
   const box = el(
     "section",
     { "aria-label": "Traffic" },
-    chart(traffic, figure("leader", numbers.writes, "writes/s"), figure("read", numbers.reads, "reads/s", true)),
+    chart(
+      traffic,
+      figure("leader", numbers.writes, "writes/s"),
+      figure("read", numbers.reads, "reads/s", true),
+      figure("bad", numbers.failed, "failed/s"),
+    ),
     chart(latency, figure("leader", numbers.p50, "median write latency"), figure("cut", numbers.p99, "p99", true)),
     chart(roles),
   );
@@ -44,7 +49,7 @@ function charts() {
     const at = samples.reduce((best, one) => (Math.abs(one.t - wanted) < Math.abs(best.t - wanted) ? one : best));
     // Average the latest value over a few seconds, so that it is steady enough to read.
     const recent = pointed === null ? samples.slice(-5) : [at];
-    for (const rate of /** @type {const} */ (["writes", "reads"])) {
+    for (const rate of /** @type {const} */ (["writes", "reads", "failed"])) {
       const known = recent.flatMap((one) => one[rate] ?? []);
       say(numbers[rate], at[rate] === null ? "–" : grouped(known.reduce((sum, one) => sum + one, 0) / known.length));
     }
@@ -82,7 +87,7 @@ function charts() {
       sv("text", { x: LEFT - 8, y: y + 4, "text-anchor": "end" }, text),
     ];
 
-    const most = Math.max(4, ...samples.map((one) => Math.max(one.writes ?? 0, one.reads ?? 0)));
+    const most = Math.max(4, ...samples.map((one) => Math.max(one.writes ?? 0, one.reads ?? 0, one.failed ?? 0)));
     const unit = 10 ** Math.floor(Math.log10(most));
     const top = ([1, 2, 4, 5, 6, 8, 10].find((k) => k * unit >= most * 1.02) ?? 20) * unit;
     const up = (/** @type {number} */ value) => 100 - (value / top) * 92;
@@ -90,6 +95,11 @@ function charts() {
     put(
       traffic,
       [0, top / 2, top].map((value) => line(value >= 1e4 ? `${value / 1e3}k` : grouped(value), up(value))),
+      samples.some((one) => one.failed) &&
+        path(
+          curve((one) => one.failed, up),
+          "bad",
+        ),
       path(
         curve((one) => one.reads, up),
         "read",

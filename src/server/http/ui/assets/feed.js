@@ -14,7 +14,7 @@
 /**
  * @typedef {{t: number, leader: string, since: number, leaderless: number, term: number, head: number, commit: number, revision: number,
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
- *   quota: number, watchers: number, leases: number | null, refused: number, alarms: {id: string, alarm: string}[],
+ *   quota: number, watchers: number, leases: number | null, failed: number, alarms: {id: string, alarm: string}[],
  *   verdict: Verdict, archive?: Archive, cuts?: string[], acknowledged?: number, lost?: number}} Frame
  */
 /**
@@ -30,8 +30,8 @@
  */
 /**
  * One data point in the charts. A null is drawn as a gap.
- * @typedef {{t: number, writes: number | null, reads: number | null, p50: number | null, p99: number | null,
- *   roles: Map<string, string>}} Sample
+ * @typedef {{t: number, writes: number | null, reads: number | null, failed: number | null, p50: number | null,
+ *   p99: number | null, roles: Map<string, string>}} Sample
  */
 
 /** The time span of the charts. */
@@ -196,6 +196,7 @@ function sample(frame) {
     t: frame.t,
     writes: counted ? ((frame.revision - sampled.revision) * 1000) / took : null,
     reads: reported ? (mean(all((one) => one.reads)) ?? 0) : null,
+    failed: reported ? within.reduce((sum, one) => sum + one.failed, 0) / within.length : null,
     p50: mean(all((one) => one.p50)),
     p99: within.length ? Math.max(...all((one) => one.p99).map(Number)) : null,
     roles: new Map(frame.of.map((one) => [one.id, one.role])),

@@ -121,7 +121,6 @@ function overview(box) {
       stored("space used", bytes(frame.size) + (frame.quota > 0 ? ` of ${bytes(frame.quota)}` : "")),
       stored("watchers", grouped(frame.watchers)),
       fact("leases", frame.leases === null ? "unknown" : grouped(frame.leases)),
-      fact("rejected requests", `${grouped(frame.refused)}/s`),
       fact("version", `${hello?.version} (etcd ${hello?.etcd} API)`),
     );
   }
