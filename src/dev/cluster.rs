@@ -143,7 +143,10 @@ impl Cluster {
             self.storm.clone(),
             upstream,
         );
-        drop(tokio::spawn(self.live.clone().run(self.env.clone())));
+        let (live, storm) = (self.live.clone(), self.storm.clone());
+        drop(tokio::spawn(
+            live.run(self.env.clone(), move || storm.for_page()),
+        ));
         self.serve(listener, site);
         Ok(())
     }

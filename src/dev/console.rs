@@ -6,8 +6,8 @@ use super::fault::Fault;
 use super::live::Live;
 use super::load::Load;
 use super::status::Status;
-use super::storm::{Report, SECONDS_DEFAULT, State, Storm};
-use super::terminal::Terminal;
+use super::storm::{SECONDS_DEFAULT, State, Storm};
+use super::terminal::{Terminal, grouped};
 use anyhow::{Context as _, Result};
 use chrono::{DateTime, Local};
 use quorate_server::diagnosis::events::Event;
@@ -34,8 +34,6 @@ struct Console<'a> {
     storm: &'a Arc<Storm>,
     status: watch::Receiver<Status>,
     events: broadcast::Receiver<Event>,
-    /// The storm state that was last printed.
-    storm_state: State,
     /// Lines that haven't been printed yet.
     lines: Vec<String>,
 }
@@ -59,7 +57,6 @@ pub(super) async fn run(live: &Live, load: &Load, storm: &Arc<Storm>) -> Result<
                 storm,
                 status: live.status(),
                 events: live.events(),
-                storm_state: storm.report().state,
                 lines: vec![HELP.to_owned()],
             })
         });
@@ -111,9 +108,6 @@ impl Console<'_> {
             self.lines.push(event_line(&event));
         }
         let report = self.storm.report();
-        if std::mem::replace(&mut self.storm_state, report.state) != report.state {
-            self.lines.push(storm_line(&report));
-        }
         let storm = match report.state {
             State::Running => format!(
                 " | storm {} s left",
@@ -140,34 +134,5 @@ fn event_line(event: &Event) -> String {
     match event.detail.as_str() {
         "" => format!("{time}  {}", event.text),
         detail => format!("{time}  {}. {detail}", event.text),
-    }
-}
-
-fn storm_line(report: &Report) -> String {
-    match report.state {
-        State::Idle => String::new(),
-        State::Running => format!("Storm started: {} s of random faults.", report.seconds),
-        State::Checking => "Reading back every acknowledged write...".to_owned(),
-        State::Done => format!(
-            "Storm finished: {} {}, {} writes acknowledged, {} lost, longest wait {:.1} s.",
-            report.faults,
-            if report.faults == 1 {
-                "fault"
-            } else {
-                "faults"
-            },
-            grouped(report.acknowledged),
-            grouped(report.missing),
-            Duration::from_millis(report.longest_wait_ms).as_secs_f32()
-        ),
-        State::Failed => format!("Storm failed: {}.", report.error),
-    }
-}
-
-/// Formats a number with thousands separators.
-pub(super) fn grouped(number: u64) -> String {
-    match number {
-        0..1000 => number.to_string(),
-        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
     }
 }

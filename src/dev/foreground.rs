@@ -1,13 +1,13 @@
 //! `quorate dev` itself: a temporary cluster that lives until Ctrl-C, or until its command exits.
 
 use super::cluster::Cluster;
-use super::console::{self, grouped};
+use super::console;
 use super::home::Home;
 use super::options::Options;
 use super::places::{Places, name};
 use super::plan::Plan;
 use super::signals::Signals;
-use super::terminal::{print, say};
+use super::terminal::{grouped, print, say};
 use super::{command, samples};
 use anyhow::Result;
 use quorate_base::env::Env;

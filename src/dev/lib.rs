@@ -11,10 +11,10 @@
 //! | [`cluster`] | the running cluster that both use |
 //! | [`plan`] [`home`] [`places`] | the members' command lines; their data directory; their addresses |
 //! | [`members`] [`fault`] [`leader`] | the processes and their links; the faults that can be injected; finding the leader |
-//! | [`load`] [`samples`] | a write load that counts lost writes; sample keys |
+//! | [`load`] [`missing`] [`samples`] | a write load that counts lost writes; why a write is missing; sample keys |
 //! | [`storm`] | random faults, then a check of every acknowledged write |
 //! | [`console`] [`terminal`] [`status`] | keys and a status line; terminal modes; a summary of the cluster's state |
-//! | [`site`] [`live`] [`observer`] [`upstream`] | the HTTP endpoints; the page's data; polling; forwarding |
+//! | [`site`] [`live`] [`polling`] [`observer`] [`upstream`] | the HTTP endpoints; the page's data; polling all members; one poll; forwarding |
 //! | [`command`] [`signals`] | running the user's command and cleaning up after it; signal handling |
 //! | [`chaos`] | failures for clients, repeatable with a seed |
 //!
@@ -33,10 +33,12 @@ mod leader;
 mod live;
 mod load;
 mod members;
+mod missing;
 mod observer;
 mod options;
 mod places;
 mod plan;
+mod polling;
 mod samples;
 mod signals;
 mod site;

@@ -1,35 +1,27 @@
 //! What the page and the terminal show: the members, observed from outside.
 //!
-//! While anyone is watching, each member is polled fifty times a second, so that an election can be replayed in slow
-//! motion. Each member has its own polling task, so that a paused member doesn't delay updates for the others.
+//! While anyone is watching, each member is polled twenty times a second, so that an election is visible.
 
 use super::fault::Fault;
 use super::load::Load;
 use super::members::{Life, Members};
-use super::observer::ExternalObserver;
+use super::polling::{Pace, Polled, Polling, TICK};
 use super::status::Status;
 use parking_lot::Mutex;
 use quorate_base::config::{ETCD_VERSION, QUORATE_VERSION};
 use quorate_base::env::Env;
-use quorate_node::{Member, Observation};
-use quorate_server::diagnosis::events::{BLIP_MS, Event, EventDetector};
-use quorate_server::diagnosis::{diagnose, frame::Frame, frames::Frames};
+use quorate_server::diagnosis::events::{Event, EventDetector};
+use quorate_server::diagnosis::frame::{Controls, Frame, id_text};
+use quorate_server::diagnosis::{assess, frames::Frames, outage::Outages};
 use quorate_server::http::ui::feed::{Feed, Hello};
+use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The polling interval with and without viewers.
-const TICK: Duration = Duration::from_millis(20);
-const IDLE_TICK: Duration = Duration::from_secs(1);
-/// 30 seconds of frames at the faster polling rate.
+/// The five minutes that the charts show. The feed keeps at most five frames a second.
 const FRAMES_MAX: usize = 1_500;
-/// How long a poll waits for a member's response.
-const POLL_TIMEOUT: Duration = Duration::from_millis(150);
-/// Ticks between two refreshes of the member list.
-const ROSTER_TICKS: usize = 100;
 /// How long a leader keeps receiving traffic after it is partitioned. This is well below the election timeout.
 ///
 /// The delay lets pending acknowledgements arrive. A leader has one entry in flight at a time, so if the partition
@@ -63,8 +55,11 @@ impl Live {
     }
 
     /// The stream of `/ui/api/live`.
-    pub(super) fn stream(&self) -> http::Response<quorate_server::api::HttpBody> {
-        self.feed.stream(&Hello {
+    pub(super) fn stream(
+        &self,
+        query: Option<&str>,
+    ) -> http::Response<quorate_server::api::HttpBody> {
+        let hello = Hello {
             version: QUORATE_VERSION,
             etcd: ETCD_VERSION,
             mode: "write",
@@ -73,7 +68,8 @@ impl Live {
             cluster: "quorate dev".to_owned(),
             me: String::new(),
             tick: u64::try_from(TICK.as_millis()).unwrap_or(0),
-        })
+        };
+        self.feed.stream(&hello, query, || true)
     }
 
     /// Subscribes to the cluster's status. While the receiver exists, members are polled at the faster rate.
@@ -112,48 +108,39 @@ impl Live {
         Ok(())
     }
 
-    /// Polls the members until the future is dropped.
-    pub(super) async fn run(self, env: Env) {
-        let places = self.members.lock().places;
-        let latest: Arc<Mutex<Vec<Option<Observation>>>> =
-            Arc::new(Mutex::new(vec![None; places.count()]));
-        let observer = |member| ExternalObserver::new(&env.network, places.peer(member));
-        let mut observers: Vec<_> = places.members().map(observer).collect();
-        let mut pollers = JoinSet::new();
-        for (at, (member, mut observer)) in places.members().zip(observers.clone()).enumerate() {
-            // Poll once before the first frame. Otherwise that frame would show an outage, and the second would report
-            // a recovery.
-            let first = observer.look(IDLE_TICK).await;
-            latest.lock()[at] = first;
-            let (latest, live) = (latest.clone(), self.clone());
-            pollers.spawn(async move {
-                loop {
-                    let mut seen = observer.look(POLL_TIMEOUT).await;
-                    // If a running member misses a poll, poll it again with a longer timeout. Late responses are common
-                    // on a busy machine, and would make the page's headline flicker.
-                    let is_late = seen.as_ref().is_some_and(|it| it.response.is_none())
-                        && live.members.lock().life(member) == Life::Runs;
-                    if is_late {
-                        seen = observer.look(Duration::from_millis(BLIP_MS)).await;
-                    }
-                    latest.lock()[at] = seen;
-                    sleep(live.tick()).await;
-                }
-            });
-        }
+    /// Polls the members until the future is dropped. `storm` returns the storm's report for each frame.
+    pub(super) async fn run(self, env: Env, storm: impl Fn() -> Option<Value>) {
+        let mut polling = Polling::start(env.network, self.members.clone(), self.pace()).await;
+        let polled = polling.polled();
+        // A new cluster at the same address has the same ID.
+        let origin = id_text(env.randomness.next_u64());
+        tokio::join!(polling.run(), self.publish_frames(&polled, storm, origin));
+    }
+
+    async fn publish_frames(
+        &self,
+        polled: &Mutex<Polled>,
+        storm: impl Fn() -> Option<Value>,
+        origin: String,
+    ) {
         let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
-        for turn in 0_usize.. {
-            let is_due = turn.is_multiple_of(ROSTER_TICKS) || frames.members().is_empty();
-            // Without a majority, no member can return the member list, so keep the previous list.
-            if is_due && let Some(members) = roster(&mut observers).await {
-                self.feed.publish_members(&members);
-                frames.set_members(members);
-            }
-            let seen: Vec<Observation> = latest.lock().iter().flatten().cloned().collect();
+        let (mut outages, pace) = (Outages::default(), self.pace());
+        loop {
+            let Polled { roster, reports } = polled.lock().clone();
+            self.feed.publish_members(&roster);
+            frames.set_members(roster);
+            let seen = Vec::from_iter(reports.into_values());
             let mut frame = frames.next(self.clock.unix_ms(), &seen);
             self.complete(&mut frame);
-            frame.verdict = diagnose(&frame, frames.members());
-            for event in detector.read(&frame, frames.members()) {
+            frame.storm = storm();
+            frame.origin = Some(origin.clone());
+            assess(&mut frame, frames.members());
+            let outage = outages.read(&mut frame, frames.members());
+            for event in detector
+                .read(&frame, frames.members())
+                .into_iter()
+                .chain(outage)
+            {
                 self.publish(event);
             }
             self.feed.publish_frame(&frame);
@@ -161,10 +148,10 @@ impl Live {
             self.status.send_replace(status);
             // Write to partitioned leaders only while someone is watching. These writes exist only for display, and a
             // `--keep` cluster should otherwise get only the user's writes.
-            if self.tick() == TICK {
+            if self.is_watched() {
                 self.write_to_cut_off_leaders(&frame);
             }
-            sleep(self.tick()).await;
+            pace.wait().await;
         }
     }
 
@@ -189,48 +176,47 @@ impl Live {
         }
     }
 
+    /// Reports the start or the result of a storm.
+    pub(super) fn announce_storm(&self, text: String) {
+        self.publish(Event::new(self.clock.unix_ms(), "storm", text));
+    }
+
     fn publish(&self, event: Event) {
         self.feed.publish_event(&event);
         // Sending fails if no terminal is subscribed, which is harmless.
         drop(self.events.send(event));
     }
 
-    fn tick(&self) -> Duration {
-        match self.feed.has_readers() || self.status.receiver_count() > 0 {
-            true => TICK,
-            false => IDLE_TICK,
-        }
+    fn is_watched(&self) -> bool {
+        self.feed.has_readers() || self.status.receiver_count() > 0
+    }
+
+    fn pace(&self) -> Pace {
+        let live = self.clone();
+        Pace(Arc::new(move || live.is_watched()))
     }
 
     /// Adds what the members can't report themselves: killed and paused processes, partitions and the load's counts.
     fn complete(&self, frame: &mut Frame) {
         let mut members = self.members.lock();
         for member in members.places.members() {
-            let role = match members.life(member) {
-                Life::Runs => continue,
+            let id = members.id(member);
+            let Some(state) = frame.of.iter_mut().find(|it| it.id == id) else {
+                continue;
+            };
+            state.role = match members.life(member) {
+                Life::Runs => state.role,
                 Life::Paused => "paused",
                 Life::Killed => "killed",
             };
-            let id = members.id(member);
-            for standing in frame.of.iter_mut().filter(|standing| standing.id == id) {
-                standing.role = role;
-            }
+            let cut = members.is_isolated(member);
+            state.controls = Some(Controls { cut });
         }
         let way = |(from, to)| format!("{}>{}", members.id_text(from), members.id_text(to));
         frame.cuts = Some(members.cuts().map(way).collect());
         let tally = self.load.tally();
         frame.acknowledged = Some(tally.acknowledged);
         frame.lost = Some(tally.lost);
+        frame.changed = Some(tally.changed);
     }
-}
-
-/// The members sorted by name, from the first member that can list them.
-async fn roster(observers: &mut [ExternalObserver]) -> Option<Vec<Member>> {
-    for observer in observers {
-        if let Some(mut members) = observer.roster(POLL_TIMEOUT).await {
-            members.sort_by(|a, b| a.name.cmp(&b.name));
-            return Some(members);
-        }
-    }
-    None
 }

@@ -5,12 +5,13 @@
 //! (a period of random faults) nothing is deleted: a [`Recording`] collects the writes for one check at the end.
 
 use super::members::Members;
+use super::missing::{self, Cause, Write};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_client::{Client, ClientError};
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -36,9 +37,24 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) acknowledged: u64,
-    /// Acknowledged, but later found to be missing or to have the wrong value.
+    /// The rest were acknowledged, but later found to be missing or to have the wrong value. See [`Cause`].
     pub(super) lost: u64,
+    pub(super) changed: u64,
+    pub(super) unexplained: u64,
 }
+
+impl Tally {
+    fn count(&mut self, cause: Cause) {
+        match cause {
+            Cause::Lost => self.lost += 1,
+            Cause::Changed => self.changed += 1,
+            Cause::Unknown => self.unexplained += 1,
+        }
+    }
+}
+
+/// Acknowledged writes, by number.
+type Writes = BTreeMap<u64, Write>;
 
 /// The built-in write load. It has no task of its own, so it runs only while one of its methods is awaited.
 pub(super) struct Load {
@@ -57,7 +73,7 @@ struct Books {
     tally: Tally,
     next: u64,
     /// The writes that must exist.
-    expected: BTreeSet<u64>,
+    expected: Writes,
     /// The recording of the current or most recent storm.
     recording: Recording,
 }
@@ -66,7 +82,7 @@ struct Books {
 #[derive(Default)]
 struct Recording {
     /// The writes that haven't been found missing.
-    writes: BTreeSet<u64>,
+    writes: Writes,
     tally: Tally,
     /// When the last write was acknowledged, or when the recording started if none has been. `None` once the recording
     /// has stopped.
@@ -151,10 +167,12 @@ impl Load {
                 value: value(number, self.run),
                 ..PutRequest::default()
             };
-            if self.client(writer).put(put).await.is_ok() {
-                self.books.lock().acknowledge(number);
+            if let Ok(response) = self.client(writer).put(put).await {
+                let revision = response.header.map_or(0, |it| it.revision);
+                let write = Write { number, revision };
+                self.books.lock().acknowledge(write);
                 // Read it back through another member. If the read fails, a later check covers this write.
-                drop(self.compare(writer + 1, &[number]).await);
+                drop(self.compare(writer + 1, &[write]).await);
             }
         }
     }
@@ -168,18 +186,20 @@ impl Load {
     }
 
     async fn check_and_clean_up(&self, turn: usize) -> Result<(), ClientError> {
-        let expected: Vec<u64> = match &*self.books.lock() {
+        let expected: Vec<Write> = match &*self.books.lock() {
             books if books.recording.is_held => return Ok(()),
-            books => books.expected.iter().copied().collect(),
+            books => books.expected.values().copied().collect(),
         };
         self.read_back(&expected).await?;
         // Deleting older keys is safe even if a storm has started meanwhile, because the storm only records newer
         // writes.
-        let Some(first_kept) = expected.iter().rev().nth(KEPT).copied() else {
+        let Some(first_kept) = expected.iter().rev().nth(KEPT).map(|it| it.number) else {
             return Ok(());
         };
-        let is_kept = |number: &u64| *number >= first_kept;
-        self.books.lock().expected.retain(is_kept);
+        self.books
+            .lock()
+            .expected
+            .retain(|number, _| *number >= first_kept);
         loop {
             // Ask which keys exist, because writes that timed out may have been applied too.
             let oldest = RangeRequest {
@@ -203,30 +223,40 @@ impl Load {
     }
 
     /// Compares all of `writes` with the store.
-    async fn read_back(&self, writes: &[u64]) -> Result<(), ClientError> {
+    async fn read_back(&self, writes: &[Write]) -> Result<(), ClientError> {
         in_batches(writes, |turn, batch| self.compare(turn, batch)).await
     }
 
-    /// Reads `writes`, which are sorted, in one linearizable request. Counts those with no key or the wrong value as
-    /// lost.
-    async fn compare(&self, turn: usize, writes: &[u64]) -> Result<(), ClientError> {
+    /// Checks `writes`, which are sorted, and counts those with no key or the wrong value.
+    async fn compare(&self, turn: usize, writes: &[Write]) -> Result<(), ClientError> {
+        let absent_at = |writes, revision| self.absent_at(turn, writes, revision);
+        let absent = absent_at(writes.to_vec(), 0).await?;
+        for (write, cause) in missing::explain(absent, absent_at).await? {
+            self.books.lock().miss(write, cause);
+        }
+        Ok(())
+    }
+
+    /// Those of the sorted `writes` that one linearizable read doesn't find. Revision 0 is the current one.
+    async fn absent_at(
+        &self,
+        turn: usize,
+        mut writes: Vec<Write>,
+        revision: i64,
+    ) -> Result<Vec<Write>, ClientError> {
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
-            return Ok(());
+            return Ok(writes);
         };
         let range = RangeRequest {
-            key: key(*first),
-            range_end: key(last + 1),
+            key: key(first.number),
+            range_end: key(last.number + 1),
+            revision,
             ..RangeRequest::default()
         };
         let pairs = self.client(turn).range(range).await?.kvs.into_iter();
         let found: BTreeMap<_, _> = pairs.map(|pair| (pair.key, pair.value)).collect();
-        let mut books = self.books.lock();
-        for number in writes.iter().copied() {
-            if found.get(&key(number)) != Some(&value(number, self.run)) {
-                books.lose(number);
-            }
-        }
-        Ok(())
+        writes.retain(|it| found.get(&key(it.number)) != Some(&value(it.number, self.run)));
+        Ok(writes)
     }
 
     /// Picks a client, rotating over the members that are running and not partitioned. Calling any other member would
@@ -242,22 +272,26 @@ impl Load {
 }
 
 impl Books {
-    fn acknowledge(&mut self, number: u64) {
+    fn acknowledge(&mut self, write: Write) {
         self.tally.acknowledged += 1;
-        self.expected.insert(number);
+        self.expected.insert(write.number, write);
         let recording = &mut self.recording;
         if recording.waiting_since.is_some() {
             recording.longest_wait = recording.longest_wait();
             recording.waiting_since = Some(Instant::now());
             recording.tally.acknowledged += 1;
-            recording.writes.insert(number);
+            recording.writes.insert(write.number, write);
         }
     }
 
-    /// Counts a write as lost, unless it has been counted already.
-    fn lose(&mut self, number: u64) {
-        self.tally.lost += u64::from(self.expected.remove(&number));
-        self.recording.tally.lost += u64::from(self.recording.writes.remove(&number));
+    /// Counts a missing write, unless it has been counted already.
+    fn miss(&mut self, write: Write, cause: Cause) {
+        if self.expected.remove(&write.number).is_some() {
+            self.tally.count(cause);
+        }
+        if self.recording.writes.remove(&write.number).is_some() {
+            self.recording.tally.count(cause);
+        }
     }
 }
 
@@ -269,18 +303,18 @@ impl Recording {
     }
 
     /// Returns the writes to check, in order.
-    fn stop(&mut self) -> Vec<u64> {
+    fn stop(&mut self) -> Vec<Write> {
         self.longest_wait = self.longest_wait();
         self.waiting_since = None;
-        self.writes.iter().copied().collect()
+        self.writes.values().copied().collect()
     }
 }
 
 /// Reads `writes` in batches, retrying each for up to [`READ_BACK_TIMEOUT`]. `read` also gets the number of failures so
 /// far. A batch that times out is halved, because a slow machine might never read it in time.
-async fn in_batches<'a, Reading: Future<Output = Result<(), ClientError>>>(
-    mut writes: &'a [u64],
-    mut read: impl FnMut(usize, &'a [u64]) -> Reading,
+async fn in_batches<'a, T, Reading: Future<Output = Result<(), ClientError>>>(
+    mut writes: &'a [T],
+    mut read: impl FnMut(usize, &'a [T]) -> Reading,
 ) -> Result<(), ClientError> {
     let (mut failures, mut size) = (0, READ_KEYS_MAX);
     let mut progressed = Instant::now();
@@ -316,7 +350,7 @@ mod tests {
 
     #[tokio::test]
     async fn every_write_is_read_back_once_even_if_large_reads_time_out() {
-        let (writes, mut seen) = (Vec::from_iter(0..1234), Vec::new());
+        let (writes, mut seen) = (Vec::from_iter(0..1234_u64), Vec::new());
         let read = in_batches(&writes, |_, batch| {
             if batch.len() > 300 {
                 return std::future::ready(Err(ClientError::TimedOut));

@@ -30,6 +30,8 @@ pub(super) struct Members {
     conditions: Arc<NetworkConditions>,
     /// The directed links that are cut, as `(from, to)`.
     cuts: BTreeSet<(usize, usize)>,
+    /// The members that were cut off by name. Their links stay cut when another member is healed.
+    isolated: BTreeSet<usize>,
     _proxies: Vec<Proxy>,
     /// Holds the data directories. `None` for etcd.
     home: Option<PathBuf>,
@@ -90,6 +92,7 @@ impl Members {
             members,
             conditions,
             cuts: BTreeSet::new(),
+            isolated: BTreeSet::new(),
             _proxies: proxies,
             home: (!plan.is_etcd()).then(|| plan.home.clone()),
         })
@@ -184,6 +187,11 @@ impl Members {
         !self.cuts.is_empty() && others.all(|other| self.is_cut(member, other))
     }
 
+    /// Whether the member was cut off by name, rather than through its peers.
+    pub(super) fn is_isolated(&self, member: usize) -> bool {
+        self.isolated.contains(&member)
+    }
+
     /// The running members, the best connected first.
     pub(super) fn living(&mut self) -> Vec<usize> {
         let mut living: Vec<_> = self
@@ -226,6 +234,7 @@ impl Members {
     /// Replaces the current partitions with `topology`, effective immediately.
     pub(super) fn partition(&mut self, topology: &Topology) {
         self.cuts = topology.cuts().collect();
+        self.isolated.clear();
         self.enforce_cuts(None);
     }
 
@@ -237,7 +246,7 @@ impl Members {
             Fault::Kill(member) => {
                 ensure!(
                     self.life(member) != Life::Killed,
-                    "{} is not running",
+                    "cannot kill {}: it is not running",
                     name(member)
                 );
                 self.process(member)?.kill();
@@ -251,7 +260,7 @@ impl Members {
             Fault::Pause(member) => {
                 ensure!(
                     self.life(member) == Life::Runs,
-                    "{} is not running",
+                    "cannot pause {}: it is not running",
                     name(member)
                 );
                 self.process(member)?.pause()?;
@@ -259,23 +268,33 @@ impl Members {
             Fault::Resume(member) => {
                 ensure!(
                     self.life(member) == Life::Paused,
-                    "{} is not paused",
+                    "cannot resume {}: it is not paused",
                     name(member)
                 );
                 self.process(member)?.resume()?;
             }
             Fault::Cut(member) => {
+                ensure!(
+                    self.places.count() > 1,
+                    "the only member has no links to cut"
+                );
+                self.isolated.insert(member);
                 for other in self.places.others(member) {
                     self.cuts.extend([(member, other), (other, member)]);
                 }
             }
-            Fault::Heal(member) => self
-                .cuts
-                .retain(|(from, to)| *from != member && *to != member),
+            Fault::Heal(member) => {
+                self.isolated.remove(&member);
+                self.cuts.retain(|&(from, to)| {
+                    let ends = [from, to];
+                    !ends.contains(&member) || ends.iter().any(|it| self.isolated.contains(it))
+                });
+            }
             Fault::ToggleLink(a, b) => {
                 let both = [(a, b), (b, a)];
                 let was_cut = both.iter().any(|way| self.cuts.contains(way));
                 self.cuts.retain(|way| !both.contains(way));
+                self.isolated.retain(|it| *it != a && *it != b);
                 if !was_cut {
                     self.cuts.extend(both);
                 }

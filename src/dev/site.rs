@@ -99,7 +99,7 @@ impl Inner {
             _ => {}
         }
         if path == "/ui/api/live" {
-            return self.live.stream();
+            return self.live.stream(request.uri().query());
         }
         if path.starts_with("/v3/") || path.starts_with("/ui/api/") {
             // The origin was already checked here. Remove these headers, or the member would compare the origin with

@@ -9,7 +9,7 @@ use std::fmt;
 #[derive(Clone, Debug)]
 pub(super) struct Status {
     pub(super) leader: Option<usize>,
-    state: &'static str,
+    state: String,
     roles: Vec<String>,
 }
 
@@ -17,7 +17,7 @@ impl Default for Status {
     fn default() -> Self {
         Self {
             leader: None,
-            state: "Starting",
+            state: "Starting".to_owned(),
             roles: Vec::new(),
         }
     }
@@ -28,34 +28,14 @@ impl Status {
         let places = members.places;
         let role = |member| {
             let standing = frame.of.iter().find(|it| it.id == members.id(member));
-            standing.map_or("silent", |standing| standing.role)
+            standing.map_or("removed", |standing| standing.role)
         };
         // Check the leader's own role too, because followers keep reporting a dead leader until they start an election.
         let leader = places
             .members()
             .find(|member| members.id(*member) == frame.leader && role(*member) == "leader");
-        let followers = leader.map_or(0, |leader| {
-            let follows =
-                |member: &usize| role(*member) == "follower" && !members.is_cut(leader, *member);
-            places.members().filter(follows).count()
-        });
-        let is_unwell = frame.of.iter().any(|it| it.full || it.stalled != 0);
-        let state = if leader.is_none() || followers < places.count() / 2 {
-            "Writes blocked"
-        } else if !frame.alarms.is_empty() {
-            "Writes rejected"
-        } else if followers < places.count() - 1 || is_unwell || members.cuts().next().is_some() {
-            // With a broken link between two connected members, the count doesn't show who can be lost.
-            let is_clean = |(a, b)| members.is_cut_off(a) || members.is_cut_off(b);
-            match followers > places.count() / 2 && !is_unwell && members.cuts().all(is_clean) {
-                true => "Degraded",
-                false => "At risk",
-            }
-        } else {
-            "Healthy"
-        };
         let describe = |member| match role(member) {
-            role @ ("killed" | "paused") => role,
+            role @ ("killed" | "paused" | "removed") => role,
             _ if members.is_cut_off(member) => "cut off",
             "silent" => "unreachable",
             role => role,
@@ -63,7 +43,7 @@ impl Status {
         let roles: Vec<_> = places.members().map(describe).collect();
         Self {
             leader,
-            state,
+            state: frame.verdict.status.clone(),
             roles: listed(&roles),
         }
     }

@@ -7,6 +7,7 @@ use super::fault::Fault;
 use super::live::Live;
 use super::load::Load;
 use super::members::Members;
+use super::terminal::grouped;
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use quorate_base::env::Randomness;
@@ -53,8 +54,10 @@ pub(super) struct Report {
     pub(super) elapsed_ms: u64,
     pub(super) faults: u64,
     pub(super) acknowledged: u64,
-    /// The number of lost writes. It is final only in [`State::Done`].
+    /// The writes that are gone or have the wrong value. It is final only in [`State::Done`].
     pub(super) missing: u64,
+    /// How many of those a client has deleted or overwritten. The rest are lost.
+    pub(super) changed: u64,
     pub(super) longest_wait_ms: u64,
     pub(super) error: String,
 }
@@ -68,6 +71,23 @@ pub(super) enum State {
     Checking,
     Done,
     Failed,
+}
+
+impl Report {
+    fn result(&self) -> String {
+        let changed = match self.changed {
+            0 => String::new(),
+            count => format!(" {} deleted or overwritten by a client,", grouped(count)),
+        };
+        format!(
+            "Storm finished: {} {}, {} writes acknowledged,{changed} {} lost, longest wait {:.1} s",
+            self.faults,
+            if self.faults == 1 { "fault" } else { "faults" },
+            grouped(self.acknowledged),
+            grouped(self.missing - self.changed),
+            Duration::from_millis(self.longest_wait_ms).as_secs_f32()
+        )
+    }
 }
 
 impl Storm {
@@ -100,6 +120,8 @@ impl Storm {
         };
         *progress = (report, Instant::now());
         self.load.start_recording();
+        self.live
+            .announce_storm(format!("Storm started: {seconds} s of random faults"));
         // The task ends with the runtime at the latest.
         drop(tokio::spawn(self.clone().run(seconds)));
         Ok(())
@@ -111,10 +133,17 @@ impl Storm {
         Report {
             elapsed_ms: millis(started.elapsed()).min(report.seconds * 1000),
             acknowledged: tally.acknowledged,
-            missing: tally.lost,
+            missing: tally.lost + tally.changed,
+            changed: tally.changed,
             longest_wait_ms: millis(longest_wait),
             ..report
         }
+    }
+
+    /// The report for the page, unless there has been no storm yet.
+    pub(super) fn for_page(&self) -> Option<serde_json::Value> {
+        let report = self.report();
+        (report.state != State::Idle).then(|| serde_json::json!(report))
     }
 
     async fn run(self: Arc<Self>, seconds: u64) {
@@ -124,11 +153,17 @@ impl Storm {
         }
         self.progress.lock().0.state = State::Checking;
         let checked = self.check().await;
-        let report = &mut self.progress.lock().0;
-        (report.state, report.error) = match checked {
-            Ok(()) => (State::Done, String::new()),
-            Err(error) => (State::Failed, format!("{error:#}")),
+        let (state, error, text) = match checked {
+            Ok(()) => (State::Done, String::new(), self.report().result()),
+            Err(error) => (
+                State::Failed,
+                format!("{error:#}"),
+                format!("Storm failed: {error:#}"),
+            ),
         };
+        self.live.announce_storm(text);
+        let report = &mut self.progress.lock().0;
+        (report.state, report.error) = (state, error);
     }
 
     /// Starts the storm's clock at the first acknowledged write. A cluster that is still recovering from an earlier
@@ -173,6 +208,11 @@ impl Storm {
         healed.context("cannot heal the cluster")?;
         // The error's source would only repeat its text.
         checked.map_err(|error| anyhow::anyhow!("cannot read the writes back: {error}"))?;
+        let unexplained = self.load.recorded().0.unexplained;
+        ensure!(
+            unexplained == 0,
+            "cannot tell whether a client deleted {unexplained} missing writes, because their history was compacted"
+        );
         ensure!(
             self.report().acknowledged > 0,
             "no writes were acknowledged, so there was nothing to check"

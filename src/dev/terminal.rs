@@ -116,3 +116,11 @@ pub(super) fn print(text: &str) {
     let written = stdout.write_all(text.as_bytes());
     written.and_then(|()| stdout.flush()).unwrap_or_default();
 }
+
+/// Formats a number with thousands separators.
+pub(super) fn grouped(number: u64) -> String {
+    match number {
+        0..1000 => number.to_string(),
+        _ => format!("{},{:03}", grouped(number / 1000), number % 1000),
+    }
+}

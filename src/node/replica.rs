@@ -11,6 +11,7 @@ use quorate_raft::log::SegmentedLog;
 use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode, RepairStatus};
 use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
+use quorate_store::history::History;
 use quorate_store::mvcc::{
     Alarm, Alarms, DowngradeTarget, FeatureLevel, Restoration, Sizes, Store, StoreMeters,
     feature_level,
@@ -192,6 +193,11 @@ impl Replica {
     /// The restore that this cluster began with, for a day after it.
     pub fn recent_restoration(&self) -> Option<Restoration> {
         self.restoration().filter(|it| it.is_recent(self.unix_ms()))
+    }
+
+    /// Identifies this cluster's history since its first start or its restore. `None` until it has been recorded.
+    pub fn history_root(&self) -> Option<u64> {
+        History::of(&self.consensus.store().load()).lineage.root
     }
 
     /// The latest revision, for the headers of responses that read nothing.

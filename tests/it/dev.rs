@@ -526,7 +526,7 @@ fn storm_loses_no_writes_and_its_cleanup_is_not_reported_as_a_mass_deletion() {
     let dev = Running::start(&["--no-open"]);
     let idle = json!({
         "state": "idle", "seconds": 0, "elapsed_ms": 0, "faults": 0,
-        "acknowledged": 0, "missing": 0, "longest_wait_ms": 0, "error": "",
+        "acknowledged": 0, "missing": 0, "changed": 0, "longest_wait_ms": 0, "error": "",
     });
     assert_eq!(dev.storm(), idle);
     assert_eq!(dev.post("/dev/storm", &json!({"seconds": 601})).0, 400);
@@ -575,12 +575,13 @@ fn storm_loses_no_writes_and_its_cleanup_is_not_reported_as_a_mass_deletion() {
 
 #[test]
 #[ignore = "slow"]
-fn a_storm_counts_deleted_and_overwritten_keys_as_missing() {
+fn a_storm_counts_deleted_and_overwritten_keys_as_missing_but_not_as_lost() {
     let dev = Running::idle();
     let delete = || drop(dev.client("del load/ --prefix"));
     let (deleted, result) = dev.sabotaged_storm(delete, || {});
     assert_eq!(result["state"], "done", "{result}");
     assert!(result["missing"].as_u64().unwrap() >= deleted, "{result}");
+    assert_eq!(result["changed"], result["missing"], "{result}");
 
     // Overwrite several keys, because the storm checks only acknowledged writes, and any one key may be unacknowledged.
     let overwrite = || {
@@ -596,6 +597,7 @@ fn a_storm_counts_deleted_and_overwritten_keys_as_missing() {
         (1..=7).contains(&result["missing"].as_u64().unwrap()),
         "{result}"
     );
+    assert_eq!(result["changed"], result["missing"], "{result}");
 }
 
 #[test]
@@ -647,7 +649,7 @@ fn key_presses_inject_faults_that_the_status_line_shows() {
         let kill = json!({"fault": "kill", "member": member}).to_string();
         assert_eq!(ask(page, "POST /dev/fault", "", &kill).0, 200);
     }
-    pty.expect("Writes blocked | n1 killed, n2 killed");
+    pty.expect("Writes are blocked | n1 killed, n2 killed");
     pty.press("h");
     pty.expect("Healthy");
     assert_eq!(ask(page, "POST /dev/storm", "", "{\"seconds\":3}").0, 200);

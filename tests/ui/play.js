@@ -46,6 +46,8 @@ export class Play {
     this.size = 412e6;
     this.quota = 8e9;
     this.leaderless = 0;
+    /** @type {{to: number, text: string} | undefined} */
+    this.outage = undefined;
     /** @type {{id: string, alarm: string}[]} */
     this.alarms = [];
     /** A scene's own diagnosis. The rules are in the member, and are tested there. @type {object | null} */
@@ -100,6 +102,8 @@ export class Play {
     for (const player of this.of) {
       if (["follower", "candidate"].includes(player.role) && this.t - player.heard > player.patience) this.stand(player);
     }
+    if (this.serves && this.leaderless && this.head)
+      this.outage = { to: this.t, text: `${this.leader.name} took over. Writes waited ${this.t - this.leaderless} ms.` };
     this.leaderless = this.serves ? 0 : this.leaderless || this.t;
     if (!this.serves) return 0;
     this.part += (this.load * STEP) / 1000;
@@ -196,6 +200,14 @@ export class Play {
     return { status, headline, detail: "", findings: [], unhealthy: {} };
   }
 
+  /** A stand-in for the diagnosis's margin. @param {Player} [removed] */
+  margin(removed) {
+    const staying = this.of.filter((player) => player !== removed);
+    const [voters, healthy] = [staying.length, staying.filter((player) => this.runs(player)).length];
+    const needed = Math.floor(voters / 2) + 1;
+    return { voters, healthy, needed, spare: healthy < needed ? null : healthy - needed };
+  }
+
   /** As the server tells it. */
   frame() {
     const { leader } = this;
@@ -210,7 +222,7 @@ export class Play {
       commit: this.head,
       revision: this.store.revision,
       compacted: this.compacted,
-      of: this.of.map(({ id, role, term, same, own, silent, disk }) => ({
+      of: this.of.map(({ id, role, term, same, own, silent, disk }, i) => ({
         id,
         role,
         term,
@@ -218,6 +230,8 @@ export class Play {
         own,
         answers: silent ? null : 0.2,
         silent,
+        without: this.margin(this.of[i]),
+        controls: this.dev ? { cut: this.near(this.of[i]).length === 0 && this.cuts.size > 0 } : undefined,
         disk: silent ? null : disk,
         ...{ slow: disk > 25, full: false, stalled: 0, free: 212e9, size: this.size, version: "0.1.0", started: 0 },
       })),
@@ -232,7 +246,9 @@ export class Play {
       failed: 0,
       alarms: this.alarms,
       verdict: this.verdict ?? this.count(),
-      ...(this.dev ? { cuts: [...this.cuts], acknowledged: this.head, lost: this.lost } : {}),
+      serves: this.serves,
+      margin: this.margin(),
+      ...(this.dev ? { cuts: [...this.cuts], acknowledged: this.head, lost: this.lost, outage: this.outage } : {}),
     };
   }
 }

@@ -108,14 +108,21 @@ export async function serve(scene, { program, mode = scene === "dev" ? "write" :
   const member = program ? (await Member.start(program, mode))[0] : null;
   const play = new Play(dev, member ?? { revision: 48_000_000, keys: 1_104_387 });
   const next = SCENES[scene](play);
-  const tick = dev ? 20 : 1000;
+  const tick = dev ? 50 : 1000;
   /** @type {ReturnType<Play["frame"]>[]} */
   const frames = [];
+  /** Those whom the real cluster has besides its one member. @type {Named[]} */
+  let added = [];
+  /** They never start. @param {ReturnType<Play["frame"]>} frame */
+  const withAdded = (frame) => {
+    frame.of.push(...added.map(({ id }) => ({ ...frame.of[0], id, role: "silent", same: 0, without: frame.margin })));
+    return frame;
+  };
   const advance = () => {
     const writes = play.step();
     next(play);
     if (!member) play.store.revision += writes;
-    if (play.t - (frames.at(-1)?.t ?? 0) >= tick) frames.push(play.frame());
+    if (play.t - (frames.at(-1)?.t ?? 0) >= tick) frames.push(withAdded(play.frame()));
     if (frames.length > 2000) frames.shift();
     return writes;
   };
@@ -126,8 +133,6 @@ export async function serve(scene, { program, mode = scene === "dev" ? "write" :
   const tell = (/** @type {string} */ kind, /** @type {unknown} */ data) => {
     for (const page of pages) page(kind, data);
   };
-  /** Those whom the real cluster has besides its one member. @type {Named[]} */
-  let added = [];
   const members = () => [...play.members(), ...added];
   const hello = () => ({
     ...{ version: "0.1.0", etcd: "3.7.1", mode, dev, auth: false, tick, frames, events: play.events.slice(-256) },
@@ -175,7 +180,6 @@ export async function serve(scene, { program, mode = scene === "dev" ? "write" :
       if (asked && !asked.ok) return response.writeHead(asked.status).end(await asked.text());
       return live(response);
     }
-    if (path === "/dev/storm") return response.end('{"state":"idle"}');
     if (!member && path in EMPTY) return response.end(JSON.stringify(EMPTY[path]));
     if (!member) return response.writeHead(503).end('{"error":"no majority answers","code":14}');
     await pass(member.url, request, response);

@@ -1,13 +1,14 @@
 //! The events on the page: elections, members that stop responding or come back, alarms, disk trouble, and membership
 //! changes. Events are derived by comparing consecutive frames, so a member and `quorate dev` report the same events.
 
-use super::frame::{Frame, MemberState};
+use super::frame::{Frame, MemberState, id_text};
 use super::text::duration_text;
+use super::verdict::CUT_OFF;
 use quorate_base::types::NodeId;
 use quorate_base::witness::{self, Fact};
 use quorate_node::Member;
 use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Leaderless periods shorter than this are reported without a duration, because frames are too far apart to measure
 /// them.
@@ -23,7 +24,7 @@ pub const BLIP_MS: u64 = 900;
 pub struct Event {
     /// In Unix milliseconds.
     pub t: u64,
-    /// `leader`, `vote`, `lost`, `healed`, `disk`, `alarm`, `members` or `fault`.
+    /// `leader`, `vote`, `lost`, `healed`, `disk`, `alarm`, `members`, `fault` or `storm`.
     pub kind: &'static str,
     pub text: String,
     pub detail: String,
@@ -32,7 +33,7 @@ pub struct Event {
 }
 
 impl Event {
-    fn new(t: u64, kind: &'static str, text: String) -> Self {
+    pub fn new(t: u64, kind: &'static str, text: String) -> Self {
         Self {
             t,
             kind,
@@ -61,12 +62,14 @@ pub struct EventDetector {
     late: BTreeSet<NodeId>,
     /// Set while the cluster is known to have no leader. The next leader is then reported, even if it hasn't changed.
     awaits_leader: bool,
+    /// How many repairs each member had finished at its last full report.
+    repairs: BTreeMap<NodeId, u64>,
 }
 
 impl EventDetector {
     /// Returns the events since the previous frame.
     pub fn read(&mut self, frame: &Frame, members: &[Member]) -> Vec<Event> {
-        let mut events = Vec::new();
+        let mut events = self.repairs(frame, members);
         let before = self.before.replace((frame.clone(), members.to_vec()));
         let Some((before, members_before)) = before else {
             self.last_leader = (frame.leader, frame.term);
@@ -78,7 +81,7 @@ impl EventDetector {
         for now in &frame.of {
             if let Some(then) = before.of.iter().find(|then| then.id == now.id) {
                 self.responsiveness(frame.t, has_election, then, now, &name(now.id), &mut events);
-                health(frame.t, then, now, &name(now.id), &mut events);
+                health(frame, then, now, &name(now.id), &mut events);
                 election(frame.t, then, now, &name(now.id), &mut events);
             }
         }
@@ -86,6 +89,23 @@ impl EventDetector {
         alarms(&before, frame, &name, &mut events);
         joined(frame.t, &members_before, members, &mut events);
         events
+    }
+
+    fn repairs(&mut self, frame: &Frame, members: &[Member]) -> Vec<Event> {
+        let reporting = frame
+            .of
+            .iter()
+            .filter(|it| it.silent == 0 && it.details.is_some());
+        let events = reporting.filter_map(|state| {
+            let report = &state.evidence.repairs;
+            let before = self.repairs.insert(state.id, report.total)?;
+            (report.total > before).then(|| {
+                let text = format!("{} repaired damaged files", name_of(members, &[], state.id));
+                Event::new(frame.t, "disk", text)
+                    .explained(format!("The data came from {}.", report.last_source))
+            })
+        });
+        events.collect()
     }
 
     fn leaders(
@@ -185,11 +205,17 @@ fn name_of(members: &[Member], before: &[Member], id: NodeId) -> String {
     }
 }
 
-fn health(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &mut Vec<Event>) {
+fn health(
+    frame: &Frame,
+    then: &MemberState,
+    now: &MemberState,
+    name: &str,
+    events: &mut Vec<Event>,
+) {
     if now.silent != 0 {
         return;
     }
-    let mut report = |kind, text| events.push(Event::new(t, kind, text));
+    let mut report = |kind, text| events.push(Event::new(frame.t, kind, text));
     match (then.full, now.full) {
         (false, true) => report("disk", format!("{name}'s disk is full")),
         (true, false) => report("disk", format!("{name} has free disk space again")),
@@ -200,8 +226,10 @@ fn health(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &mu
         (true, false) => report("disk", format!("{name}'s disk is back to normal")),
         _ => {}
     }
-    // A member with a full disk stops making progress on purpose, so don't report it as stalled.
-    if then.stalled == 0 && now.stalled != 0 && !now.full {
+    // A member that is full or cut off makes no progress either, but the cause has its own report.
+    let trouble = frame.verdict.unhealthy.get(&id_text(now.id));
+    let is_explained = now.full || trouble.is_some_and(|it| it == CUT_OFF);
+    if then.stalled == 0 && now.stalled != 0 && !is_explained {
         report("lost", format!("{name} stalled"));
     }
 }

@@ -56,8 +56,47 @@ pub struct Frame {
     pub acknowledged: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
+    /// How many of them a client has deleted or overwritten since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changed: Option<u64>,
+    /// The report of the current or last storm in `quorate dev`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storm: Option<serde_json::Value>,
+    /// Changes if another cluster takes this one's address, even with the same ID. `None` while it is unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<String>,
     /// The diagnosis of the other fields.
     pub verdict: Verdict,
+    /// Whether the leader has a majority.
+    pub serves: bool,
+    pub margin: Margin,
+    /// The outage that has just ended. Only `quorate dev` sees all members often enough to time one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Outage>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Outage {
+    /// When it ended.
+    pub to: u64,
+    pub text: String,
+}
+
+/// How far the cluster is from losing its quorum, in voters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Margin {
+    pub voters: usize,
+    pub healthy: usize,
+    pub needed: usize,
+    /// How many more can fail, whichever they are. `None` if the healthy ones can't form a quorum.
+    pub spare: Option<usize>,
+}
+
+/// The state of a member that `quorate dev` has started, and can therefore break.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Controls {
+    /// Whether the user has cut off this member, rather than all of its peers.
+    pub cut: bool,
 }
 
 /// One member's state in a frame.
@@ -85,6 +124,10 @@ pub struct MemberState {
     pub full: bool,
     /// When it stopped making progress while still responding, or 0 if it isn't stalled.
     pub stalled: u64,
+    /// The margin that would be left if it were removed.
+    pub without: Margin,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub controls: Option<Controls>,
     #[serde(skip)]
     pub evidence: Evidence,
     #[serde(flatten)]

@@ -1,6 +1,6 @@
 //! Builds frames from what the members report about themselves.
 //!
-//! Each member builds one frame a second (`monitor`). `quorate dev` builds the same frames from outside, up to fifty a
+//! Each member builds one frame a second (`monitor`). `quorate dev` builds the same frames from outside, up to twenty a
 //! second. Rates and percentiles cover the last second in both cases.
 
 use super::claims::{self, Discards, common_index};
@@ -404,6 +404,7 @@ impl Tracked {
                 version: report.version.clone(),
                 started: report.started_ms,
             }),
+            ..MemberState::default()
         }
     }
 }

@@ -1,7 +1,7 @@
 //! What is wrong with the cluster. `quorate doctor`, the log, the metrics and the web page all show this one diagnosis.
 //!
-//! Every second, each member asks the others for their reports and builds a frame from them. [`diagnose`] is a pure
-//! function from that frame to a verdict. Nothing here affects how a member behaves.
+//! Every second, each member asks the others for their reports and builds a frame from them. [`assess`] derives a
+//! verdict from that frame alone. Nothing here affects how a member behaves.
 //!
 //! | file | what |
 //! |---|---|
@@ -16,7 +16,7 @@
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
 //! | [`advice`] [`proxies`] | what the setup lacks, even if the cluster is healthy |
 //! | [`restored`] | the notice after a restore |
-//! | [`events`] | what has happened between two frames |
+//! | [`events`] [`outage`] | what has happened between two frames; how long writes had to wait |
 //! | [`monitor`] | the loop that runs all of this in a member |
 //! | [`journal`] [`report`] | the log lines; what `quorate doctor` gets |
 
@@ -33,6 +33,7 @@ mod histories;
 mod journal;
 mod monitor;
 pub mod offline;
+pub mod outage;
 mod proxies;
 pub mod report;
 mod restored;
@@ -43,6 +44,6 @@ mod start_files;
 pub mod text;
 pub mod verdict;
 
-pub use findings::diagnose;
+pub use findings::assess;
 pub use monitor::{Monitor, TICK};
 pub use self_check::{Certificates, Process};

@@ -3,8 +3,8 @@
 use super::advice;
 use super::archive::ArchiveState;
 use super::events::{Event, EventDetector};
-use super::findings::{REPORT_AGE_MS_MAX, diagnose, not_reporting};
-use super::frame::Frame;
+use super::findings::{REPORT_AGE_MS_MAX, assess, not_reporting};
+use super::frame::{Frame, id_text};
 use super::frames::{Frames, REPORT_WAIT};
 use super::journal::{Change, Journal, log_elections};
 use super::proxies::ProxyCheck;
@@ -137,7 +137,8 @@ impl Monitor {
             let mut frame = frames.next(now, &seen);
             let members = frames.members();
             frame.archive = ArchiveState::of(node);
-            frame.verdict = diagnose(&frame, members);
+            frame.origin = node.replica.history_root().map(id_text);
+            assess(&mut frame, members);
             restored::announce(node, &mut frame.verdict);
             let events = detector.read(&frame, members);
             for event in &events {

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The word in [`Verdict::unhealthy`] for a member that the network keeps from the leader or a majority.
+pub(super) const CUT_OFF: &str = "cut off";
+
 macro_rules! kinds {
     ($($kind:ident $name:literal,)*) => {
         /// Causes come before their symptoms, because findings of equal severity are listed in this order.

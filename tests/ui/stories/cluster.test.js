@@ -45,17 +45,6 @@ test("after the leader is killed another one takes over, and the buttons stay in
     await page.getByRole("img", { name: `Log of ${before}: stopped` }).waitFor();
     assert.deepEqual(await kill.boundingBox(), place);
     assert.equal(await page.title(), "! At risk · quorate dev");
-
-    await page.getByRole("button", { name: "Replay in slow motion" }).click();
-    await page.getByRole("heading", { name: "Replay, 12 times slower" }).waitFor();
-    // A young member's addresses come late: that ends no replay.
-    await page.evaluate(`take("members", feed.members.map((member) => ({ ...member, client: ["http://late.example:2379"] })))`);
-    // It takes twelve times as long as the members took.
-    const patient = { timeout: 180_000 };
-    // On a busy machine somebody may stand for leader before the first write is missed.
-    await page.locator(".told p", { hasText: /No heartbeats\.|asks the other members for their votes/ }).waitFor(patient);
-    await page.locator(".told p", { hasText: "clients get responses again" }).waitFor(patient);
-    await page.getByRole("heading", { name: "Members and their Raft logs" }).waitFor();
     await healed(page);
   }));
 

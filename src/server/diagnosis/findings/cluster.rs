@@ -4,7 +4,7 @@ use crate::diagnosis::frame::{Frame, MemberState, id_text};
 use crate::diagnosis::health::STALLED_AFTER_MS;
 use crate::diagnosis::histories::separates_histories;
 use crate::diagnosis::text::{agreeing, listed};
-use crate::diagnosis::verdict::{Finding, Kind, Severity};
+use crate::diagnosis::verdict::{CUT_OFF, Finding, Kind, Severity};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::{HexId, NodeId};
 use quorate_node::Member;
@@ -25,7 +25,7 @@ pub(super) enum Trouble {
     Full,
     Hung,
     Starved,
-    /// Its link to the leader is broken.
+    /// Its link to the leader is broken. Without a leader, broken links keep it from a majority.
     CutOff,
     /// The member's state is damaged or has diverged, so the member votes but doesn't serve clients.
     Damaged,
@@ -41,7 +41,7 @@ impl Trouble {
             Self::Down => "unreachable",
             Self::Full => "disk full",
             Self::Hung => "disk hangs",
-            Self::Starved | Self::CutOff => "cut off",
+            Self::Starved | Self::CutOff => CUT_OFF,
             Self::Damaged => "damaged",
             Self::Stalled => "stalled",
             Self::FarBehind | Self::Behind => "behind",
@@ -191,7 +191,7 @@ impl<'a> Cluster<'a> {
         Some(match () {
             () if state.full => Trouble::Full,
             () if state.evidence.log_pending_ms >= STALLED_AFTER_MS => Trouble::Hung,
-            () if leader.is_none() => return None,
+            () if leader.is_none() => return self.is_split_off(state).then_some(Trouble::CutOff),
             // Its log stands still for as long as the copy takes.
             () if state.evidence.is_empty && !is_cut_off => Trouble::FarBehind,
             () if own.is_some_and(|it| it.is_starved) => Trouble::Starved,
@@ -202,6 +202,12 @@ impl<'a> Cluster<'a> {
             () if own.is_some_and(|it| it.service() != Service::Serving) => Trouble::Behind,
             () => return None,
         })
+    }
+
+    /// Whether the member lacks a majority, and can't reach a voter that is up.
+    fn is_split_off(self, state: &MemberState) -> bool {
+        let reachable = self.votes_around(state);
+        reachable < self.majority() && reachable < self.votes(|it| self.is_up(it))
     }
 
     /// Whether the member's own, recent report shows no trouble. Peers can only tell that it is running, even if its
@@ -238,13 +244,20 @@ impl<'a> Cluster<'a> {
                 .is_some_and(|it| self.is_stopped_by_damage(it))
     }
 
-    /// How many more voters can fail, whichever they are. If `n` fail, one of the `n + 1` best-connected voters
-    /// remains, and it loses at most `n` votes.
+    /// How many more voters can fail, whichever they are.
     pub(super) fn spare(self) -> usize {
+        self.spare_without(None).unwrap_or(0)
+    }
+
+    /// The same after a member is `removed`, or `None` if there is no quorum even without a failure. If `n` fail, one of the
+    /// `n + 1` best-connected voters remains, and it loses at most `n` votes.
+    pub(super) fn spare_without(self, removed: Option<NodeId>) -> Option<usize> {
+        let stays = |it: &MemberState| Some(it.id) != removed;
+        let majority = self.votes(stays) / 2 + 1;
         if planted(Canary::DoctorCountsEveryone) {
-            return self.votes(|_| true).saturating_sub(self.majority());
+            return self.votes(stays).checked_sub(majority);
         }
-        let healthy = self.having(|it| it.evidence.votes && self.is_known_healthy(it));
+        let healthy = self.having(|it| it.evidence.votes && stays(it) && self.is_known_healthy(it));
         let reach = |state| {
             healthy
                 .iter()
@@ -258,8 +271,8 @@ impl<'a> Cluster<'a> {
             .iter()
             .rev()
             .enumerate()
-            .take_while(|(lost, votes)| **votes >= self.majority() + lost);
-        survivable.count().saturating_sub(1)
+            .take_while(|(lost, votes)| **votes >= majority + lost);
+        survivable.count().checked_sub(1)
     }
 
     /// "member", or "voter" if not all members vote.

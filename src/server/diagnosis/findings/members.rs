@@ -309,6 +309,17 @@ pub(super) fn behind(cluster: Cluster<'_>) -> Option<Finding> {
             ..cluster.fault(Kind::MemberBehind, &behind)
         });
     }
+    if let Some(leader) = behind.iter().find(|it| it.id == cluster.frame.leader) {
+        return Some(Finding {
+            headline: format!(
+                "{} is the leader, but isn't serving clients yet.",
+                cluster.name(leader.id)
+            ),
+            evidence: "That is normal just after an outage.".to_owned(),
+            next: format!("Wait for {names} before you restart another member."),
+            ..cluster.fault(Kind::MemberBehind, &behind)
+        });
+    }
     let gains = far.iter().all(|it| it.evidence.gains);
     let far_are = cluster.subject(&far, "is", "are");
     let missing = format!("Up to {entries} log entries are missing.");

@@ -5,6 +5,7 @@ mod archive;
 mod cluster;
 mod configuration;
 mod damage;
+mod dev;
 mod history;
 mod members;
 mod network;
@@ -13,11 +14,12 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
-use super::frame::{Frame, id_text};
+use super::frame::{Frame, Margin, MemberState, id_text};
 use super::text::{agreeing, latency_text};
 use super::verdict::{Finding, Health, KINDS, Kind, Severity, Verdict};
 pub(super) use cluster::REPORT_AGE_MS_MAX;
 use cluster::{Cluster, Trouble, condition, runs};
+use quorate_base::types::NodeId;
 use quorate_node::Member;
 use std::cmp::Reverse;
 
@@ -37,7 +39,6 @@ const RULES: &[Rule] = &[
     history::conflict,
     damage::repairing,
     damage::unrepaired,
-    damage::repaired,
     storage::corrupt,
     storage::quota,
     storage::stale_alarm,
@@ -52,8 +53,9 @@ const RULES: &[Rule] = &[
     archive::behind,
     archive::unverified,
 ];
-/// Not for the page of `quorate dev`, whose members share one busy machine and are paused on purpose.
+/// Not for the page of `quorate dev`, whose members share one busy machine and are paused and damaged on purpose.
 const MACHINE_RULES: &[Rule] = &[
+    damage::repaired,
     members::paused,
     members::unconfirmed,
     network::slow_link,
@@ -62,12 +64,51 @@ const MACHINE_RULES: &[Rule] = &[
     storage::low_disk,
 ];
 
-pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
+/// Adds the diagnosis to a frame: its verdict and its margins.
+pub fn assess(frame: &mut Frame, members: &[Member]) {
+    frame.verdict = diagnose(frame, members);
+    let cluster = Cluster { frame, members };
+    let serves = cluster.leader().is_some();
+    let mut margin = margin_without(cluster, None);
+    // Healthy members that can't elect a leader have nothing to spare.
+    margin.spare = margin
+        .spare
+        .filter(|_| serves || frame.verdict.health != Health::Down);
+    let without = Vec::from_iter(
+        frame
+            .of
+            .iter()
+            .map(|it| margin_without(cluster, Some(it.id))),
+    );
+    (frame.serves, frame.margin) = (serves, margin);
+    for (state, without) in frame.of.iter_mut().zip(without) {
+        state.without = without;
+    }
+}
+
+fn margin_without(cluster: Cluster<'_>, removed: Option<NodeId>) -> Margin {
+    let stays = |it: &MemberState| Some(it.id) != removed;
+    let unhealthy = &cluster.frame.verdict.unhealthy;
+    let voters = cluster.votes(stays);
+    Margin {
+        voters,
+        healthy: cluster.votes(|it| stays(it) && !unhealthy.contains_key(&id_text(it.id))),
+        needed: voters / 2 + 1,
+        spare: cluster.spare_without(removed),
+    }
+}
+
+fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
     let cluster = Cluster { frame, members };
     let rules = RULES
         .iter()
         .chain(MACHINE_RULES.iter().filter(|_| !cluster.is_dev()));
     let mut findings = Vec::from_iter(rules.filter_map(|rule| rule(cluster)));
+    for finding in &mut findings {
+        if let Some(next) = dev::next_step(cluster, finding) {
+            finding.next = next;
+        }
+    }
     findings.sort_by_key(|it| {
         (
             Reverse(it.severity),
@@ -82,6 +123,8 @@ pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
     let detail = format!("{} {advice}", verdict.detail).trim().to_owned();
     let unhealthy = frame.of.iter().filter_map(|it| {
         let state = match cluster.trouble(it) {
+            // `quorate dev` still hears a member that no peer can reach.
+            Some(Trouble::Down) if runs(it) => Trouble::CutOff.name(),
             Some(trouble) => trouble.name(),
             // It still serves what it can read.
             None if cluster.is_damaged(it) || damage::is_repairing(it) => Trouble::Damaged.name(),
@@ -189,6 +232,11 @@ fn margin(cluster: Cluster<'_>) -> Option<String> {
     let healthy = cluster.votes(|it| cluster.trouble(it).is_none());
     let (voters, needed, spare) = (cluster.votes(|_| true), cluster.majority(), cluster.spare());
     if spare + needed == voters && healthy == voters {
+        return None;
+    }
+    // Just after an outage, members already store entries, but don't serve yet. Counting them would understate the margin.
+    let is_recovering = !cluster.with_trouble(Trouble::Behind).is_empty();
+    if healthy < needed && is_recovering && !cluster.is_blocked() {
         return None;
     }
     let known = cluster.votes(|it| cluster.is_known_healthy(it));

@@ -16,6 +16,9 @@ const DROPOUT_MS_MAX: u64 = 20_000;
 /// A port counts as closed once several dials in a row have failed.
 const CLOSED_MS_MIN: u64 = 4000;
 
+/// The evidence describes this many failing directions, and counts the rest.
+const DIRECTIONS_SHOWN: usize = 4;
+
 /// A caller and the member that it calls.
 type Link<'a> = (&'a MemberState, &'a MemberState);
 
@@ -48,6 +51,40 @@ fn blame<'a>(
     (blamed, sentence)
 }
 
+/// Names the sides if these members form groups that work inside, and have no link to each other.
+fn split(cluster: Cluster<'_>, members: &[&MemberState]) -> Option<String> {
+    let mut sides: Vec<Vec<&MemberState>> = Vec::new();
+    for member in members {
+        match sides
+            .iter_mut()
+            .find(|side| cluster.are_linked(side[0], member))
+        {
+            Some(side) => side.push(member),
+            None => sides.push(vec![member]),
+        }
+    }
+    let side_of = |state: &MemberState| {
+        sides
+            .iter()
+            .position(|side| side.iter().any(|it| it.id == state.id))
+    };
+    let is_clean = members.iter().all(|a| {
+        let agrees = |b: &&MemberState| cluster.are_linked(a, b) == (side_of(a) == side_of(b));
+        members.iter().all(agrees)
+    });
+    let names = Vec::from_iter(sides.iter().map(|side| cluster.names(side)));
+    match &names[..] {
+        _ if !is_clean => None,
+        [] | [_] => None,
+        [one, other] => Some(format!("The network is split: {one} can't reach {other}.")),
+        _ => Some(format!(
+            "The network is split {} ways: {}.",
+            names.len(),
+            names.join("; ")
+        )),
+    }
+}
+
 fn is_between_histories((from, to): &Link<'_>) -> bool {
     failure(from, to).is_some_and(separates_histories)
 }
@@ -78,6 +115,10 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
             cluster.names(&called)
         );
     }
+    let up = cluster.having(|it| cluster.trouble(it) != Some(Trouble::Down));
+    if let Some(sides) = split(cluster, &up).filter(|_| blamed.len() > 2) {
+        headline = sides;
+    }
     let describe = |(from, to): &Link<'_>| {
         let error = failure(from, to).filter(|it| !it.error.is_empty() && !cluster.is_dev());
         let error = error
@@ -89,11 +130,16 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
             cluster.name(to.id)
         )
     };
+    let mut evidence = Vec::from_iter(broken.iter().take(DIRECTIONS_SHOWN).map(describe));
+    if let more @ 1.. = broken.len() - evidence.len() {
+        let noun = agreeing(more, "direction", "directions");
+        evidence.push(format!("Calls also fail in {more} more {noun}."));
+    }
     let finding = cluster.fault(Kind::BrokenLink, &blamed);
     Some(Finding {
         severity: finding.severity.max(Severity::Degraded),
         headline,
-        evidence: Vec::from_iter(broken.iter().take(4).map(describe)).join(" "),
+        evidence: evidence.join(" "),
         next: match broken.iter().any(is_between_histories) {
             true => cluster.advice_on_histories().to_owned(),
             false => advertised::advice_on_mixed_schemes(cluster.members).unwrap_or_else(|| {

@@ -542,3 +542,63 @@ fn a_finding_does_not_hide_a_local_client_url() {
     let detail = diagnose(&frame, &members).detail;
     assert!(detail.contains("--advertise-client-urls"), "{detail}");
 }
+
+/// The assessed frame of `quorate dev`, with the members in these groups cut off from each other.
+fn split(sides: &[&[u64]]) -> Frame {
+    let all = sides.concat();
+    let mut frame = healthy(all.len() as u64);
+    let apart = |a, b| !sides.iter().any(|it| it.contains(a) && it.contains(b));
+    let pairs = all.iter().flat_map(|a| all.iter().map(move |b| (a, b)));
+    let cuts = pairs.filter(|(a, b)| apart(a, b));
+    frame.cuts = Some(
+        cuts.map(|(a, b)| format!("{}>{}", id_text(*a), id_text(*b)))
+            .collect(),
+    );
+    assess(&mut frame, &members(all.len() as u64));
+    frame
+}
+
+#[test]
+fn members_without_a_quorum_are_cut_off_and_have_nothing_to_spare() {
+    for frame in [split(&[&[1], &[2], &[3]]), split(&[&[1, 2], &[3, 4], &[5]])] {
+        assert_eq!(
+            (frame.serves, frame.margin.healthy, frame.margin.spare),
+            (false, 0, None)
+        );
+        assert!(frame.verdict.unhealthy.values().all(|it| it == "cut off"));
+        let next = &frame.verdict.findings[0].next;
+        assert_eq!(next, "Click Heal everything to restore the network.");
+    }
+}
+
+#[test]
+fn split_is_named_by_its_sides() {
+    let frame = split(&[&[1, 2, 3], &[4, 5]]);
+    let found = &frame.verdict.findings[0];
+    assert_eq!(
+        found.headline,
+        "The network is split: n1, n2 and n3 can't reach n4 and n5."
+    );
+    assert!(
+        found
+            .evidence
+            .ends_with("Calls also fail in 8 more directions.")
+    );
+    assert_eq!((frame.margin.healthy, frame.margin.spare), (3, Some(0)));
+    let without = Vec::from_iter(frame.of.iter().map(|it| it.without.spare));
+    assert_eq!(without, [None, None, None, Some(0), Some(0)]);
+}
+
+#[test]
+fn leader_that_does_not_serve_yet_is_not_catching_up_with_itself() {
+    let mut frame = healthy(3);
+    for id in 1..=3 {
+        frame.report(id).set_service(Service::CutOff);
+    }
+    let verdict = frame.diagnosed();
+    assert_eq!(
+        verdict.headline,
+        "n1 is the leader, but isn't serving clients yet."
+    );
+    assert_eq!(verdict.detail, "");
+}

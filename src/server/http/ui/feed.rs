@@ -3,6 +3,7 @@
 //! Each is encoded once, and every page gets the same bytes. There is no queue per page: a slow page gets the newest
 //! frame when it is ready, and skips those in between. Events are rare, so it gets all of them.
 
+use super::super::query::Query;
 use super::super::response;
 use super::guard::refusal;
 use crate::api::HttpBody;
@@ -29,6 +30,8 @@ const UNSTAGGERED_PAGES_MAX: usize = 64;
 const STAGGER_SLOTS: u32 = 64;
 /// The length of one time slot. All slots together take less than a second.
 const STAGGER_STEP: Duration = Duration::from_millis(12);
+/// The frames that are kept for later pages are at least this far apart, so that fast polling doesn't shorten the history.
+const KEPT_FRAME_GAP_MS: u64 = 200;
 /// The number of events that are kept. Older events can be found only in the log.
 const EVENTS_MAX: usize = 256;
 
@@ -63,7 +66,12 @@ pub struct Feed {
 
 #[derive(Default)]
 struct Published {
+    /// The last one is always the newest.
     frames: VecDeque<Message>,
+    /// The time of the last frame that stays in `frames`.
+    kept_at: u64,
+    /// Whether the next frame replaces the newest.
+    is_newest_temporary: bool,
     events: VecDeque<Message>,
     members: Option<Message>,
     /// The number of messages published so far.
@@ -140,6 +148,13 @@ impl Feed {
     pub fn publish_frame(&self, frame: &Frame) {
         let message = Message::new("frame", frame);
         let mut published = self.published.lock();
+        if published.is_newest_temporary {
+            published.frames.pop_back();
+        }
+        published.is_newest_temporary = frame.t.abs_diff(published.kept_at) < KEPT_FRAME_GAP_MS;
+        if !published.is_newest_temporary {
+            published.kept_at = frame.t;
+        }
         if published.frames.len() >= self.frames_max {
             published.frames.pop_front();
         }
@@ -189,18 +204,19 @@ impl Feed {
         self.news.send_replace(());
     }
 
-    /// The response for a page: the current state, followed by updates.
-    pub fn stream(self: &Arc<Self>, hello: &Hello) -> Response<HttpBody> {
-        self.stream_while(hello, usize::MAX, || true)
-    }
-
-    /// Like [`Self::stream`], but starts with at most `history` old frames, and ends when `is_allowed` returns false.
-    pub fn stream_while(
+    /// The response for a page: the current state, followed by updates until `is_allowed` returns false. `query` is the
+    /// request's.
+    pub fn stream(
         self: &Arc<Self>,
         hello: &Hello,
-        history: usize,
+        query: Option<&str>,
         is_allowed: impl Fn() -> bool + Send + 'static,
     ) -> Response<HttpBody> {
+        // A hidden tab polls only to keep its title up to date.
+        let history = match Query::of(query).is_true("brief") {
+            true => 1,
+            false => usize::MAX,
+        };
         let Ok(slot) = self.page_slots.clone().try_acquire_owned() else {
             return refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -351,12 +367,15 @@ mod tests {
     #[tokio::test]
     async fn slow_page_skips_frames_but_gets_every_event() {
         let feed = Feed::new(2);
-        (1..=3).for_each(|t| feed.publish_frame(&frame(t)));
-        let mut page = feed.stream(&hello()).into_body();
+        for t in [1000, 2000, 2050, 2100] {
+            feed.publish_frame(&frame(t));
+        }
+        let mut page = feed.stream(&hello(), None, || true).into_body();
         let first = next(&mut page).await;
         let json = first.strip_prefix("event: hello\ndata: ").unwrap();
         let json: serde_json::Value = serde_json::from_str(json.trim()).unwrap();
-        assert_eq!(json["frames"][0]["t"], 2);
+        assert_eq!(json["frames"][0]["t"], 2000);
+        assert_eq!(json["frames"][1]["t"], 2100);
         assert_eq!(json["frames"].as_array().unwrap().len(), 2);
         assert_eq!(json["me"], "0000000000000001");
         for t in 4..=9 {
@@ -381,11 +400,16 @@ mod tests {
     async fn page_beyond_the_limit_is_rejected() {
         let feed = Feed::new(1);
         assert!(!feed.has_readers());
-        let mut pages: Vec<_> = (0..STREAMS_MAX).map(|_| feed.stream(&hello())).collect();
+        let mut pages: Vec<_> = (0..STREAMS_MAX)
+            .map(|_| feed.stream(&hello(), None, || true))
+            .collect();
         assert!(feed.has_readers());
-        let refused = feed.stream(&hello());
+        let refused = feed.stream(&hello(), None, || true);
         assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
         pages.pop();
-        assert_eq!(feed.stream(&hello()).status(), StatusCode::OK);
+        assert_eq!(
+            feed.stream(&hello(), None, || true).status(),
+            StatusCode::OK
+        );
     }
 }

@@ -216,12 +216,9 @@ impl Inner {
             ..self.hello.clone()
         };
         let is_logged_in = self.service.login_check(headers).await?;
-        // A hidden tab polls only to keep its title up to date.
-        let history = match Query::of(request.uri().query()).is_true("brief") {
-            true => 1,
-            false => usize::MAX,
-        };
-        Ok(self.feed.stream_while(&hello, history, is_logged_in))
+        Ok(self
+            .feed
+            .stream(&hello, request.uri().query(), is_logged_in))
     }
 }
 

@@ -100,8 +100,8 @@ function activity() {
         el("time", t ? clock(t) : "earlier"),
         el(
           "span",
-          el("b", text),
-          detail && el("small", { class: "lead" }, `. ${detail}`),
+          el("b", unbroken(text)),
+          detail && el("small", { class: "lead" }, `. ${unbroken(detail)}`),
           address && [". ", el("a", { href: address }, "Review and undo")],
         ),
       );

@@ -5,7 +5,11 @@
  * A member's state in one frame. Its log matches the leader's up to `same`. `own` counts later entries that the leader lacks.
  * @typedef {{id: string, role: string, term: number, same: number, own: number, answers: number | null, silent: number,
  *   disk: number | null, slow: boolean, full: boolean, stalled: number, free?: number, size?: number, version?: string,
- *   started?: number}} State
+ *   started?: number, without: Margin, controls?: {cut: boolean}}} State
+ */
+/**
+ * The voters, as the diagnosis counts them. `spare` is null if the healthy ones can't form a quorum.
+ * @typedef {{voters: number, healthy: number, needed: number, spare: number | null}} Margin
  */
 /**
  * @typedef {{behind: number, configured: boolean, started: number | null, proven: number | null, failed: boolean,
@@ -15,7 +19,8 @@
  * @typedef {{t: number, leader: string, since: number, leaderless: number, term: number, head: number, commit: number, revision: number,
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
  *   quota: number, watchers: number, leases: number | null, failed: number, alarms: {id: string, alarm: string}[],
- *   verdict: Verdict, archive?: Archive, cuts?: string[], acknowledged?: number, lost?: number}} Frame
+ *   verdict: Verdict, serves: boolean, margin: Margin, origin?: string, archive?: Archive, cuts?: string[],
+ *   outage?: {to: number, text: string}, storm?: Storm, acknowledged?: number, lost?: number, changed?: number}} Frame
  */
 /**
  * @typedef {{kind: string, severity: string, headline: string, evidence: string, next: string, steps: string[],
@@ -38,6 +43,10 @@
 const SPAN = 300_000;
 
 const feed = {
+  /** Counts the clusters that have answered at this address. */
+  generation: 0,
+  /** The current cluster's `origin`, or "" while it is unknown. */
+  origin: "",
   /** @type {Hello | null} */
   hello: null,
   /** @type {Member[]} */
@@ -48,11 +57,6 @@ const feed = {
   samples: [],
   /** Newest first. @type {Happened[]} */
   events: [],
-  /**
-   * The last time that writes waited for a new leader. Elections in quick succession count as one.
-   * @type {{from: number, to: number, waited: number, leader: string, term: number} | null}
-   */
-  outage: null,
   /** When a revision was: pairs that rise. @type {[number, number][]} */
   times: [],
   /** When the stream last delivered anything. This is wall-clock time, because the other clock can stop during sleep. */
@@ -131,8 +135,10 @@ const inOrder = (members) => members.sort((a, b) => byName(a.name, b.name));
  */
 function take(kind, data) {
   if (kind === "hello") {
-    const again = feed.hello !== null;
-    Object.assign(feed, { hello: data, frames: [], samples: [], times: again ? feed.times : [] });
+    if (feed.hello && feed.hello.cluster !== data.cluster) forgetCluster();
+    noteOrigin(data.frames.at(-1));
+    Object.assign(feed, { hello: data, frames: [], samples: [] });
+    sampled = null;
     feed.members = inOrder(data.members);
     feed.events = [...data.events].reverse();
     for (const frame of data.frames) keep(frame);
@@ -146,13 +152,30 @@ function take(kind, data) {
     // A delayed frame would distort the clock offset.
     feed.ahead = ahead > feed.ahead || feed.ahead - ahead > 5000 ? ahead : feed.ahead - (feed.ahead - ahead) / 200;
     keep(data);
+    if (noteOrigin(data)) changed();
   } else if (kind === "happened") {
     feed.events = [data, ...feed.events].slice(0, 256);
   }
+  noteStorm();
 }
-
-/** The time and term of the last revision increase. */
-const grown = { t: 0, term: 0, revision: 0 };
+/**
+ * A new cluster can have the old one's name and ID. Returns whether this frame comes from another cluster.
+ * @param {Frame | undefined} frame
+ */
+function noteOrigin(frame) {
+  if (!frame?.origin) return false;
+  const isOther = feed.origin !== "" && feed.origin !== frame.origin;
+  if (isOther) forgetCluster();
+  feed.origin = frame.origin;
+  return isOther;
+}
+/** Drops what outlasts a reconnection. Everything else comes again with each `hello`. */
+function forgetCluster() {
+  Object.assign(feed, { generation: feed.generation + 1, origin: "", times: [] });
+  Object.assign(deleted, { list: [], revision: 0 });
+  Object.assign(storms, { wasOn: false, result: null });
+  untimed = [];
+}
 
 /** @param {Frame} frame */
 function keep(frame) {
@@ -162,17 +185,7 @@ function keep(frame) {
   while (feed.frames.length && feed.frames[feed.frames.length - 1].t >= frame.t) feed.frames.pop();
   while (feed.samples.length && feed.samples[feed.samples.length - 1].t >= frame.t) feed.samples.pop();
   feed.frames.push(frame);
-  // Fifty frames a second are kept for the slow replay only.
-  const kept = tick() < 500 ? 45_000 : SPAN;
-  if (feed.frames.length % 100 === 0) feed.frames.splice(0, frameIndex(frame.t - kept));
-  if (frame.revision > grown.revision) {
-    if (grown.term && frame.term > grown.term && frame.t - grown.t > 100) {
-      const before = feed.outage && grown.t - feed.outage.to < 1000 && feed.outage.to <= grown.t ? feed.outage : null;
-      const waited = (before?.waited ?? 0) + frame.t - grown.t;
-      feed.outage = { from: before?.from ?? grown.t, to: frame.t, waited, leader: frame.leader, term: frame.term };
-    }
-    Object.assign(grown, { t: frame.t, term: frame.term, revision: frame.revision });
-  }
+  if (feed.frames.length % 100 === 0) feed.frames.splice(0, frameIndex(frame.t - SPAN));
   const last = feed.times[feed.times.length - 1];
   if (feed.times.length && frame.revision > last[0] && frame.t - last[1] > 900) feed.times.push([frame.revision, frame.t]);
   sample(frame);
@@ -185,7 +198,12 @@ function sample(frame) {
   if (!sampled || frame.t < sampled.t) sampled = frame;
   const took = frame.t - sampled.t;
   if (took < 490) return;
-  const within = took > DEAD ? [] : feed.frames.slice(frameIndex(sampled.t) + 1);
+  if (took > DEAD) {
+    feed.samples.push({ t: sampled.t + 1, writes: null, reads: null, failed: null, p50: null, p99: null, roles: new Map() });
+    sampled = frame;
+    return;
+  }
+  const within = feed.frames.slice(frameIndex(sampled.t) + 1);
   const reported = within.length > 0 && hasData(sampled) && hasData(frame);
   // Without a leader, the revision can be a stale one. Catching up would then look like a burst of writes.
   const counted = reported && !sampled.leaderless && !frame.leaderless && frame.revision >= sampled.revision;
@@ -243,47 +261,12 @@ function valueAt(t, of) {
 
 /** @param {string} id */
 const nameOf = (id) => feed.members.find((member) => member.id === id)?.name || id;
-const voters = () => feed.members.filter((member) => !member.learner);
-const majority = () => Math.floor(voters().length / 2) + 1;
 /** @param {State} state */
 const runs = (state) => !["silent", "starting", "killed", "paused"].includes(state.role);
-/**
- * Whether two members can reach each other.
- * @param {Frame} frame
- * @param {State} a
- * @param {State} b
- */
-const linked = (frame, a, b) =>
-  runs(a) && runs(b) && !frame.cuts?.some((cut) => cut === `${a.id}>${b.id}` || cut === `${b.id}>${a.id}`);
 /** @param {Frame} frame */
 const leaderOf = (frame) => frame.of.find((state) => state.id === frame.leader && runs(state));
-/**
- * Whether the leader has lost contact with a member.
- * @param {Frame} frame
- * @param {State} state
- */
-function unheard(frame, state) {
-  const leader = leaderOf(frame);
-  return !runs(state) || (leader !== undefined && state !== leader && !linked(frame, leader, state));
-}
-/**
- * The number of voting members that can reach `state`, including itself.
- * @param {Frame} frame
- * @param {State} state
- */
-const votesAround = (frame, state) =>
-  voters().filter(({ id }) => {
-    const other = frame.of.find((one) => one.id === id);
-    return other && runs(other) && (other === state || linked(frame, state, other));
-  }).length;
-/**
- * Whether there is a leader that a majority can reach.
- * @param {Frame} frame
- */
-function serves(frame) {
-  const leader = leaderOf(frame);
-  return leader !== undefined && votesAround(frame, leader) >= majority();
-}
+/** Whether there is a leader that a majority can reach. @param {Frame} frame */
+const serves = (frame) => frame.serves;
 
 // --- The times of revisions, which each member records locally.
 

@@ -27,13 +27,14 @@ function memberRow(member, press) {
     fault("Kill", ["kill", "restart"]),
   ];
   const damage = button("Damage", () => press?.({ fault: "damage", member: id }));
+  const faults = el("div", { class: "faults", role: "group", "aria-label": `Faults for ${name}` }, cut, pausing, kill, damage);
   const box = el(
     "div",
     { class: "member" },
     el("div", { class: "who" }, mark, el("div", el("b", name || id), role)),
     el("div", { class: "strip" }, svg),
     behind,
-    press && el("div", { class: "faults", role: "group", "aria-label": `Faults for ${name}` }, cut, pausing, kill, damage),
+    press && faults,
   );
   let [drawn, said] = ["", ""];
   return {
@@ -52,32 +53,31 @@ function memberRow(member, press) {
       sv("rect", { class: "own", y: 4, height: 16, width: CELL * 1.6, rx: 1.5 }),
       sv("text", { x: CELL * 1.6 + 4, y: 16, class: "strong" }),
     ),
-    /**
-     * @param {Frame} frame
-     * @param {boolean} replayed
-     */
-    tell(frame, replayed) {
+    /** @param {Frame} frame */
+    tell(frame) {
       const state = frame.of.find((one) => one.id === id);
       const is = roleOf(state);
       if (drawn !== is) put(mark, swatch(is));
       drawn = is;
       say(role, ROLES[is] ?? is);
       set(svg, { "aria-label": `Log of ${name}: ${role.textContent}` });
-      const [main, small] = replayed || !state || gone() ? ["", ""] : lag(frame, state);
+      const [main, small] = !state || gone() ? ["", ""] : lag(frame, state);
       if (said !== main + small) put(behind, main, el("small", small));
       said = main + small;
-      if (!press || !state) return;
-      const apart =
-        frame.of.length > 1 && frame.of.every((other) => other === state || frame.cuts?.includes(`${id}>${other.id}`));
+      // `quorate dev` can't break a member that the user has started.
+      faults.hidden = !press || !state?.controls;
+      if (!state?.controls) return;
       for (const [one, on, words] of /** @type {[HTMLButtonElement, boolean, string[]][]} */ ([
-        [cut, apart, ["Cut off", "Heal"]],
+        [cut, state.controls.cut, ["Cut off", "Heal"]],
         [pausing, is === "paused", ["Pause", "Resume"]],
         [kill, is === "killed", ["Kill", "Restart"]],
       ])) {
         say(one, words[Number(on)]);
         set(one, { "aria-pressed": on });
       }
-      pausing.disabled = is === "killed";
+      kill.disabled = gone();
+      pausing.disabled = gone() || is === "killed";
+      cut.disabled = damage.disabled = gone() || frame.of.length < 2;
     },
   };
 }
@@ -87,22 +87,20 @@ function memberRow(member, press) {
  * @returns {[string, string]}
  */
 function lag(frame, state) {
-  const leader = leaderOf(frame);
   const behind = Math.max(0, frame.head - state.same);
   const entries = `${counted(behind, "entry", "entries")} behind`;
   const silence = state.silent && frame.t > state.silent ? `for ${lasted(frame.t - state.silent)}` : "";
-  if (!leader) return runs(state) ? ["", state.own > 0 ? `${grouped(state.own)} uncommitted` : ""] : ["no response", silence];
-  if (unheard(frame, state)) {
-    const why = runs(state) ? "cut off" : silence && `down ${silence}`;
-    return [behind ? entries : "", state.own > 0 ? `${grouped(state.own)} uncommitted` : why];
-  }
-  if (state.full) return ["disk full", behind ? entries : ""];
-  if (state.stalled) return ["stalled", behind ? entries : ""];
+  const own = state.own > 0 ? `${grouped(state.own)} uncommitted` : "";
+  const trouble = troubleOf(frame, state);
+  if (!runs(state))
+    return serves(frame) && behind ? [entries, own || (silence && `down ${silence}`)] : ["no response", silence];
+  if (trouble) return [trouble, own || (behind ? entries : "")];
+  if (!serves(frame)) return ["", own];
   // At any time about a second of writes is in flight.
   const pace = feed.samples[feed.samples.length - 1]?.writes ?? 0;
-  if (behind > Math.max(60, pace * 1.5)) return [entries, gains(frame, state) ? "catching up" : "not catching up"];
+  if (behind > Math.max(60, pace * 1.5)) return [entries, own];
   if (state.slow) return ["up to date", "slow disk"];
-  return ["up to date", state === leader || !state.answers ? "" : `ping ${lasted(state.answers)}`];
+  return ["up to date", state.id === frame.leader || !state.answers ? "" : `ping ${lasted(state.answers)}`];
 }
 
 /**
@@ -317,11 +315,8 @@ function drawGraph(press) {
   );
   return {
     box,
-    /**
-     * @param {number} t
-     * @param {boolean} slow
-     */
-    move(t, slow) {
+    /** @param {number} t */
+    move(t) {
       const frame = frameAt(t);
       const states = members.map(({ id }) => frame.of.find((state) => state.id === id));
       nodes.forEach((node, i) => {
@@ -339,7 +334,7 @@ function drawGraph(press) {
           : states.flatMap((state, i) => {
               const stands = state?.role === "candidate";
               if (!state || (!stands && state !== leaderOf(frame))) return [];
-              const phase = slow ? t / (stands ? 70 : 90) : performance.now() / (stands ? 700 : 1100);
+              const phase = performance.now() / (stands ? 700 : 1100);
               return members.flatMap((member, j) =>
                 i === j
                   ? []

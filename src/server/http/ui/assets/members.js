@@ -39,8 +39,8 @@ function membersView(box) {
   function slowly() {
     const frame = latest();
     if (!frame) return;
-    const works = healthyVoters(frame).length;
-    const leader = leaderOf(frame);
+    const { margin } = frame;
+    const leader = serves(frame) ? leaderOf(frame) : undefined;
     const rows = feed.members.map((member) => {
       const state = frame.of.find(({ id }) => id === member.id);
       return {
@@ -66,8 +66,8 @@ function membersView(box) {
       body.querySelectorAll(".live").forEach((cell, i) => say(cell, texts[i]));
     };
     const state = JSON.stringify([
-      rows.map(({ member, state, role, part }) => [member, role, part < 90, state && troubleOf(frame, state)]),
-      works,
+      rows.map(({ member, state, role, part }) => [member, role, part < 90, state ? troubleOf(frame, state) : "new"]),
+      margin,
       leader?.id,
       frame.term,
       program(),
@@ -79,9 +79,9 @@ function membersView(box) {
       el("div", el("dt", name), el("dd", value, " ", el("small", small)));
     put(
       tally,
-      figure(works, `of ${voters().length}`, "Healthy"),
-      figure(majority(), "", "Quorum"),
-      figure(Math.max(0, works - majority()), "", "Can still lose"),
+      figure(margin.healthy, `of ${margin.voters}`, "Healthy"),
+      figure(margin.needed, "", "Quorum"),
+      figure(margin.spare ?? 0, "", "Can still lose"),
       figure(leader ? nameOf(leader.id) : "none", leader ? `term ${frame.term}` : "", "Leader"),
     );
     put(
@@ -126,7 +126,7 @@ function membersView(box) {
                     () => lead(member),
                     { disabled: leads || unwell || !leader },
                   ),
-              button("Remove…", () => attempt(() => remove(member, works, unwell)), { class: "grave" }),
+              button("Remove…", () => attempt(() => remove(member)), { class: "grave", disabled: !state }),
             ),
           ),
         );
@@ -158,19 +158,19 @@ function membersView(box) {
       await ask("Leadership was not moved", [how, command(`${program()} move-leader ${member.id}`)], null);
     }
   }
-  /**
-   * @param {Member} member
-   * @param {number} works
-   * @param {boolean} unwell
-   */
-  async function remove(member, works, unwell) {
+  /** @param {Member} member */
+  async function remove(member) {
     const name = member.name || member.id;
-    const n = voters().length - Number(!member.learner);
-    const left = works - Number(!unwell && !member.learner);
-    const spare = left - (Math.floor(n / 2) + 1);
-    const leaves = `That would leave ${left} of ${counted(n, "voter", "voters")} healthy`;
-    if (spare < 0)
-      return ask(`${name} can't be removed`, el("p", n ? `${leaves} and stop all writes.` : "It is the only voter."), null);
+    const left = latest()?.of.find(({ id }) => id === member.id)?.without;
+    if (!left) return;
+    const { voters, healthy, spare } = left;
+    const leaves = `That would leave ${healthy} of ${counted(voters, "voter", "voters")} healthy`;
+    if (spare === null)
+      return ask(
+        `${name} can't be removed`,
+        el("p", voters ? `${leaves} and stop all writes.` : "It is the only voter."),
+        null,
+      );
     const effects = el(
       "div",
       el("p", `${leaves}. ${spare ? `You could still lose ${spare}.` : "One more failure would stop writes."}`),
@@ -195,7 +195,8 @@ function membersView(box) {
       el("input", { type: "text", class: "mono", id, value });
     const example = (/** @type {string[]} */ urls, /** @type {number} */ port) =>
       `${secure(urls) ? "https" : "http"}://HOST:${port}`;
-    const name = field("member-name", `n${feed.members.length + 1}`);
+    const numbers = feed.members.map((member) => Number(/^n(\d{1,9})$/.exec(member.name)?.[1] ?? 0));
+    const name = field("member-name", `n${Math.max(feed.members.length, ...numbers) + 1}`);
     const [peer, client] = [
       field("member-peer", example(model.peer, 2380)),
       field("member-client", example(model.client, 2379)),

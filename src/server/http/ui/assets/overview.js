@@ -3,16 +3,21 @@
 /** @type {ViewOf} */
 function overview(box) {
   const dev = feed.hello?.dev ?? false;
-  /** @type {{from: number, to: number, began: number} | null} */
-  let slow = null;
-  const press = (/** @type {object} */ fault) =>
-    attempt(async () => {
-      slow = null;
-      await request("../dev/fault", { method: "POST", body: JSON.stringify(fault) });
-    });
+  const inject = (/** @type {object} */ fault) => request("../dev/fault", { method: "POST", body: JSON.stringify(fault) });
+  const press = (/** @type {object} */ fault) => attempt(() => inject(fault));
+  /** The leadership that was last killed. A double click's second half comes before the frame that shows that. */
+  let killed = "";
   const killLeader = () => {
     const frame = latest();
-    if (frame && leaderOf(frame)) press({ fault: "kill", member: frame.leader });
+    const aim = `${feed.generation} ${frame?.leader} ${frame?.term}`;
+    if (!frame || !leaderOf(frame)?.controls || aim === killed) return;
+    killed = aim;
+    attempt(() =>
+      inject({ fault: "kill", member: frame.leader }).catch((error) => {
+        killed = "";
+        throw error;
+      }),
+    );
   };
   const healAll = () => press({ fault: "heal-all" });
 
@@ -33,26 +38,17 @@ function overview(box) {
   const killer = button("Kill the leader", killLeader, { class: "first", "aria-keyshortcuts": "k", ...hover("Shortcut: k") });
   const healer = button("Heal everything", healAll, { "aria-keyshortcuts": "h", ...hover("Shortcut: h") });
   const storm = dev ? stormControl() : null;
-  const title = el("h2", "Members and their Raft logs");
   const marks = markStrip();
   const rows = feed.members.map((member) => memberRow(member, dev ? press : null));
   const graph = drawGraph(dev ? press : null);
   const text = el("p");
-  const again = button(
-    "Replay in slow motion",
-    () => {
-      const { outage } = feed;
-      if (outage) slow = { from: outage.from - 120, to: outage.to + 260, began: performance.now() };
-    },
-    { hidden: true },
-  );
   const stage = el(
     "section",
     { class: dev ? "stage" : "stage plain", "aria-label": "Members and their Raft logs" },
     el(
       "div",
       { class: "tools" },
-      title,
+      el("h2", "Members and their Raft logs"),
       el("span", { class: "grow" }),
       dev ? [killer, healer, storm?.start] : "Each block is 1 s of writes.",
     ),
@@ -66,7 +62,7 @@ function overview(box) {
         rows.map((row) => row.box),
       ),
     ),
-    el("div", { class: "told" }, text, again),
+    el("div", { class: "told" }, text),
   );
   const traffic = charts();
   const [lately, facts] = [activity(), el("dl", { class: "facts" })];
@@ -96,18 +92,11 @@ function overview(box) {
     cards.draw(found);
     if (!frame) return;
 
-    const seen = slow ? frameAt(slowTime(slow)) : frame;
-    for (const row of rows) row.tell(seen, slow !== null);
-    killer.toggleAttribute("disabled", !leaderOf(frame));
-    healer.toggleAttribute("disabled", !(frame.cuts?.length || frame.of.some((state) => !runs(state))));
-    say(title, slow ? "Replay, 12 times slower" : "Members and their Raft logs");
-    stage.classList.toggle("slow", slow !== null);
-    const last =
-      dev && feed.outage && serves(frame) && frame.t - feed.outage.to < 30_000 && feed.outage.from > feed.frames[0].t
-        ? feed.outage
-        : null;
-    again.hidden = !last || slow !== null || Boolean(storm?.progress());
-    if (!slow) say(text, storm?.progress() || caption(frame, last));
+    for (const row of rows) row.tell(frame);
+    killer.disabled = gone() || !leaderOf(frame)?.controls;
+    healer.disabled = gone() || !(frame.cuts?.length || frame.of.some(({ role }) => role === "killed" || role === "paused"));
+    storm?.draw();
+    say(text, caption(frame));
     traffic.draw();
     lately.draw();
     deletion.draw();
@@ -124,51 +113,39 @@ function overview(box) {
       fact("version", `${hello?.version} (etcd ${hello?.etcd} API)`),
     );
   }
-  /**
-   * The sentence below the logs.
-   * @param {Frame} frame
-   * @param {typeof feed.outage} last
-   */
-  function caption(frame, last) {
-    const most = `${majority()} of ${voters().length} members`;
+  /** The sentence below the logs. @param {Frame} frame */
+  function caption(frame) {
+    const { needed, voters } = frame.margin;
+    const most = `${needed} of ${counted(voters, "member", "members")}`;
     if (gone()) return `This is how things stood at ${clock(frame.t)}.`;
-    if (last)
+    if (isOn(frame.storm)) return stormProgress(frame.storm);
+    if (!serves(frame)) return "Writes wait or fail until there is a leader again. Acknowledged writes are safe.";
+    if (frame.outage)
       return prose(
-        `${nameOf(last.leader)} took over. Writes waited ${lasted(last.waited)}.`,
+        unbroken(frame.outage.text),
         // With a command, `quorate dev` runs no load of its own.
         frame.acknowledged ? `${grouped(frame.lost ?? 0)} of ${grouped(frame.acknowledged)} acknowledged writes lost.` : false,
+        frame.changed ? `A client has deleted or overwritten ${grouped(frame.changed)}.` : false,
       );
-    if (!serves(frame)) return "Writes wait or fail until there is a leader again. Acknowledged writes are safe.";
     if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only reads, deletes and compactions are accepted.";
-    if (dev)
-      return `Each block is 0.2 s of writes. A write is safe once ${most} have it. Kill the leader, or click a link to cut it.`;
-    return majority() === 1 ? "A write is safe once it is on disk." : `A write is safe once ${most} have it on disk.`;
+    const safe = voters === 1 ? "A write is safe once it is on disk." : `A write is safe once ${most} have it on disk.`;
+    if (!dev) return safe;
+    const invites = voters > 1 && !frame.verdict.findings.length;
+    return prose("Each block is 0.2 s of writes.", safe, invites && "Kill the leader, or click a link to cut it.");
   }
 
   return {
     slowly,
-    leave() {
-      lately.leave();
-      storm?.leave();
-    },
+    leave: lately.leave,
     frame() {
       const last = latest();
       // Measure before changing the DOM, to avoid an extra layout pass.
       const wide = rows[0]?.svg.clientWidth;
       if (!last || !wide) return;
-      let t = shownTime(last);
-      if (slow) {
-        const at = slowTime(slow);
-        if (at > slow.to) slow = null;
-        else {
-          t = at;
-          say(text, tale(at, slow.from + 120));
-        }
-      }
-      const column = slow ? 20 : dev ? 200 : 1000;
+      const [t, column] = [shownTime(last), dev ? 200 : 1000];
       drawLogs(rows, wide, t, column);
       marks.draw(wide, t, column);
-      graph.move(t, slow !== null);
+      graph.move(t);
     },
     key(key) {
       if (!dev) return;
@@ -179,31 +156,8 @@ function overview(box) {
   };
 }
 
-/** @param {{from: number, began: number}} slow */
-const slowTime = (slow) => slow.from + (performance.now() - slow.began) / 12;
 /**
  * Drawing lags by one frame, so that the animation can interpolate between frames.
  * @param {Frame} last
  */
 const shownTime = (last) => Math.min(last.t, now() - tick() - (tick() < 500 ? 40 : 150));
-
-/**
- * The caption for a moment in the replay.
- * @param {number} t
- * @param {number} began when writes stopped
- */
-function tale(t, began) {
-  const { outage } = feed;
-  const frame = frameAt(t);
-  if (t < began || !outage) return "Before the failure: the leader sends every write to the followers.";
-  const at = `+${Math.round((t - began) / 10) * 10} ms: `;
-  const [stands, leader] = [frame.of.find((state) => state.role === "candidate"), leaderOf(frame)];
-  if (t >= outage.to) return `${at}${nameOf(outage.leader)}'s writes reach a majority, and clients get responses again.`;
-  if (leader && frame.term > frameAt(began).term)
-    return prose(
-      `${at}${nameOf(leader.id)} wins the election for term ${frame.term}.`,
-      "Only a member that has every acknowledged write can win.",
-    );
-  if (stands) return `${at}${nameOf(stands.id)} times out and asks the other members for their votes.`;
-  return `${at}No heartbeats. Each follower waits a random time, so that they don't all start an election at once.`;
-}

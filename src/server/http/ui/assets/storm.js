@@ -2,47 +2,46 @@
 
 /**
  * @typedef {{state: "idle" | "running" | "checking" | "done" | "failed", seconds: number, elapsed_ms: number, faults: number,
- *   acknowledged: number, missing: number, longest_wait_ms: number, error: string}} Storm
+ *   acknowledged: number, missing: number, changed: number, longest_wait_ms: number, error: string}} Storm
  */
 
+/** Whether the page has seen the current storm, and the result that the overview hasn't shown yet. */
+const storms = { wasOn: false, result: /** @type {Storm | null} */ (null) };
+/**
+ * @param {Storm | undefined} storm
+ * @returns {storm is Storm}
+ */
+const isOn = (storm) => storm?.state === "running" || storm?.state === "checking";
+
+/** Notices the end of a storm on any view, whoever has started it. */
+function noteStorm() {
+  const storm = latest()?.storm;
+  if (storms.wasOn && storm && !isOn(storm)) {
+    storms.result = storm;
+    if (current?.name !== "overview") told("The storm is over. Open Overview to see the result.");
+  }
+  storms.wasOn = isOn(storm);
+}
+
 function stormControl() {
-  /** @type {Storm | null} */
-  let storm = null;
-  let left = false;
-  const start = button("Storm", () => attempt(() => track({ method: "POST", body: "{}" })), {
+  const start = button("Storm", () => attempt(() => request("../dev/storm", { method: "POST", body: "{}" })), {
     "aria-keyshortcuts": "s",
     ...hover("A minute of random faults. Shortcut: s"),
   });
-  const isOn = () => storm?.state === "running" || storm?.state === "checking";
-  const load = async (/** @type {Options} */ options = {}) => {
-    storm = await (await request("../dev/storm", options)).json();
-    start.disabled = isOn();
-    return /** @type {Storm} */ (storm);
-  };
-  /** @param {Options} [options] */
-  async function track(options) {
-    let last = await load(options);
-    if (!isOn()) return;
-    while (isOn() && !left) {
-      await pause(500);
-      last = await load();
-    }
-    if (!left) await showStorm(last);
+  function draw() {
+    start.disabled = gone() || storms.wasOn;
+    if (storms.result) showStorm(storms.result);
+    storms.result = null;
   }
-  // A storm may have been started before the page was opened.
-  attempt(track);
-  return {
-    start,
-    leave: () => (left = true),
-    /** The status text during a storm. */
-    progress() {
-      if (!storm || !isOn()) return "";
-      const writes = counted(storm.acknowledged, "acknowledged write", "acknowledged writes");
-      if (storm.state === "checking") return `The storm is over. Reading back ${writes}…`;
-      const seconds = Math.max(0, Math.ceil(storm.seconds - storm.elapsed_ms / 1000));
-      return `Storm: ${seconds} s left. ${counted(storm.faults, "fault", "faults")} and ${writes} so far.`;
-    },
-  };
+  return { start, draw };
+}
+
+/** @param {Storm} storm */
+function stormProgress(storm) {
+  const writes = counted(storm.acknowledged, "acknowledged write", "acknowledged writes");
+  if (storm.state === "checking") return `The storm is over. Reading back ${writes}…`;
+  const seconds = Math.max(0, Math.ceil(storm.seconds - storm.elapsed_ms / 1000));
+  return `Storm: ${seconds} s left. ${counted(storm.faults, "fault", "faults")} and ${writes} so far.`;
 }
 
 /** @param {Storm} storm */
@@ -58,20 +57,21 @@ async function showStorm(storm) {
  * It looks the same in both themes, because it is meant to be shared.
  * @param {Storm} storm
  */
-function stormCard({ seconds, faults, acknowledged, missing, longest_wait_ms: wait }) {
-  const title = missing
-    ? `${counted(missing, "acknowledged write was", "acknowledged writes were")} lost.`
+function stormCard({ seconds, faults, acknowledged, missing, changed, longest_wait_ms: wait }) {
+  const lost = missing - changed;
+  const title = lost
+    ? `${counted(lost, "acknowledged write was", "acknowledged writes were")} lost.`
     : "No acknowledged write was lost.";
   const figures = [
     [grouped(faults), faults === 1 ? "fault" : "faults"],
     [grouped(acknowledged), "writes acknowledged"],
-    [grouped(missing), "lost"],
+    [grouped(lost), "lost"],
     [lasted(wait), "longest wait"],
   ];
   const label = `${title} ${figures.map((figure) => figure.join(" ")).join(", ")}.`;
   const card = el("canvas", { class: "card", width: 1200, height: 630, role: "img", "aria-label": label });
   const pen = /** @type {CanvasRenderingContext2D} */ (card.getContext("2d"));
-  const [ink, soft, accent] = ["#eceff3", "#a7b0bd", missing ? "#ff7a70" : "#3ccf9f"];
+  const [ink, soft, accent] = ["#eceff3", "#a7b0bd", lost ? "#ff7a70" : "#3ccf9f"];
   const { fontFamily } = getComputedStyle(document.body);
   /** @type {(text: string, x: number, y: number, font: string, colour: string, width?: number) => void} */
   const print = (text, x, y, font, colour, width = 1056) => {
@@ -90,6 +90,9 @@ function stormCard({ seconds, faults, acknowledged, missing, longest_wait_ms: wa
     print(value, x, 385, "600 80px", name === "lost" ? accent : ink, [190, 350, 200, 260][i]);
     print(name, x, 432, "28px", soft);
   });
-  print("Every acknowledged write was read back. Try it: quorate dev", 72, 560, "28px", soft);
+  const checked = changed
+    ? `A client deleted or overwrote ${grouped(changed)} of the writes.`
+    : "Every acknowledged write was read back.";
+  print(`${checked} Try it: quorate dev`, 72, 560, "28px", soft);
   return card;
 }

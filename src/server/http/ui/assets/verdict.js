@@ -6,8 +6,8 @@
  *   steps?: string[], tools?: () => Child}} Finding
  */
 
-/** @param {State} state */
-const votes = (state) => voters().some(({ id }) => id === state.id);
+/** Keeps the server's durations from wrapping before their unit. @param {string} text */
+const unbroken = (text) => text.replace(/(?<=\d) (?=(ms|s|minutes|hours|days)\b)/g, "\u00a0");
 /** @param {Frame} frame */
 const leaderLine = (frame) =>
   `${nameOf(frame.leader)} ${frame.since ? `has been the leader since ${clock(frame.since, false)}` : "is the leader"} ` +
@@ -19,8 +19,6 @@ const leaderLine = (frame) =>
  * @param {State} state
  */
 const troubleOf = (frame, state) => frame.verdict.unhealthy[state.id] ?? null;
-/** The voters that could keep the cluster going. @param {Frame} frame */
-const healthyVoters = (frame) => frame.of.filter((state) => votes(state) && !troubleOf(frame, state));
 
 /**
  * The findings, worst first. There is always at least one.
@@ -36,6 +34,8 @@ function findings(frame) {
   const [worst, ...rest] = reported.map((one) => presented(frame, one));
   if (!worst) return [{ level: word === "Healthy" ? "good" : "doubt", word, headline, detail: prose(detail, leader) }];
   const cause = worst.headline !== headline && worst.headline;
+  // One step often cures several findings.
+  for (const one of rest) if (one.next === worst.next) one.next = "";
   return [{ ...worst, headline, detail: prose(cause, worst.detail ?? false, detail, leader) }, ...rest];
 }
 
@@ -45,12 +45,16 @@ function findings(frame) {
  * @returns {Finding}
  */
 function presented(frame, reported) {
-  const { kind, severity, headline, evidence, next, steps } = reported;
-  /** @type {Finding} */
-  const found = { level: severity === "critical" ? "bad" : "doubt", word: frame.verdict.status, headline, detail: evidence };
-  // In `quorate dev` the user causes these on purpose.
-  if (feed.hello?.dev && /^(member|no|broken)-/.test(kind)) return found;
-  return { ...found, next, steps: steps.length ? steps : undefined, tools: toolsFor(frame, reported) };
+  const { severity, headline, evidence, next, steps } = reported;
+  return {
+    level: severity === "critical" ? "bad" : "doubt",
+    word: frame.verdict.status,
+    headline,
+    detail: evidence,
+    next,
+    steps: steps.length ? steps : undefined,
+    tools: toolsFor(frame, reported),
+  };
 }
 
 /**
@@ -69,7 +73,7 @@ function toolsFor(frame, { kind, commands }) {
   if (kind === "stale-alarm" && writes()) return clearAlarmButton;
   // A login needs a quorum, but the admin socket doesn't.
   const socket = "quorate --endpoints unix://DATA_DIR/member/admin.sock";
-  if (kind === "no-quorum") return () => [...lines(feed.user ? socket : program()), otherPages()];
+  if (kind === "no-quorum" && !feed.hello?.dev) return () => [...lines(feed.user ? socket : program()), otherPages()];
   if (!commands.length) return undefined;
   if (kind === "member-down") return () => el("div", { class: "tools" }, linkButton("#members", "Open Members"));
   return () => lines(program());
@@ -90,17 +94,6 @@ function connectionLost(frame) {
       ? { next: "Open another member's page.", tools: otherPages }
       : { next: `Check that ${me ? nameOf(me) : "quorate dev"} is still running. This page reconnects automatically.` }),
   };
-}
-
-/**
- * Whether a member's lag has shrunk in the last few seconds.
- * @param {Frame} frame
- * @param {State} state
- */
-function gains(frame, state) {
-  const before = frameAt(frame.t - 10_000);
-  const was = before.of.find(({ id }) => id === state.id);
-  return was !== undefined && frame.head - state.same < before.head - was.same;
 }
 
 /**
