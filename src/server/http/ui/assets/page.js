@@ -130,15 +130,15 @@ function header() {
   );
   byId("logout").hidden = !feed.user;
 }
-let [known, knownCluster] = ["", ""];
+let [known, knownCluster] = ["", 0];
 /** Updates the page if the cluster, its members or the page's mode have changed. */
 function changed() {
-  if (knownCluster && knownCluster !== feed.hello?.cluster) {
+  if (knownCluster !== feed.generation) {
     forgetScreen();
     known = "";
     told("Another cluster now answers at this address.");
   }
-  knownCluster = feed.hello?.cluster ?? "";
+  knownCluster = feed.generation;
   // Ignore URLs, because a new member publishes them late. They are looked up when needed.
   const members = feed.members.map(({ id, name, learner }) => [id, name, learner]);
   const state = JSON.stringify([members, feed.hello?.mode, feed.hello?.dev]);
