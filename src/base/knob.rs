@@ -14,9 +14,6 @@ pub enum Knob {
     /// If nonzero, RocksDB is flushed after each step of a batch. This lets a simulation test recovery from a
     /// half-written batch, because only flushed steps survive a crash.
     FlushesStep,
-    /// If zero, a member reports its traffic as the last release did: failed writes count toward the latency, and have no
-    /// count of their own. A report's length affects the simulated network, so saved runs depend on it.
-    SeparatesFailures,
 }
 
 #[cfg(not(feature = "canaries"))]

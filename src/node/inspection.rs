@@ -72,7 +72,7 @@ impl InspectSource for Inspector {
         let meters = &self.replica.meters;
         answer.reads = self.replica.store_meters().ranges.value();
         answer.turned_away = meters.rejected.value();
-        answer.failed_requests = meters.reported_failures();
+        answer.failed_requests = meters.failed_requests.value();
         answer.write_latencies = meters.writes.counts();
         answer.quota_bytes = self.replica.quota_bytes.unwrap_or(0);
         answer.watchers = self.hub.counts().watchers;

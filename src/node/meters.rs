@@ -1,7 +1,6 @@
 //! The metrics of a member's API side.
 
 use super::NodeError;
-use quorate_base::knob::Knob;
 use quorate_base::telemetry::metrics::{Counter, Gauge, GaugeGuard, Latencies};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,13 +45,9 @@ pub struct NodeMeters {
 impl NodeMeters {
     /// A failure can be much faster or slower than a write, so it would distort the latency.
     pub fn time_write(&self, took: Duration, has_succeeded: bool) {
-        if has_succeeded || !separates_failures() {
+        if has_succeeded {
             self.writes.observe(took);
         }
-    }
-
-    pub(super) fn reported_failures(&self) -> u64 {
-        u64::from(separates_failures()) * self.failed_requests.value()
     }
 
     /// Reserves a queue slot for a long read. Short reads need none, because they run on the thread that received them.
@@ -70,10 +65,6 @@ impl NodeMeters {
             self.rejected.increment();
         }
     }
-}
-
-fn separates_failures() -> bool {
-    Knob::SeparatesFailures.or(1_u32) != 0
 }
 
 #[cfg(test)]

@@ -33,6 +33,5 @@ pub fn setting(knob: Knob) -> Option<u32> {
         Knob::StepBytes => CURRENT.get().step_bytes,
         // A flush is expensive, so only the steps just before a kill get one.
         Knob::FlushesStep => marks::has_trap("batch-step-staged").then_some(1),
-        Knob::SeparatesFailures => Some(0),
     }
 }
