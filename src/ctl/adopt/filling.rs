@@ -5,11 +5,12 @@
 //! import is incomplete. The cluster then skips the rows that it already has.
 
 use super::compare::revision;
+use super::context::Run;
 use super::fetched::{Fetched, row};
 use super::follower_lock::{self, Lock};
 use super::interrupts::Interrupts;
 use super::side::Side;
-use super::{Run, users};
+use super::users;
 use crate::outcome::{Failure, complain};
 use crate::session::retry::retry;
 use quorate_base::env::Env;

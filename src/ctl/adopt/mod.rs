@@ -4,7 +4,7 @@
 //! a cluster that starts from a snapshot and applies each later revision as one transaction gets the same revisions,
 //! versions and history. This needs only the API that both share, so it works in both directions.
 //!
-//! * [`side`]: the clients of one cluster.
+//! * [`side`]: the clients of one cluster. [`context`]: what all steps share.
 //! * [`filling`]: imports a snapshot into an empty cluster.
 //! * [`follower`]: applies each revision exactly once. [`writer`]: chooses the member to send it to.
 //! * [`leases`]: keeps leases alive in the new cluster while the old one has them.
@@ -18,6 +18,7 @@
 //! cluster continues as before.
 
 mod compare;
+mod context;
 mod fence;
 mod fetched;
 mod filling;
@@ -33,9 +34,9 @@ use super::options::{Adopt, Global};
 use super::outcome::{Done, Failure, complain, write_out};
 use super::session::Session;
 use super::session::dial_log::DialLog;
+use context::Run;
 use fence::Fence;
 use follower::Follower;
-use follower_lock::Lock;
 use interrupts::Interrupts;
 use leases::Leases;
 use quorate_base::types::Revision;
@@ -115,18 +116,6 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
 
 fn interrupted() -> Failure {
     Failure::interrupted("interrupted")
-}
-
-/// What an `adopt` works with while it holds the lock.
-#[derive(Clone, Copy)]
-struct Run<'c> {
-    from: &'c Session,
-    to: &'c Session,
-    old: &'c Side,
-    new: &'c Side,
-    leases: &'c Leases<'c>,
-    lock: &'c Lock<'c>,
-    interrupts: &'c Interrupts,
 }
 
 impl<'c> Run<'c> {

@@ -8,7 +8,7 @@
 //! If both clusters have authentication enabled, it stays enabled in the new one throughout: `root` and the caller are
 //! updated in place, and all other users are recreated.
 
-use super::Run;
+use super::context::Run;
 use super::fetched::{Fetched, row};
 use super::side::Side;
 use crate::outcome::{Failure, complain};
