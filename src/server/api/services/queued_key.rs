@@ -66,9 +66,9 @@ pub(in crate::api) async fn acquire<Response: Message>(
             step = view.ahead.as_ref().map_or(Step::Won, |_| Step::Wait);
         }
         view = match (step, claim.create_revision()) {
-            (Step::Write(_), None) => queued.write(call, view, value.clone()).await?,
-            (Step::Write(_), Some(_)) => queued.write(call, view, None).await?,
-            (Step::Wait, Some(create_revision)) => queued.wait(call, view, create_revision).await?,
+            (Step::Write(_), None) => queued.write(call, view, value.clone()).await,
+            (Step::Write(_), Some(_)) => queued.write(call, view, None).await,
+            (Step::Wait, Some(create_revision)) => queued.wait(call, view, create_revision).await,
             (Step::Won, Some(create_revision)) => {
                 let response = respond(Winner {
                     key: queued.key.clone(),
@@ -86,8 +86,19 @@ pub(in crate::api) async fn acquire<Response: Message>(
                 queued.claim.lock().end();
                 return Err(Status::unknown(SESSION_EXPIRED));
             }
-        };
+        }
+        .map_err(after_joining)?;
     }
+}
+
+/// A member's rejection promises that the call had no effect, which is no longer true once its key is in the queue.
+fn after_joining(error: Status) -> Status {
+    let reason = status::reason(&error);
+    if !reason.is_unserved() {
+        return error;
+    }
+    let text = "quorate: this member stopped serving after the call had joined the queue: retry with the same lease";
+    status::because(reason, Status::unavailable(text))
 }
 
 /// A call's key and the one before it, at one revision.
