@@ -14,8 +14,10 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
-use quorate_proto::quorate::{DiffRequest, Difference};
-use tonic::Status;
+use quorate_proto::quorate::{ChangesRequest, DiffRequest, Difference};
+use std::collections::BTreeSet;
+use tonic::{Code, Status};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The size of a transaction. If the cluster's limits are lower, it is split.
 const KEYS_PER_STEP: usize = 64;
@@ -48,8 +50,13 @@ impl Plan {
             ..self.keys_until(self.seen)
         });
         let (mut step, mut bytes) = (Vec::new(), 0);
+        let deleted_again = self.deleted_since_preview(cluster).await?;
         while let Some(difference) = differences.try_next().await? {
             if self.fate(&difference) != Fate::Reverted {
+                continue;
+            }
+            if difference.now.is_none() && deleted_again.contains(&xxh3_64(key_of(&difference))) {
+                written.overtaken += 1;
                 continue;
             }
             // A transaction names each key three times.
@@ -64,6 +71,38 @@ impl Plan {
             bytes += size;
         }
         self.write_step(cluster, step, written).await
+    }
+
+    /// A transaction can't tell that a missing key has come and gone since the preview. Hashes save memory.
+    async fn deleted_since_preview(
+        &self,
+        cluster: &dyn Cluster,
+    ) -> Result<BTreeSet<u64>, ClientError> {
+        let mut request = ChangesRequest {
+            before: 0,
+            ..self.deletes_until_seen()
+        };
+        let mut deleted = BTreeSet::new();
+        if self.seen == 0 {
+            return Ok(deleted);
+        }
+        loop {
+            let page = match cluster.changes(request.clone()).await {
+                // etcd can't list deletions.
+                Err(ClientError::Status(status)) if status.code() == Code::Unimplemented => break,
+                page => page?,
+            };
+            let later = page
+                .changes
+                .iter()
+                .filter(|it| it.deleted && it.revision > self.seen);
+            deleted.extend(later.map(|it| xxh3_64(&it.key)));
+            if page.next <= self.seen {
+                break;
+            }
+            (request.before, request.before_part) = (page.next, page.next_part);
+        }
+        Ok(deleted)
     }
 
     async fn write_step(

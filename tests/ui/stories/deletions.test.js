@@ -44,7 +44,7 @@ test("undoing a mass deletion restores only its own keys, and its dialog can lis
     await page.getByText("298 keys reverted").waitFor();
     await click(page, "300 keys under inv/ deleted by root");
     await restore(page, 2);
-    await page.locator(".mass li", { hasText: /inv\/ deleted.*Undone/ }).waitFor();
+    await page.locator(".mass li", { hasText: /inv\/ deleted.*written again/ }).waitFor();
     await shot(page, "undone");
   });
   await store.count();
@@ -69,15 +69,29 @@ test("an undone deletion says so, and a second accident gets its own values back
 
     await store.removeAll("inv/0000");
     await page.getByRole("link", { name: "Overview" }).click();
-    await page.locator(".lately li", { hasText: /300 keys under inv\/ deleted by root. Undone/ }).waitFor();
+    await page.locator(".lately li", { hasText: /300 keys under inv\/ deleted by root. All of these keys/ }).waitFor();
     assert.equal(await page.getByRole("link", { name: "Review and undo" }).count(), 0);
     await page.goto(link);
-    await says(page, /has been undone$/);
+    await says(page, /have been written again$/);
     await store.put("inv/00100", "overwritten");
     await page.goto(`${store.url}/ui/#history/inv/`);
     await click(page, "Wrote 00100");
     await page.getByRole("button", { name: "Overwrite 1 key…" }).waitFor();
   });
+});
+
+test("an undo skips a key that came and went while its dialog was open", async (t) => {
+  const [store] = await cluster(t);
+  await store.fill("inv/", 100);
+  await store.removeAll("inv/");
+  await look(store.url, "#history/inv/", async (page) => {
+    await click(page, "Restore 100 keys…");
+    await store.put("inv/00006", "x");
+    await store.remove("inv/00006");
+    await click(page, "Undo changes");
+    await page.getByText("Skipped 1 key that changed in the meantime.").waitFor();
+  });
+  assert.deepEqual([await store.countOf("inv/"), await store.get("inv/00006")], [99, null]);
 });
 
 test("a read-only page's command undoes the same single deletion, also for a range grant", async (t) => {

@@ -82,6 +82,7 @@ async function request(path, options = {}) {
   } catch {
     /* not JSON */
   }
+  if (message.endsWith("it is waiting for a quorum")) message = "the member has no quorum, so it can't answer this";
   const unknown =
     response.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(message);
   if (!unknown || /\/(authenticate|logout)$/.test(path)) throw new Refused(response.status, message);

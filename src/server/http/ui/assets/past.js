@@ -51,7 +51,7 @@ const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revis
  * @param {{prefix: Key, revision: number, last: number}} deletion
  */
 const undoAddress = ({ prefix, revision, last }) => `${momentAddress(scopeOfPrefix(prefix), revision - 1)}..${last}`;
-const UNDONE = "Undone: all of these keys have been written again.";
+const UNDONE = "All of these keys have been written again.";
 
 /**
  * Loads mass deletions, newest first. The member finds them even after many later changes.
