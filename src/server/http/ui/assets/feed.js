@@ -187,7 +187,7 @@ function keep(frame) {
   feed.frames.push(frame);
   if (feed.frames.length % 100 === 0) feed.frames.splice(0, frameIndex(frame.t - SPAN));
   const last = feed.times[feed.times.length - 1];
-  if (feed.times.length && frame.revision > last[0] && frame.t - last[1] > 900) feed.times.push([frame.revision, frame.t]);
+  if (last && frame.serves && frame.revision > last[0] && frame.t - last[1] > 900) feed.times.push([frame.revision, frame.t]);
   sample(frame);
 }
 
@@ -308,7 +308,9 @@ function whenOf(revision) {
  */
 function clockOf(revision) {
   const at = whenOf(revision);
-  return at === null || isUntimed(revision) ? "" : clock(at);
+  // A revision after the last recorded one is taken for a new one, which it can't be while writes are blocked.
+  const isGuessed = revision > (feed.times.at(-1)?.[0] ?? 0) && feed.frames.at(-1)?.serves === false;
+  return at === null || isGuessed || isUntimed(revision) ? "" : clock(at);
 }
 /**
  * Labels a revision with its time of day, if known, and its number.

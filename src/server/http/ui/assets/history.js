@@ -185,7 +185,9 @@ function historyView(box, address) {
     );
     const total = totalOf(preview.reverted);
     const stillMissing = total + (plan.without_lease ? 0 : preview.lease_gone) + (plan.include_locks ? 0 : preview.locks);
-    const state = stillMissing ? `: ${counted(stillMissing, "key is", "keys are")} missing` : ": all of its keys have been written again";
+    const state = stillMissing
+      ? `: ${counted(stillMissing, "key is", "keys are")} missing`
+      : ": all of its keys have been written again";
     const title = only ? `The deletion at ${moment(next.revision)}${state}` : `${span}: ${kinds.join(", ")}`;
     const effects = Object.keys(KINDS).filter((kind) => preview.reverted[kind]);
     const actions = listed(effects.map((kind) => `${KINDS[kind].verb} ${counted(preview.reverted[kind], "key", "keys")}`));

@@ -279,8 +279,7 @@ function keysView(box, address) {
 
 /** A link to a key. If it ends in a slash, that is escaped, or the link would open the folder. @param {Key} key */
 const keyAddress = (key) => `#keys/${addressOf({ key, all: false })}`;
-const mayBeOld = () =>
-  el("div", { class: "notice" }, "There is no quorum. This is the member's own copy, which may be stale.");
+const mayBeOld = () => el("div", { class: "notice" }, "There is no quorum. This is the member's own copy, which may be stale.");
 /**
  * A table of the first key-value pairs in a range.
  * @param {Pair[]} pairs

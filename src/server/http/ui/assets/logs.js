@@ -1,7 +1,7 @@
 // Diagrams of the members' logs and of the links between members. In `quorate dev`, both can inject faults.
 
 /** Roles that are shown under another name. @type {Record<string, string>} */
-const ROLES = { silent: "unreachable", killed: "stopped", deposed: "stale leader" };
+const ROLES = { silent: "unreachable", killed: "stopped", deposed: "former leader" };
 /** While the connection is lost, the last known role must not pass for the current one. @param {State | undefined} state */
 const roleOf = (state) => (gone() ? "unknown" : (state?.role ?? "silent"));
 /** A cell of a member's log, in pixels. */

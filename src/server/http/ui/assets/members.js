@@ -30,7 +30,11 @@ function membersView(box) {
       el(
         "section",
         el("h2", "Defragment"),
-        el("p", { class: "lead" }, "Quorate needs no defragmentation. Space is reclaimed in the background after a compaction."),
+        el(
+          "p",
+          { class: "lead" },
+          "Quorate needs no defragmentation. Space is reclaimed in the background after a compaction.",
+        ),
       ),
     ),
   );

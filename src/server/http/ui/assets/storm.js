@@ -13,7 +13,7 @@ const storms = { wasOn: false, result: /** @type {Storm | null} */ (null) };
  */
 const isOn = (storm) => storm?.state === "running" || storm?.state === "checking";
 
-/** Notices the end of a storm on any view, whoever has started it. */
+/** Notices the end of a storm on any view, even if another client started it. */
 function noteStorm() {
   const storm = latest()?.storm;
   if (storms.wasOn && storm && !isOn(storm)) {
