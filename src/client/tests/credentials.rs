@@ -185,7 +185,7 @@ async fn watch_with_a_rejected_token_reconnects_with_a_new_one() {
         gives("t1"),
         watch_refused(invalid),
         gives("t2"),
-        // Older members also return "permission denied" for an expired token, so only a denial of the new token is
+        // Some servers also return "permission denied" for an expired token, so only a denial of the new token is
         // final.
         says(&WatchResponse {
             created: true,

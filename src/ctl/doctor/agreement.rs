@@ -1,8 +1,6 @@
 //! Compares what the endpoints say. Equal cluster IDs prove nothing, because they are derived from flags, and
 //! `--force-new-cluster` keeps them.
 
-use quorate_base::types::HexId;
-use quorate_proto::etcdserverpb::StatusResponse;
 use quorate_server::diagnosis::report::Report;
 use quorate_server::diagnosis::verdict::{Finding, Health, Kind, Severity};
 use std::collections::BTreeSet;
@@ -16,9 +14,7 @@ pub(super) struct View {
     members: Option<BTreeSet<String>>,
     leader: Option<String>,
     leader_started_ms: Option<u64>,
-    /// The addresses of a cluster's only member. Older builds don't report when their leader started.
-    only_member: Option<Vec<String>>,
-    is_healthy: Option<bool>,
+    is_healthy: bool,
     is_electing: bool,
     description: String,
 }
@@ -37,14 +33,12 @@ impl View {
         let leader = leader.filter(|_| !has(Kind::NoQuorum) && !has(Kind::NoLeader));
         let names = Vec::from_iter(rows.iter().map(|it| it.name.as_str())).join(", ");
         let revision = rows.iter().filter_map(|it| it.revision).max().unwrap_or(0);
-        let is_alone = rows.len() == 1 && leader.is_some();
         Self {
             cluster: report.cluster_id.clone(),
             members: (!rows.is_empty()).then(|| rows.iter().map(|it| it.id.clone()).collect()),
             leader: leader.map(|it| it.id.clone()),
             leader_started_ms: leader.and_then(|it| it.started_ms),
-            only_member: is_alone.then(|| report.addresses.clone()),
-            is_healthy: Some(verdict.health == Health::Healthy),
+            is_healthy: verdict.health == Health::Healthy,
             is_electing: has(Kind::NoLeader) && verdict.health != Health::Down,
             description: format!(
                 "{endpoint} is {} of cluster {} (members: {names}; leader: {}; revision {revision}).",
@@ -52,22 +46,6 @@ impl View {
                 report.cluster_id,
                 leader.map_or("none", |it| it.name.as_str())
             ),
-        }
-    }
-
-    /// For a member from before `doctor`.
-    pub(super) fn of_status(endpoint: &str, status: &StatusResponse) -> Self {
-        let cluster = HexId(status.header.as_ref().map_or(0, |it| it.cluster_id)).to_string();
-        let leader = (status.leader != 0).then(|| HexId(status.leader).to_string());
-        Self {
-            description: format!(
-                "{endpoint} is in cluster {cluster} (leader: {}).",
-                leader.as_deref().unwrap_or("none")
-            ),
-            is_healthy: leader.is_none().then_some(false),
-            cluster,
-            leader,
-            ..Self::default()
         }
     }
 }
@@ -80,10 +58,9 @@ fn conflict(a: &View, b: &View) -> Option<Conflict> {
     let lists = a.members.as_ref().zip(b.members.as_ref());
     let members_differ = lists.is_some_and(|(a, b)| a != b);
     let leaders_differ = differ(a.leader.as_ref(), b.leader.as_ref());
-    let both_healthy = a.is_healthy == Some(true) && b.is_healthy == Some(true);
+    let both_healthy = a.is_healthy && b.is_healthy;
     let is_split = a.cluster != b.cluster
         || lists.is_some_and(|(a, b)| a.is_disjoint(b))
-        || differ(a.only_member.as_ref(), b.only_member.as_ref())
         || match leaders_differ {
             // A member with a bad link can simply be late to hear of an election.
             true => members_differ || both_healthy,
@@ -92,7 +69,7 @@ fn conflict(a: &View, b: &View) -> Option<Conflict> {
     if is_split {
         return Some(Conflict::Split);
     }
-    (members_differ || leaders_differ || differ(a.is_healthy, b.is_healthy))
+    (members_differ || leaders_differ || a.is_healthy != b.is_healthy)
         .then_some(Conflict::Disagreement)
 }
 
@@ -146,7 +123,7 @@ mod tests {
             members: Some(members.chars().map(String::from).collect()),
             leader: Some(leader.to_owned()),
             leader_started_ms: Some(started_ms),
-            is_healthy: Some(is_healthy),
+            is_healthy,
             ..View::default()
         }
     }
@@ -154,19 +131,8 @@ mod tests {
     #[test]
     fn split_is_found_although_the_cluster_ids_are_equal() {
         let first = view("abc", "a", 1, true);
-        let older = |leader| {
-            View::of_status(
-                "",
-                &StatusResponse {
-                    leader,
-                    ..StatusResponse::default()
-                },
-            )
-        };
         for (what, second, expected) in [
             ("a load balancer", first.clone(), None),
-            ("an older build", older(0xa), None),
-            ("an older build, cut off", older(0), Some(Disagreement)),
             (
                 "a stale view",
                 view("abc", "b", 2, false),

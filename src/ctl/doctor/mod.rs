@@ -181,7 +181,7 @@ fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
     for source in sources.iter().filter(|it| it.view.is_none()) {
         let Err(error) = &source.report else { continue };
         let why = reason(error);
-        // A healthy learner of an earlier release rejects logins.
+        // A healthy learner of commit 6fea425 rejects logins.
         if !(has_learner && why.contains("not supported for learner")) {
             endpoints.push(source.endpoint.as_str());
             evidence.push(format!("{}: {why}.", source.endpoint));
@@ -241,8 +241,7 @@ fn disagreement(source: &Source, best: &Report) -> Option<String> {
 fn reason(error: &ClientError) -> String {
     match error {
         ClientError::Status(status) if status.code() == Code::Unimplemented => {
-            "this server doesn't support doctor. It may be etcd, an older Quorate, or a peer port"
-                .to_owned()
+            "this server doesn't support doctor. It may be etcd, or a peer port".to_owned()
         }
         ClientError::TimedOut => "no response".to_owned(),
         _ => error.to_string(),

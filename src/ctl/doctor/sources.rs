@@ -9,14 +9,13 @@ use quorate_base::env::local_members::{
 };
 use quorate_base::env::network::without_security;
 use quorate_client::{Client, ClientError, address};
-use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::quorate::DiagnoseRequest;
 use quorate_server::diagnosis::report::Report;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tonic::Status;
 
 /// Longer than an ordinary election.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -145,14 +144,7 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
             Some(cause) if error.is_passing() => Status::unavailable(cause).into(),
             _ => error,
         });
-        let view = match &report {
-            Ok(report) => Some(View::of_report(endpoint, report)),
-            Err(ClientError::Status(status)) if status.code() == Code::Unimplemented => {
-                let status = client.status(StatusRequest {}).await;
-                status.ok().map(|it| View::of_status(endpoint, &it))
-            }
-            Err(_) => None,
-        };
+        let view = report.as_ref().ok().map(|it| View::of_report(endpoint, it));
         Ok(Source {
             view,
             endpoint: endpoint.clone(),

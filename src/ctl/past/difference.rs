@@ -88,16 +88,15 @@ impl<'c> Differences<'c> {
                 false => ask().await,
             };
             match answer {
-                Ok(page) if page.compares_leases => {
+                Ok(page) => {
                     self.page = page.differences.into_iter();
                     self.is_last_page = page.next.is_empty();
                     self.request.key = page.next;
                     (self.request.from, self.request.to) = (page.from, page.to);
                 }
                 Err(error) if !is_unimplemented(&error) => return Err(error),
-                // Check this on every page, because during an upgrade any request can reach an older member that lacks
-                // `Diff`, or that compares only values.
-                Ok(_) | Err(_) => {
+                // etcd has no `Diff`.
+                Err(_) => {
                     if self.is_for_undo && self.request.to == 0 {
                         // All pages of the check must show the same revision.
                         let now = retry(|| current_revision(self.client, &self.request.key));

@@ -70,7 +70,7 @@ async fn as_json(
     let mut found = Vec::new();
     loop {
         let answer = changes(client, options, &request, from).await?;
-        for change in wanted(&answer, options, from) {
+        for change in newer(&answer, from) {
             found.push(json::change(
                 change,
                 time_of(times, change.revision).as_deref(),
@@ -125,7 +125,7 @@ async fn as_text(
     let is_complete = loop {
         let answer = changes(client, options, &request, from).await?;
         listing.oldest = answer.compact_revision;
-        for change in wanted(&answer, options, from) {
+        for change in newer(&answer, from) {
             listing.add(change);
         }
         if answer.next <= from.max(0) {
@@ -159,14 +159,8 @@ async fn as_text(
     Ok(done)
 }
 
-fn wanted<'a>(
-    page: &'a ChangesResponse,
-    options: &'a History,
-    from: Revision,
-) -> impl Iterator<Item = &'a Change> {
-    let newer = page.changes.iter().filter(move |it| it.revision > from);
-    // Older members ignore `deletes_only`.
-    newer.filter(|it| it.deleted || !options.deleted)
+fn newer(page: &ChangesResponse, from: Revision) -> impl Iterator<Item = &Change> {
+    page.changes.iter().filter(move |it| it.revision > from)
 }
 
 /// Formats a revision's time in whole seconds, because members don't record times more precisely.

@@ -44,7 +44,7 @@ impl PastRange {
     }
 }
 
-/// Whether the server doesn't implement the call, because it is etcd or an older version of Quorate.
+/// Whether the server doesn't implement the call, because it is etcd.
 pub fn is_unimplemented(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
 }

@@ -155,7 +155,7 @@ impl Times {
 fn not_known(error: ClientError) -> Failure {
     match is_unimplemented(&error) {
         true => Failure::error(
-            "this member runs etcd or an older version of Quorate, and doesn't record the times of revisions. Specify a revision instead",
+            "this member runs etcd, which doesn't record the times of revisions. Specify a revision instead",
         ),
         false => error.into(),
     }

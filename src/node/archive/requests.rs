@@ -3,7 +3,7 @@
 //! The bucket itself shows which of them a base has answered, so a leader change neither loses nor repeats one.
 
 use super::archiver::{Archiver, DAY};
-use quorate_store::archive::{ArchiveLine, BucketError, names};
+use quorate_store::archive::{ArchiveLine, BucketError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,9 +75,7 @@ impl Requests {
     }
 
     fn accept(&mut self, listed: BTreeSet<String>, now: Instant) -> Option<Wanted> {
-        // Older versions of `archive verify` leave only their result, and no request.
-        let is_proof =
-            |name: &String| name.starts_with("proof-") || names::parse_proof(name).is_some();
+        let is_proof = |name: &String| name.starts_with("proof-");
         let (entries, bases): (Vec<_>, Vec<_>) = (listed.difference(&self.answered).cloned())
             .partition(|name| name.starts_with("newest-"));
         let (proofs, requests): (Vec<_>, Vec<_>) = bases.into_iter().partition(is_proof);

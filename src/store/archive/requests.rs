@@ -104,12 +104,10 @@ impl Bucket {
         Ok(requests.iter().any(|it| it.entry > last && is_lost(it)))
     }
 
-    /// The names of the requests and failed proofs that no base has answered yet.
+    /// The names of the requests that no base has answered yet.
     pub async fn base_requests(&self, line: ArchiveLine) -> Result<BTreeSet<String>> {
         let requests = self.requests(line).await?;
-        // Older versions of `archive verify` leave no request, so compare their proofs by the bucket's clock.
-        let failed = self.last_proof(line).await?.filter(|proof| !proof.1);
-        if requests.is_empty() && failed.is_none() {
+        if requests.is_empty() {
             return Ok(BTreeSet::new());
         }
         let base = self.newest_base(line).await?;
@@ -117,9 +115,6 @@ impl Bucket {
         let open = requests
             .into_iter()
             .filter(|request| base.is_none_or(|base| base.0.index < request.entry));
-        let failed = failed
-            .filter(|(proof, _)| base.is_none_or(|base| base.1.modified_ms < proof.modified_ms));
-        let failed = failed.map(|(proof, _)| proof.name().to_owned());
-        Ok(open.map(|request| request.name).chain(failed).collect())
+        Ok(open.map(|request| request.name).collect())
     }
 }

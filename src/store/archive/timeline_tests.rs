@@ -340,7 +340,7 @@ async fn nothing_is_deleted_after_a_failed_proof_until_one_succeeds() {
 }
 
 #[tokio::test]
-async fn only_a_later_base_answers_a_request_or_a_failed_proof() {
+async fn only_a_later_base_answers_a_request() {
     let mut story = Story::new();
     let line = story.live(Source::Empty, &[on(1, 1)]).await;
     let open = async || story.bucket.base_requests(line).await.unwrap().len();
@@ -351,11 +351,8 @@ async fn only_a_later_base_answers_a_request_or_a_failed_proof() {
         .request_base(&timeline, Reason::Operator, 1)
         .await
         .unwrap();
-    story.prove(line, 3, false).await;
-    assert_eq!(open().await, 2);
-    story.bases(line, &[on(2, 1)]).await;
     assert_eq!(open().await, 1);
-    story.bases(line, &[on(4, 1)]).await;
+    story.bases(line, &[on(2, 1)]).await;
     assert_eq!(open().await, 0);
 }
 
