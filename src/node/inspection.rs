@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Code, Request};
+use tonic::Request;
 
 /// A member's report is still useful if it takes this long.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -274,9 +274,9 @@ impl Inspector {
         (!is_lost).then_some(answer)
     }
 
-    fn combine(&self, probed: Observation, mut answer: Observation) -> Observation {
+    fn combine(&self, probed: Observation, answer: Observation) -> Observation {
         let expected = (self.replica.identity.cluster_id, probed.member);
-        let Some(response) = &mut answer.response else {
+        let Some(response) = &answer.response else {
             // Don't wait for the next probe if the other connections have failed too.
             let is_reachable = self.links.peers().of(probed.member).is_reachable();
             return if is_reachable { probed } else { answer };
@@ -284,10 +284,6 @@ impl Inspector {
         // `Inspect` checks no identities, so any process at the member's address answers it.
         if (response.cluster_id, response.member_id) != expected {
             return probed;
-        }
-        // Released versions report a full disk only in their `Hello` response.
-        if response.version.is_empty() {
-            response.disk_full = probed.response.is_some_and(|it| it.disk_full);
         }
         answer
     }
@@ -300,9 +296,6 @@ impl Inspector {
                 let mut client = links.map_err(|error| error.to_string())?.control;
                 match timeout_at(deadline, client.bundle_part(BundlePartRequest {})).await {
                     Ok(Ok(part)) => Ok(part.into_inner().json),
-                    Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                        Err("it runs an older version".to_owned())
-                    }
                     Ok(Err(status)) => Err(status.message().to_owned()),
                     Err(_) => Err("it didn't respond in time".to_owned()),
                 }

@@ -43,7 +43,7 @@ fn data_directory_says_why_its_member_does_not_start_and_stays_unchanged() {
         member.remaining_log();
         explains(&member, cause);
     }
-    // An older build holds only this lock while it runs.
+    // A member inside another program holds only this lock while it runs.
     let lock = std::fs::File::open(member.place.data_dir.join("member/LOCK")).unwrap();
     lock.lock().unwrap();
     member.spawn_again(serve(), &["--typo"]);

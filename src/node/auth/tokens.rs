@@ -36,7 +36,7 @@ pub(super) fn draw(randomness: &dyn Randomness, number: u64) -> String {
 }
 
 /// Generates a token that no other login gets, so that its client can end it. A leading zero in the number marks it,
-/// which older members ignore.
+/// which commit 6fea425 ignores.
 pub(super) fn draw_private(randomness: &dyn Randomness, number: u64) -> String {
     draw(randomness, number).replace('.', ".0")
 }

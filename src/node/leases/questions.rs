@@ -45,12 +45,8 @@ impl LeaseQuestions {
         question: Question,
         deadline: Instant,
     ) -> Result<(Option<Left>, Position), NodeError> {
-        // A released leader looks a lease up before it has applied the entries that precede the renewal, which may include
-        // the grant. It has applied them when it answers.
-        let mut doubts_absence = matches!(question, Question::Renew(_));
         loop {
             match self.0.ask(question, deadline).await? {
-                (LeaseStatus::Gone, _) if std::mem::take(&mut doubts_absence) => {}
                 (LeaseStatus::Alive(left), at) => return Ok((Some(left), at)),
                 (LeaseStatus::Gone, at) => return Ok((None, at)),
                 (LeaseStatus::Ending, _) => tokio::time::sleep(ENDING_PAUSE).await,

@@ -185,9 +185,7 @@ async fn ask(
                 return Ok(());
             }
             // This also covers a pod whose member was replaced, and no longer has the ID that its URL implies.
-            Seen::Rejected(rejection, response)
-                if together && rejection != Rejection::Unsupported =>
-            {
+            Seen::Rejected(_, response) if together => {
                 let pod = member.name.clone();
                 return Err(anyhow::Error::new(ClusterExists { pod, response }));
             }

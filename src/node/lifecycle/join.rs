@@ -141,7 +141,7 @@ pub(super) async fn claim_late(
     }
     let is_founder = attempt.members.get(&pins.me().node) == Some(&pins.me().incarnation);
     let is_admitted = is_founder || claim_and_join(client, pins, time_limit * 6).await?;
-    // A leader that has joined with an older release doesn't know the attempt.
+    // A founder sends no claim, and the leader's data may predate attempts.
     if is_admitted && pins.attempt().is_none() {
         pins.join(attempt)
             .await

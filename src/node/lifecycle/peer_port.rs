@@ -126,8 +126,7 @@ async fn serve_connection(stream: Stream, service: PeerService, budget: Budget) 
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(None)
-        // Leaders of the first release cancel their calls once enough other members have responded. By default, 20 such
-        // resets would close the connection.
+        // A peer can cancel many calls at once. By default, 20 such resets would close the connection.
         .max_pending_accept_reset_streams(65_536)
         // By default, the connection closes after 1,024 frames for streams that had already ended.
         .max_local_error_reset_streams(None)

@@ -232,7 +232,7 @@ impl Situation<'_> {
             return Err(Refused::NotEnoughStarted);
         }
         let can_store = || stay().filter(|member| !(self.has_hung_disk)(member.id));
-        // Even a vetted removal needs this check, because a released leader doesn't make it.
+        // Even a vetted removal needs this check, because a disk can have hung since.
         if leaver.is_some() && can_store().count() < quorum(stay().count()) {
             return Err(Refused::Unhealthy);
         }

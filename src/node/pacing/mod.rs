@@ -5,7 +5,7 @@
 //!
 //! Each member notices when a write from a quiet connection is slow ([`connections`]), and says so in the batches that it
 //! forwards. The leader then limits what a flood can put into one entry ([`entry_limit`]), and returns a part of
-//! that limit with its replies. Members of older releases ignore all this.
+//! that limit with its replies.
 
 mod connections;
 mod entry_limit;

@@ -21,9 +21,6 @@ const STANDSTILL_TIMEOUTS_MAX: u32 = 4;
 const DELETED_PER_SECOND: u64 = 16 << 20;
 /// Another member's disk counts as better if it is this many times as fast.
 const DISK_ADVANTAGE: u32 = 4;
-/// Members that run a released version send no health reports. They count as healthier than the leader once it has
-/// stalled for this long.
-const UNREPORTED_STALL: Duration = Duration::from_secs(2);
 /// After a reset, one connection is opened first and the others follow, each with TCP's and TLS's handshakes. Then the
 /// followers' reports must arrive.
 const RECONNECTION_ROUND_TRIPS: u32 = 12;
@@ -145,18 +142,13 @@ impl StalledLeader {
             true => Duration::ZERO,
             false => self.unreachable + passed,
         };
-        let is_well = |node, stall: Duration, test: &dyn Fn(&MemberReport) -> bool| {
-            let answers = || consensus.peers().is_responding(node);
-            let unreported = || answers().then_some(stall > UNREPORTED_STALL);
-            voters.reports.get(&node).map(test).or_else(unreported)
-        };
         // Finds the members that could commit without waiting for a slow disk. Returns `None` if there are none, or if
         // this leader is one of them.
         let faster_disks = |stall| {
             let is_fast = |report: &MemberReport| {
                 Duration::from_millis(report.write_delay_ms.into()) * DISK_ADVANTAGE < stall
             };
-            let able = voters.able_to_lead(|node| is_well(node, stall, &is_fast));
+            let able = voters.able_to_lead(|node| voters.reports.get(&node).map(is_fast));
             (!able.is_empty() && !able.contains(&me)).then_some(able)
         };
         if pending > limit
@@ -177,9 +169,14 @@ impl StalledLeader {
         // successor has to have applied more than this leader, because the other members may be waiting for a snapshot
         // from it.
         if unapplied > limit * STANDSTILL_TIMEOUTS_MAX + deletion(consensus) {
-            let is_ahead = |node| is_well(node, unapplied, &|report| report.applied > applied);
+            let is_ahead = |node| {
+                voters
+                    .reports
+                    .get(&node)
+                    .is_some_and(|it| it.applied > applied)
+            };
             let better = voters.others(me, |node| {
-                is_ahead(node) == Some(true) && voters.reaches_majority(node, |_| true)
+                is_ahead(node) && voters.reaches_majority(node, |_| true)
             });
             if !better.is_empty() {
                 return Some(("state", better));

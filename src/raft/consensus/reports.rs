@@ -30,13 +30,13 @@ impl Consensus {
         }
     }
 
-    /// Whether another member has recently reported that it can't serve from its state. Released versions never do.
+    /// Whether another member has recently reported that it can't serve from its state.
     pub fn has_unusable_state(&self, node: NodeId) -> bool {
         let report = self.links().peers().of(node).report(REPORT_LIFETIME);
         report.is_some_and(|it| it.has_unusable_state)
     }
 
-    /// The report of a follower that is currently responding to heartbeats. Released versions send no reports.
+    /// The report of a follower that is currently responding to heartbeats.
     pub fn current_report(&self, node: NodeId) -> Option<MemberReport> {
         let links = self.links();
         links.peers().of(node).report(links.election_timeout(node))

@@ -32,7 +32,7 @@ const PULSE_INTERVAL: Duration = Duration::from_millis(250);
 const PULSE_BYTES_MIN: u64 = 256;
 /// The interval between connection attempts.
 const REDIAL_INTERVAL: Duration = Duration::from_millis(250);
-/// The retry interval after a peer has rejected the call, as older releases do. The connection stays open anyway.
+/// The retry interval after a peer has rejected the call. The connection stays open anyway.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(2);
 /// The connection that carries orders also carries a probe every second.
 const QUIET_MAX: Duration = Duration::from_millis(1200);

@@ -187,7 +187,7 @@ impl Network for ToPeer {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let host = without_security(address);
-            // The planted bug shows only where reversal is impossible, as beside older releases.
+            // The planted bug shows only where reversal is impossible.
             if (host.is_some() && !self.direct.can_verify())
                 || planted(Canary::UnreachableLeaderStays)
             {

@@ -359,13 +359,11 @@ impl Peer for PeerService {
             let election = consensus.election();
             election.note_stream(caller.node, connection.clone());
         }
-        let may_merge = request.metadata().contains_key(server::MERGE_ANSWERS);
         let service = self.clone();
         let read = move |request| service.read_append(caller, request);
         Ok(Response::new(server::append_stream(
             consensus,
             request.into_inner(),
-            may_merge,
             read,
         )))
     }

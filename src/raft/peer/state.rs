@@ -49,7 +49,7 @@ enum Presence {
 struct Contact {
     since: Instant,
     last: Instant,
-    /// The disk state that the peer last reported. Quorate's first release never reports a full disk.
+    /// The disk state that the peer last reported.
     disk: Disk,
 }
 
@@ -58,7 +58,7 @@ struct Contact {
 pub struct LastProbe {
     /// `None` if the peer did not respond to the last probe.
     pub round_trip: Option<Duration>,
-    /// The position of the peer's last log entry. Quorate's first release doesn't report it.
+    /// The position of the peer's last log entry.
     pub last_log: Option<Position>,
 }
 

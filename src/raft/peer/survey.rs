@@ -1,6 +1,6 @@
 //! Asks peers a question, and says what each has shown. Only this file interprets their errors.
 //!
-//! Released members give the reason for a rejection only as text. So the texts in [`identity`](super::identity) are part of the
+//! Members give the reason for a rejection only as text. So the texts in [`identity`](super::identity) are part of the
 //! protocol.
 
 use super::identity::attempt::{LATECOMER, OTHER_ATTEMPT};
@@ -34,8 +34,6 @@ pub enum Rejection {
     /// The peer belongs to another cluster, or to another attempt at the same restore.
     OtherCluster,
     OtherHistory,
-    /// The peer runs a release without this call.
-    Unsupported,
     /// The peer doesn't accept the caller's identity for some other reason.
     Other,
 }
@@ -57,7 +55,6 @@ impl Rejection {
         Some(match status.code() {
             // A proxy can deny permission too, and a member that believes it was removed never starts again.
             Code::PermissionDenied if text == REMOVED => Self::Removed,
-            Code::Unimplemented => Self::Unsupported,
             Code::FailedPrecondition if text.starts_with(DUPLICATE) => Self::Duplicate,
             Code::FailedPrecondition if text.starts_with(LATECOMER) => Self::Latecomer,
             Code::FailedPrecondition if text.starts_with(OTHER_CLUSTER) => Self::OtherCluster,
@@ -126,7 +123,7 @@ pub fn inspect_history() -> Request<InspectRequest> {
     request
 }
 
-/// A released member sends no description, so this makes one from its positions.
+/// If the peer's description can't be decoded, this makes one from its positions.
 pub fn account_in(seen: &InspectResponse) -> Account {
     let ending_at = |end: Option<_>, revision| History {
         restoration: Restoration::decode(&seen.restoration),

@@ -109,8 +109,7 @@ pub async fn able_peers(links: &Links, index: u64) -> BTreeSet<NodeId> {
             let hello = ask(limit, peer.control.hello(peer::HelloRequest {}))
                 .await
                 .answer()?;
-            // The first release doesn't report where its log ends.
-            let has_entries = hello.last_log.is_none_or(|it| it.index >= index);
+            let has_entries = hello.last_log.map_or(0, |it| it.index) >= index;
             (has_entries && hello.disk() == peer::hello_response::Disk::HasRoom).then_some(node)
         });
     join_all(calls).await.into_iter().flatten().collect()

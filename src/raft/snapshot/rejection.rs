@@ -10,9 +10,9 @@ pub(crate) fn higher_vote(own: Option<Vote>, sender: &Vote) -> Option<Vote> {
 
 /// What the sender tells openraft about a rejection, or `None` if it must offer the snapshot again.
 ///
-/// Released members can answer with their new term and the leader of an old one. openraft would accept that leader without
-/// an election, so the answer never counts as committed. And it would take a vote that isn't higher for the receipt of an
-/// installed snapshot. A vote for the sender itself would leave it leading its old term, which openraft asserts against.
+/// openraft would accept the leader in a committed vote without an election, so the answer never counts as committed. And it
+/// would take a vote that isn't higher for the receipt of an installed snapshot. A vote for the sender itself would leave it
+/// leading its old term, which openraft asserts against.
 pub(super) fn vote_to_adopt(sent: &Vote, answer: &Vote) -> Option<Vote> {
     let higher = higher_vote(Some(*answer), sent)?.leader_id;
     let is_for_sender = higher.voted_for == sent.leader_id.voted_for;

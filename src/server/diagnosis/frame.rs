@@ -154,7 +154,7 @@ pub struct Evidence {
     pub revision: i64,
     /// The entries that it has discarded since the previous frame.
     pub discarded: u64,
-    /// `None` if it doesn't respond, or runs an older version.
+    /// `None` if it doesn't respond, or hasn't sent a full report.
     pub condition: Option<Condition>,
     pub repairs: RepairReport,
 }

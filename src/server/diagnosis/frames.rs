@@ -105,8 +105,7 @@ impl Frames {
             0 => live_reports().map(|report| report.term).max().unwrap_or(0),
             _ => claimed_term,
         };
-        // Skip members that run Quorate's first release, which reports no alarms or sizes. Their reports can be
-        // recognized by an empty `term_ends`.
+        // A member that is still starting reports no alarms or sizes, and its `term_ends` is empty.
         let related = live_reports().filter(|report| share_history(report, &head));
         let fullest =
             related.filter(|report| is_full_report(report) && !report.term_ends.is_empty());
@@ -114,7 +113,7 @@ impl Frames {
         let state = fullest.cloned().unwrap_or_default();
         let rates = || self.known.values().map(|known| &known.rates);
         let writes = rates().fold(Vec::new(), |sum, rates| added(sum, &rates.writes));
-        // Released versions also time failed writes, and without a leader there are no others.
+        // Commit 6fea425 also times failed writes, and without a leader there are no others.
         let latency = |percent| percentile(&writes, percent).filter(|_| is_led).map(millis);
         let quotas = live_reports().map(|it| it.quota_bytes);
         Frame {
@@ -287,7 +286,7 @@ impl Tracked {
                 self.slow_disk.note(t, &log);
                 self.rates = Rates {
                     reads: a_second(report.reads, before.reads),
-                    // Released versions count only the requests that they reject under overload.
+                    // Commit 6fea425 counts only the requests that it rejects under overload.
                     failed: a_second(report.failed_requests, before.failed_requests)
                         .max(a_second(report.turned_away, before.turned_away)),
                     writes: less(&report.write_latencies, &before.write_latencies),

@@ -1,5 +1,5 @@
 //! Opens a new TLS connection to each peer, as a restarted member would. That tests the files now on disk at both ends,
-//! under every rule that the peer applies, even if it runs an older build.
+//! under every rule that the peer applies.
 
 use futures_util::future::join_all;
 use quorate_base::env::Network;

@@ -26,7 +26,7 @@ pub fn examine(data_dir: &Path, disk: &Arc<dyn Disk>) -> Vec<Finding> {
     if directory::is_locked(data_dir) {
         return vec![running(last.as_ref())];
     }
-    // An older build claims only this file, and keeps no record.
+    // A member inside another program locks only this file, and keeps no record.
     if directory::is_locked(&data_dir.join("member").join(LOCK)) {
         return vec![running(None)];
     }
@@ -103,7 +103,7 @@ fn running(last: Option<&Run>) -> Finding {
         None => Finding::critical(
             "no-response",
             "The member is running, but doesn't answer on its admin socket.",
-            "It may be paused, starting or stopping, or it may be an older build.".to_owned(),
+            "It may be paused, starting or stopping.".to_owned(),
             READ_LOG,
         ),
     }

@@ -94,7 +94,7 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn begin(data_dir: &Path, env: &Env) -> Self {
         let member_dir = data_dir.join("member");
-        // An older build, or a member inside another program, locks only the file.
+        // A member inside another program locks only the file.
         let was_in_use =
             directory::is_locked(data_dir) || directory::is_locked(&member_dir.join(LOCK));
         let mut recorder = Self {

@@ -81,7 +81,7 @@ impl Neighbors {
         }
     }
 
-    /// A restore by hand can keep all IDs. Released members may not show that their history has forked then, but a restore
+    /// A restore by hand can keep all IDs. Data from below level 14 may not show that its history has forked then, but a restore
     /// always creates new data directories.
     fn is_in_own_cluster(
         &self,

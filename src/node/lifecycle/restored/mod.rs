@@ -34,7 +34,7 @@ const STILL_RUNNING: &str =
 enum Peer {
     /// With the writes that it has from after the restore.
     SameBackup(Standing, Option<Box<Fork>>),
-    /// It has the same data, but from a restore that needs every member, or it runs an older release.
+    /// It has the same data, but from a restore that needs every member.
     NeedsAll,
     /// It can't form a cluster with this directory, for this reason.
     Refuses(String),
@@ -216,7 +216,7 @@ impl FirstStart<'_> {
                     ),
                 ));
             }
-            Seen::Answered(_) | Seen::Rejected(Rejection::Unsupported, _) => {}
+            Seen::Answered(_) => {}
             Seen::Rejected(_, why) | Seen::Failed(why) => return Err(why),
             Seen::Late(_) => {
                 *time_limit = longer(limit);

@@ -6,7 +6,6 @@
 
 use super::acknowledged::Acknowledged;
 use super::commit_notices::NoticeFilter;
-use super::server::MERGE_ANSWERS;
 use crate::peer::identity::OpensEntries;
 use crate::peer::meters::PeerMeter;
 use crate::peer::network::{CALL_TIMEOUT, PeerNetwork, RpcResult, unreachable};
@@ -26,6 +25,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
+
+/// Without this header, commit 6fea425 sends one response per request, and falls behind on a slow disk.
+const MERGE_ANSWERS: &str = "quorate-merge-answers";
 
 type Answer = RpcResult<AppendResult<TypeConfig>>;
 

@@ -20,9 +20,6 @@ use tonic::{Status, Streaming};
 /// Without this limit, a slow state machine would block openraft's core.
 const APPLY_LAG_MAX: u64 = 2048;
 
-/// A leader sends this header if it accepts a single response to several requests. Leaders running an older release
-/// expect one response per request.
-pub(in crate::peer) const MERGE_ANSWERS: &str = "quorate-merge-answers";
 /// Requests are merged while log writes take this long. openraft takes only 64 requests per write, so a slow disk would
 /// otherwise fall further and further behind. Finished writes count too, because all 64 can end with the same sync.
 const MERGE_AFTER: Duration = Duration::from_millis(10);
@@ -38,7 +35,6 @@ type Received = Result<Option<Request>, Status>;
 pub(in crate::peer) fn append_stream(
     consensus: &Consensus,
     requests: Streaming<peer::AppendRequest>,
-    may_merge: bool,
     read: impl Fn(peer::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status>
     + Send
     + 'static,
@@ -49,7 +45,6 @@ pub(in crate::peer) fn append_stream(
         consensus: consensus.clone(),
         read,
         requests,
-        may_merge,
         read_ahead: None,
         passed: None,
         error: error.clone(),
@@ -64,7 +59,6 @@ struct Entries<R> {
     consensus: Consensus,
     read: R,
     requests: Streaming<peer::AppendRequest>,
-    may_merge: bool,
     /// A request that was read but couldn't be merged, or the end of the stream.
     read_ahead: Option<Received>,
     /// The last entry that was passed to openraft to be stored. It may not be in the log yet.
@@ -123,7 +117,7 @@ where
         let Some(mut request) = received? else {
             return Ok(None);
         };
-        if self.may_merge && self.consensus.log().write_delay() > MERGE_AFTER {
+        if self.consensus.log().write_delay() > MERGE_AFTER {
             self.merge_into(&mut request);
         }
         let last = request.entries.last().map(|entry| entry.log_id.index);

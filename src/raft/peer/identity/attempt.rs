@@ -59,8 +59,7 @@ impl From<RestoreAttempt> for peer::RestoreAttempt {
 
 pub(super) fn latecomer(node: NodeId) -> Status {
     Status::failed_precondition(format!(
-        "{LATECOMER} {}, which can join only with an empty data directory or a new restore of the same backup; an \
-         older release needs an empty one and --initial-cluster-state existing",
+        "{LATECOMER} {}, which can join only with an empty data directory or a new restore of the same backup",
         HexId(node)
     ))
 }

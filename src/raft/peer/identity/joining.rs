@@ -84,7 +84,7 @@ impl Pins {
         }
     }
 
-    /// Returns whether the caller has joined this member's attempt. Older releases don't say, so their incarnation decides.
+    /// Returns whether the caller has joined this member's attempt. If it names none, its incarnation decides.
     pub(super) fn check_attempt(&self, theirs: Option<u64>) -> Result<bool, Status> {
         match (self.attempt_id(), theirs) {
             (None, _) if self.inner.may_found.load(SeqCst) => Err(Status::unavailable(

@@ -120,7 +120,7 @@ impl tonic::service::Interceptor for IdentityHeaders {
         if let Some(attempt) = attempt {
             metadata.insert(ATTEMPT, MetadataValue::from(attempt));
         }
-        // The attempt's ID stands in for a latecomer's incarnation. So even an older release rejects the call.
+        // The attempt's ID stands in for a latecomer's incarnation.
         let stand_in = attempt.filter(|_| self.pins.awaits(self.to));
         if let Some(incarnation) = self.pins.known(self.to).or(stand_in) {
             metadata.insert(TO_INCARNATION, MetadataValue::from(incarnation));
@@ -139,11 +139,11 @@ impl tonic::service::Interceptor for IdentityHeaders {
 
 /// Where a call comes from, for the [`locator`](super::locator).
 pub(super) struct Source {
-    /// Identifies the caller's process. 0 for older releases.
+    /// Identifies the caller's process.
     pub process: u64,
     /// Empty unless the caller has moved.
     pub moved_to: Vec<String>,
-    /// `None` for older releases, and for data that has no description yet.
+    /// `None` for data that has no description yet.
     pub history: Option<History>,
 }
 

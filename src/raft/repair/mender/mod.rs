@@ -178,7 +178,6 @@ impl Mender {
                     }
                 }
                 Seen::Rejected(Rejection::Removed, _) => return None,
-                Seen::Rejected(Rejection::Unsupported, _) => {}
                 Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => silent.push(node),
             }
         }

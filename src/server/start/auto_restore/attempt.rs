@@ -424,13 +424,12 @@ fn doubts(answers: &Answers, planned: Option<ClusterId>) -> Option<String> {
         Answer::Empty(_) => None,
         Answer::Starting(cluster) if Some(*cluster) == planned => None,
         Answer::Starting(cluster) => Some(format!(
-            "{peer} is starting cluster {} (it has data, lacks --archive-auto-restore or runs an older release)",
+            "{peer} is starting cluster {} (it has data, or lacks --archive-auto-restore)",
             HexId(*cluster)
         )),
-        Answer::Running(cluster) => Some(format!(
-            "{peer} has data from cluster {}",
-            HexId(*cluster)
-        )),
+        Answer::Running(cluster) => {
+            Some(format!("{peer} has data from cluster {}", HexId(*cluster)))
+        }
         Answer::Silent(why) => Some(format!("{peer} has not confirmed that it is empty ({why})")),
     });
     let doubts = Vec::from_iter(doubts);

@@ -37,7 +37,7 @@
 //!
 //! Before step 4, a member starts over. After it, the member resumes with its plan. One that loses its disk again, even
 //! the picker, takes the plan from any member that still holds it. If all have already moved on, it waits for the
-//! operator. A member without the setting, or with an older release, never counts as empty, so the others wait.
+//! operator. A member without the setting never counts as empty, so the others wait.
 
 mod attempt;
 mod manual;

@@ -27,12 +27,10 @@ const CLUSTER_WAIT: Duration = Duration::from_secs(20);
 enum Answer {
     /// No response: the pod is down, or has no data, like this pod.
     Nothing,
-    /// The pod drops this pod's connections, so it might be a member.
+    /// The pod rejects this pod's calls, so it might be a member.
     Rejects,
     /// The pod is a member, but not the leader.
     Follows,
-    /// The pod runs an older release that cannot admit members.
-    IsOlder,
     /// The pod is the leader, but hasn't admitted this pod yet.
     NotYet(String),
     Admitted,
@@ -56,20 +54,10 @@ fn next(me: u32, size: &Size, answers: &[Answer]) -> Step {
     }
     let not_yet = answers.iter().find_map(|answer| match answer {
         Answer::NotYet(reason) => Some(reason),
-        Answer::Nothing
-        | Answer::Rejects
-        | Answer::Follows
-        | Answer::IsOlder
-        | Answer::Admitted => None,
+        Answer::Nothing | Answer::Rejects | Answer::Follows | Answer::Admitted => None,
     });
     if let Some(reason) = not_yet {
         return Step::Wait(format!("waiting to join the cluster: {reason}"));
-    }
-    if answers.contains(&Answer::IsOlder) {
-        return Step::Wait(
-            "waiting to join the cluster: its members run an older release that cannot admit pods"
-                .to_owned(),
-        );
     }
     if answers.contains(&Answer::Rejects) {
         return Step::Wait(
@@ -219,7 +207,8 @@ async fn ask(others: &Others, config: &Config, pod: u32, incarnation: u64) -> An
     let mut client = others.client(pod);
     let answer = match timeout(others.call_timeout(), client.admit(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => return Answer::IsOlder,
+        // Something else serves the port, such as etcd. It may have data, so this pod must not bootstrap.
+        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => return Answer::Rejects,
         // The connection failed, so the error isn't a response.
         Ok(Err(status)) if status.source().is_some() => {
             return match others.port(pod, config.election_timeout).await {
@@ -249,7 +238,7 @@ mod tests {
 
     #[test]
     fn pod_bootstraps_only_if_no_other_pod_has_a_cluster() {
-        use Answer::{Admitted, Follows, IsOlder, Nothing, Rejects};
+        use Answer::{Admitted, Follows, Nothing, Rejects};
         let not_yet = || Answer::NotYet("later".to_owned());
         assert_eq!(next(0, &size(1, 1), &[]), Step::Bootstrap);
         assert_eq!(next(2, &size(3, 3), &[Nothing, Nothing]), Step::Bootstrap);
@@ -265,7 +254,6 @@ mod tests {
         };
         waits(2, size(3, 3), &[not_yet(), Follows], "later");
         waits(2, size(3, 3), &[Nothing, Follows], "majority");
-        waits(2, size(3, 3), &[Follows, IsOlder], "older release");
         waits(2, size(3, 3), &[Nothing, Rejects], "until DNS knows");
         waits(3, size(3, 4), &[Admitted], "no longer includes");
         waits(0, size(1, 3), &[Nothing, Nothing], "scaled-down pods");
