@@ -16,7 +16,6 @@ use quorate_base::env::{DiskFile, Worker};
 use quorate_base::sha256::Sha256;
 use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::{RangeRequest, StatusRequest};
-use quorate_store::backup::begins_as_ours;
 use std::ffi::OsString;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -230,12 +229,6 @@ async fn write(
         let Some(answer) = answer.map_err(|status| interrupted(status.into()))? else {
             break;
         };
-        if length == 0 && wanted.format == SnapshotFormat::Etcd && begins_as_ours(&answer.blob) {
-            return Err(Failure::error(
-                "a member runs an older version that cannot restore etcd's format: upgrade all \
-                 members first",
-            ));
-        }
         let (offset, blob, sink) = (length, answer.blob, Arc::clone(&sink));
         length += blob.len() as u64;
         let add = move || {

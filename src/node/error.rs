@@ -1,6 +1,5 @@
 //! The errors of a request. `src/server/api/messages/status.rs` maps each to its etcd code and text.
 
-use quorate_store::mvcc::feature_level;
 use quorate_store::state_machine::Refusal;
 use tokio::time::error::Elapsed;
 
@@ -80,13 +79,6 @@ pub enum NodeError {
     /// Tokens are signed elsewhere: this member has no private key.
     #[error("token signing attempted with verify-only key")]
     VerifyOnly,
-    /// A member runs an older version, which does not support users and roles.
-    #[error(
-        "users and roles require feature level {level}: upgrade all members to a version that \
-         supports it",
-        level = feature_level::AUTH
-    )]
-    AuthUnsupported,
 }
 
 impl From<Elapsed> for NodeError {

@@ -12,18 +12,11 @@ use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode, Rep
 use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::history::History;
-use quorate_store::mvcc::{
-    Alarm, Alarms, DowngradeTarget, FeatureLevel, Restoration, Sizes, Store, StoreMeters,
-    feature_level,
-};
-use quorate_store::state_machine::Caller;
+use quorate_store::mvcc::{Alarm, Alarms, DowngradeTarget, Restoration, Sizes, Store, StoreMeters};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::timeout;
 
-/// How long a new cluster gets to agree on its feature level.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size of etcd's smallest database file.
 const DATABASE_BYTES_MIN: u64 = 20_480;
 
@@ -244,24 +237,6 @@ impl Replica {
     /// Signals every change of users, roles or the feature level.
     pub fn auth_changes(&self) -> watch::Receiver<()> {
         self.store().auth_changes()
-    }
-
-    /// The caller for commands that this member issues on its own.
-    pub fn internal_caller(&self) -> Caller {
-        // Older members cannot decode `Caller::Member`, and they check no permissions anyway.
-        if self.store().level() >= feature_level::AUTH {
-            Caller::Member
-        } else {
-            Caller::Nobody
-        }
-    }
-
-    /// Whether every member supports a feature level. Waits briefly, because a new cluster needs a second to agree on
-    /// it.
-    pub async fn reaches(&self, level: FeatureLevel) -> bool {
-        let mut changes = self.auth_changes();
-        let is_known = changes.wait_for(|()| self.store().level() >= level);
-        matches!(timeout(LEVEL_TIMEOUT, is_known).await, Ok(Ok(_)))
     }
 
     /// Wall-clock time, in milliseconds since 1970.

@@ -9,8 +9,8 @@ use quorate_base::env::Env;
 use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 use quorate_store::archive::{ArchiveLine, Bucket, CHAPTER_MS_MAX, Point};
-use quorate_store::mvcc::{Archived, FeatureLevel, Head};
-use quorate_store::state_machine::Command;
+use quorate_store::mvcc::{Archived, Head};
+use quorate_store::state_machine::{Caller, Command};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -139,12 +139,6 @@ impl Archiver {
         *self.held.lock() = Some(held);
     }
 
-    /// Whether all members support `level`. A sole member does, even before it has raised its level.
-    pub(super) fn has_level(&self, level: FeatureLevel) -> bool {
-        let replica = &self.node.replica;
-        replica.store().level() >= level || (self.role().is_stopping && replica.others().is_empty())
-    }
-
     /// The chapter that starts with a base of the state at `head`. Each chapter's announcement is a log entry, so the
     /// next one gets a new name even in an idle cluster whose clock stands still.
     pub(super) fn chapter_at(&self, head: &Head) -> Point {
@@ -228,12 +222,9 @@ pub(super) async fn announce(
     archived: Option<Archived>,
     time_limit: Duration,
 ) -> anyhow::Result<()> {
-    let (caller, command) = (
-        node.replica.internal_caller(),
-        Command::Archived { term, archived },
-    );
+    let command = Command::Archived { term, archived };
     node.writes
-        .propose(&caller, command, Instant::now() + time_limit)
+        .propose(&Caller::Member, command, Instant::now() + time_limit)
         .await?;
     ensure!(
         node.replica.store().archived() == archived,

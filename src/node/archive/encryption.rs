@@ -7,7 +7,6 @@ use super::archiver::{Archiver, RETRY_PAUSE};
 use anyhow::ensure;
 use bytes::Bytes;
 use quorate_store::archive::{ArchiveLine, BucketError, Keys, Point, names};
-use quorate_store::mvcc::feature_level::ARCHIVE_ENCRYPTION;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
@@ -30,10 +29,6 @@ impl Archiver {
             ensure!(!self.read_marker().await?, NO_KEY);
             return Ok(());
         }
-        ensure!(
-            self.has_level(ARCHIVE_ENCRYPTION),
-            "encryption needs feature level {ARCHIVE_ENCRYPTION}, so nothing is uploaded until all members are upgraded"
-        );
         if !self.read_marker().await? {
             let text = Bytes::from_static(MARKER_TEXT.as_bytes());
             self.bucket.put(MARKER, text).await?;

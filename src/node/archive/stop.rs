@@ -12,7 +12,7 @@ use anyhow::{bail, ensure};
 use quorate_base::canary::{Canary, planted};
 use quorate_store::archive::object::ObjectError;
 use quorate_store::archive::{ArchiveLine, BucketError, LogName, Point};
-use quorate_store::mvcc::{Archived, feature_level};
+use quorate_store::mvcc::Archived;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -218,10 +218,6 @@ async fn find_end(
 async fn upload_base(archiver: &Archiver, line: Option<ArchiveLine>) -> anyhow::Result<()> {
     let Archiver { node, bucket, .. } = archiver;
     ensure!(archiver.role().has_led(), "the timeline has no base yet");
-    ensure!(
-        archiver.has_level(feature_level::ARCHIVE),
-        "archiving starts only once all members are upgraded"
-    );
     let (backup, head) = node.backups.for_archive().await?;
     let chapter = archiver.chapter_at(&head);
     let line = match line {

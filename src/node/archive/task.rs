@@ -10,7 +10,6 @@ use anyhow::Context;
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
 use quorate_store::archive::BucketError;
-use quorate_store::mvcc::feature_level;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,12 +77,12 @@ impl ArchiveTask {
     }
 }
 
-/// Waits until this member leads a cluster in which all members can read `Command::Archived`, and returns the term.
+/// Waits until this member leads, and returns the term.
 async fn leadership(node: &Node) -> u64 {
     let replica = &node.replica;
     loop {
         let term = replica.term();
-        if replica.consensus.leads(term) && replica.store().level() >= feature_level::ARCHIVE {
+        if replica.consensus.leads(term) {
             return term;
         }
         sleep(TICK).await;

@@ -371,17 +371,13 @@ impl Authenticator {
         timeout_at(deadline, self.passwords.hash(password)).await?
     }
 
-    /// Only root can change users and roles, and only once every member supports them.
+    /// Only root can change users and roles.
     pub async fn may_change_auth(
         &self,
         caller: &Caller,
         deadline: Instant,
     ) -> Result<(), NodeError> {
         self.authorize(|auth| auth.root_only(caller), deadline)
-            .await?;
-        match self.replica.reaches(feature_level::AUTH).await {
-            true => Ok(()),
-            false => Err(NodeError::AuthUnsupported),
-        }
+            .await
     }
 }

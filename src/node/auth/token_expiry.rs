@@ -7,7 +7,7 @@ use super::tokens::InUse;
 use crate::propose::Proposer;
 use quorate_base::env::Worker;
 use quorate_raft::{Consensus, Role};
-use quorate_store::mvcc::{TokenId, TokenRounds, feature_level};
+use quorate_store::mvcc::{TokenId, TokenRounds};
 use quorate_store::state_machine::{Caller, Command};
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,9 +78,6 @@ impl TokenExpiry {
         let mut after = None;
         while self.leads() {
             let store = self.consensus.store().load_full();
-            if store.level() < feature_level::SWEPT_TOKENS {
-                break;
-            }
             let round = store.token_rounds().round;
             let page = self
                 .reader

@@ -3,8 +3,8 @@
 use crate::{Node, NodeError};
 use quorate_base::config::AutoCompaction;
 use quorate_base::types::Revision;
-use quorate_store::state_machine::Refusal;
 use quorate_store::state_machine::command::Command;
+use quorate_store::state_machine::{Caller, Refusal};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -39,8 +39,9 @@ pub(super) async fn run(node: &Node, mode: AutoCompaction, time_limit: Duration)
         let started = Instant::now();
         tracing::info!(revision, retention, "starting auto {name} compaction");
         let command = Command::Compact { revision };
-        let caller = node.replica.internal_caller();
-        let proposed = node.writes.propose(&caller, command, started + time_limit);
+        let proposed = node
+            .writes
+            .propose(&Caller::Member, command, started + time_limit);
         let failure = match proposed.await {
             Ok(reply) => reply.result.err().map(|refusal| match refusal {
                 // A client has already compacted this far, which counts as success.

@@ -14,8 +14,8 @@
 use crate::{Node, NodeError};
 use quorate_base::mark::reached;
 use quorate_base::types::Revision;
-use quorate_store::mvcc::{UndoRetention, feature_level};
-use quorate_store::state_machine::Command;
+use quorate_store::mvcc::UndoRetention;
+use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -41,7 +41,7 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
         let now = Instant::now();
         clock.read(now, replica.unix_ms());
         let store = replica.store();
-        if !replica.is_leader() || store.level() < feature_level::UNDO_RETENTION {
+        if !replica.is_leader() {
             planner.leads_since = None;
             continue;
         }
@@ -62,10 +62,9 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
             since,
             retention_ms: in_ms(retention),
         };
-        let caller = replica.internal_caller();
         match node
             .writes
-            .propose(&caller, command, now + time_limit)
+            .propose(&Caller::Member, command, now + time_limit)
             .await
         {
             Ok(reply) => match reply.result {

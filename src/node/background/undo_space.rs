@@ -5,9 +5,8 @@ use crate::inspection::PendingInspections;
 use crate::{Node, NodeError};
 use anyhow::Context;
 use quorate_base::env::Worker;
-use quorate_store::mvcc::feature_level::DROP_HISTORY;
 use quorate_store::mvcc::{AlarmKind, Cut, Shortage, UndoRetention};
-use quorate_store::state_machine::Command;
+use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -35,7 +34,7 @@ impl UndoSpace {
                 self.protect_history(node).await;
             }
             let past = node.replica.store().past();
-            log_drop(node, std::mem::replace(&mut logged, past), past);
+            log_drop(std::mem::replace(&mut logged, past), past);
             let Some(past) = past.filter(|_| node.replica.is_leader()) else {
                 disk_due = None;
                 continue;
@@ -67,14 +66,13 @@ impl UndoSpace {
         disk_due: &mut Option<Instant>,
     ) -> anyhow::Result<()> {
         let (store, now) = (node.replica.store(), Instant::now());
-        let is_alarmed = has_alarm(node) && store.level() >= DROP_HISTORY;
-        *disk_due = is_alarmed.then(|| disk_due.unwrap_or(now + DISK_PATIENCE));
+        *disk_due = has_alarm(node).then(|| disk_due.unwrap_or(now + DISK_PATIENCE));
         if let Some(bytes) = over_quota(node) {
             let cut = self
                 .worker
                 .run(move || store.cut_for_quota(bytes))
                 .await??;
-            return self.propose(node, past, cut, false).await;
+            return self.propose(node, cut, false).await;
         }
         if disk_due.is_none_or(|due| now < due) || past.since == store.compact_revision() {
             return Ok(());
@@ -93,7 +91,7 @@ impl UndoSpace {
         let cut = self.worker.run(search).await?;
         *disk_due = Some(Instant::now() + DISK_PATIENCE.max(begun.elapsed() * SEARCH_PAUSES));
         match cut? {
-            Some(cut) => self.propose(node, past, cut, true).await,
+            Some(cut) => self.propose(node, cut, true).await,
             None => {
                 tracing::info!(
                     missing_bytes = bytes,
@@ -104,34 +102,18 @@ impl UndoSpace {
         }
     }
 
-    async fn propose(
-        &self,
-        node: &Node,
-        past: UndoRetention,
-        cut: Cut,
-        of_disk: bool,
-    ) -> anyhow::Result<()> {
-        let is_recorded = node.replica.store().level() >= DROP_HISTORY;
+    async fn propose(&self, node: &Node, cut: Cut, of_disk: bool) -> anyhow::Result<()> {
         let shortage = Shortage {
             at_ms: node.replica.unix_ms(),
             of_disk,
         };
-        let command = match is_recorded {
-            true => Command::DropHistory { cut, shortage },
-            false => Command::SetUndoRetention {
-                since: cut.since,
-                retention_ms: past.retention_ms,
-            },
-        };
-        let (caller, deadline) = (
-            node.replica.internal_caller(),
-            Instant::now() + self.time_limit,
-        );
-        let reply = node.writes.propose(&caller, command, deadline).await?;
+        let command = Command::DropHistory { cut, shortage };
+        let deadline = Instant::now() + self.time_limit;
+        let reply = node
+            .writes
+            .propose(&Caller::Member, command, deadline)
+            .await?;
         reply.result.context("the command was rejected")?;
-        if !is_recorded {
-            tracing::warn!(oldest_revision = cut.since, cause = "quota", "{DROPPED}");
-        }
         Ok(())
     }
 }
@@ -150,24 +132,20 @@ pub async fn wait_for_room(node: &Node, compacted: i64) {
     timeout(3 * TICK, applied.wait_for(has_room)).await.ok();
 }
 
-const DROPPED: &str = "dropped undo history to free space";
-
-fn log_drop(node: &Node, before: Option<UndoRetention>, now: Option<UndoRetention>) {
+fn log_drop(before: Option<UndoRetention>, now: Option<UndoRetention>) {
     let Some((before, now)) = before.zip(now) else {
         return;
     };
     let cause = match now.shortage.filter(|_| now.shortage != before.shortage) {
         Some(shortage) if shortage.of_disk => "disk",
         Some(_) => "quota",
-        None if now.since > before.since
-            && has_alarm(node)
-            && node.replica.store().level() < DROP_HISTORY =>
-        {
-            "alarm"
-        }
         None => return,
     };
-    tracing::warn!(oldest_revision = now.since, cause, "{DROPPED}");
+    tracing::warn!(
+        oldest_revision = now.since,
+        cause,
+        "dropped undo history to free space"
+    );
 }
 
 fn has_alarm(node: &Node) -> bool {

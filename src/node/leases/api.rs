@@ -17,7 +17,7 @@ use quorate_base::types::{Lease, LeaseId, Position, Revision};
 use quorate_raft::{LeaderHint, Links, PeerService};
 use quorate_store::lease::Left;
 use quorate_store::mvcc::{ReadView, RequestError};
-use quorate_store::state_machine::{Caller, Command, Outcome, Refusal, Reply, verdict};
+use quorate_store::state_machine::{Caller, Command, Refusal, Reply, verdict};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -144,7 +144,7 @@ impl Leases {
         i64::try_from(seconds).unwrap_or(i64::MAX)
     }
 
-    /// Revokes a lease and deletes its keys, in several commands if they are too many for one.
+    /// Revokes a lease and deletes its keys.
     pub async fn revoke(
         &self,
         remote: &str,
@@ -152,16 +152,10 @@ impl Leases {
         id: LeaseId,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        loop {
-            let command = Command::LeaseRevoke { id, fence: None };
-            let reply = self
-                .writes
-                .propose_from(remote, caller, command, deadline)
-                .await?;
-            if reply.result != Ok(Outcome::LeaseRevoked { whole: false }) {
-                return Ok(reply);
-            }
-        }
+        let command = Command::LeaseRevoke { id, fence: None };
+        self.writes
+            .propose_from(remote, caller, command, deadline)
+            .await
     }
 
     pub(super) async fn ask_keeper(

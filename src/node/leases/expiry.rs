@@ -12,7 +12,7 @@ use quorate_base::types::LeaseMark;
 use quorate_raft::{LeaderHint, LeaderWatch};
 use quorate_store::lease::Ended;
 use quorate_store::state_machine::command::{Command, Fence};
-use quorate_store::state_machine::{Caller, Outcome, Refusal};
+use quorate_store::state_machine::{Caller, Refusal};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,9 +187,6 @@ impl Expiry {
             .await;
         let keeper = &self.shared.keeper;
         match reply.map(|reply| reply.result) {
-            Ok(Ok(Outcome::LeaseRevoked { whole: false })) => {
-                keeper.not_revoked(term, &ended, Duration::ZERO);
-            }
             Ok(Ok(_)) => keeper.revoked(),
             // A client already revoked the lease, or a newer leader is now responsible for it.
             Ok(Err(Refusal::LeaseNotFound | Refusal::Fenced)) => {}

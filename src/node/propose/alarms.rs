@@ -114,8 +114,10 @@ impl AlarmGuard {
     ) -> Result<(), NodeError> {
         let alarm = self.own_no_space();
         let command = Command::Alarm(AlarmChange { alarm, on: false });
-        let caller = self.replica.internal_caller();
-        let reply = self.proposer.propose(caller, command, deadline).await?;
+        let reply = self
+            .proposer
+            .propose(Caller::Member, command, deadline)
+            .await?;
         reply.result?;
         let name = self.replica.consensus.name_of(alarm.member);
         reached("nospace-alarm-cleared");
@@ -135,8 +137,9 @@ impl AlarmGuard {
             return Ok(());
         }
         let command = Command::Alarm(AlarmChange { alarm, on: true });
-        let caller = self.replica.internal_caller();
-        self.proposer.propose(caller, command, deadline).await?;
+        self.proposer
+            .propose(Caller::Member, command, deadline)
+            .await?;
         let name = self.replica.consensus.name_of(alarm.member);
         tracing::warn!(member = %HexId(alarm.member), name, why, "alarm {} raised", alarm.kind.name());
         Ok(())

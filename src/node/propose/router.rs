@@ -133,8 +133,7 @@ impl Router {
             }
             let mut receipt = batch
                 .outlives_leader()
-                .then(|| self.consensus.receipt(term))
-                .flatten();
+                .then(|| self.consensus.receipt(term));
             let stamp = receipt.as_ref().map(Receipt::stamp);
             let leads = hint == LeaderHint::Me;
             missed.note(&hint, term);

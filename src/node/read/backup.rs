@@ -11,7 +11,7 @@ use quorate_store::backup::etcd::Export;
 use quorate_store::backup::write::{BackupWriter, Piece};
 use quorate_store::backup::{FileEntry, Manifest};
 use quorate_store::mvcc::hash::hash_kv::Waiting;
-use quorate_store::mvcc::{Head, HeldView, feature_level};
+use quorate_store::mvcc::{Head, HeldView};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -36,7 +36,6 @@ pub enum BackupFailure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupFormat {
     Own,
-    /// Falls back to `Own` while the cluster has an older member, which could not restore etcd's format.
     Etcd,
 }
 
@@ -106,9 +105,7 @@ impl Backups {
             self.replica.meters.rejected.increment();
             NodeError::TooManyRequests
         })?;
-        let is_etcd_format = format == BackupFormat::Etcd
-            && self.replica.reaches(feature_level::ETCD_SNAPSHOTS).await;
-        let (source, worker) = if is_etcd_format {
+        let (source, worker) = if format == BackupFormat::Etcd {
             (self.etcd_export().await?, self.hasher.clone())
         } else {
             let (writer, copy) = self.own().await?;

@@ -49,7 +49,7 @@ impl Reads {
             return true;
         }
         budget.limit.is_some()
-            && footprint::may_be_large(command, self.replica.store().level())
+            && footprint::may_be_large(command)
             && !self.replica.store().view().is_ok_and(|view| {
                 footprint::is_clearly_small(&view.with_tombstone_limit(), command)
             })

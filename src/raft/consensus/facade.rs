@@ -37,7 +37,6 @@ use openraft::{Raft, ServerState};
 use quorate_base::env::{Randomness, Worker};
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{NodeId, Position};
-use quorate_store::mvcc::feature_level;
 use quorate_store::state_machine::Reply;
 use std::collections::BTreeMap;
 use std::io;
@@ -327,11 +326,10 @@ impl Consensus {
         }
     }
 
-    /// Issues a stamp for a batch that is about to go to the leader of `term`, unless a member can't read stamps.
-    pub fn receipt(&self, term: u64) -> Option<Receipt> {
+    /// Issues a stamp for a batch that is about to go to the leader of `term`.
+    pub fn receipt(&self, term: u64) -> Receipt {
         let process = self.links().pins().process();
-        (self.store().load().level() >= feature_level::STAMPS)
-            .then(|| self.inner.proposals.begin(process, term))
+        self.inner.proposals.begin(process, term)
     }
 
     /// Waits until this member has applied the entry `at`, which its `leader` has reported as committed. Instead of

@@ -47,7 +47,7 @@ impl Consensus {
     /// that has failed.
     pub async fn sign_term(&self) -> bool {
         let (leader, term) = self.leader_watch().hint_and_term();
-        let is_recorded = self.store().load().level() >= feature_level::HISTORY;
+        let is_recorded = self.store().load().level() >= feature_level::FLOOR;
         if leader != LeaderHint::Me || !is_recorded || self.history().lineage.is_signed_in(term) {
             return true;
         }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quorate_proto::peer;
 use quorate_proto::peer::forward_response::Answer;
 use quorate_proto::peer::refused::Reason;
-use quorate_store::state_machine::Reply;
 use quorate_store::state_machine::codec::{decode_stamped, encode_replies};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -48,7 +47,7 @@ pub(super) async fn forward(
     let (commands, is_stamped) = decode_stamped(&request.batch)
         .map(|(commands, stamps)| (commands.len(), !stamps.is_empty()))
         .map_err(|error| Status::invalid_argument(format!("forwarded batch: {error}")))?;
-    let reply_rule = ReplyRule::of(consensus.store().load().level(), is_stamped);
+    let reply_rule = ReplyRule::of(is_stamped);
     let Ok(_permit) = permits.try_acquire() else {
         return Ok(refused(Reason::TooManyRequests));
     };
@@ -67,12 +66,6 @@ pub(super) async fn forward(
         return Ok(refused(Reason::TooManyRequests));
     }
     Ok(match timeout(wait_max, outcome).await {
-        Ok(Ok(Ok((done, _))))
-            if reply_rule == ReplyRule::AllOrUnknown
-                && done.replies.iter().any(Reply::is_omitted) =>
-        {
-            unknown("a reply is too large")
-        }
         Ok(Ok(Ok((done, limit)))) => peer::ForwardResponse {
             answer: Some(Answer::Replies(encode_replies(&done.replies))),
             at: Some(wire::position_to_proto(done.at)),

@@ -5,7 +5,6 @@
 
 use super::links::PEER_MESSAGE_BYTES_MAX;
 use quorate_base::memory::{Budget, SMALL_BYTES};
-use quorate_store::mvcc::{FeatureLevel, feature_level};
 use quorate_store::state_machine::ReplyLimit;
 
 /// The small replies of one entry, together.
@@ -18,18 +17,14 @@ pub enum ReplyRule {
     /// The leader returns small replies, so that ordinary writes succeed through a member that has fallen behind. It marks
     /// the others as omitted, and the sender uses its own.
     SmallOnly,
-    /// The sender may be a release that takes an omitted reply for an error. So if one doesn't fit, the leader reports an
-    /// unknown outcome, which makes the sender use all of its own replies.
-    AllOrUnknown,
     /// The sender builds no replies. If one doesn't fit, its client gets an error that says the write was applied.
     AllOrError,
 }
 
 impl ReplyRule {
-    pub(super) fn of(level: FeatureLevel, is_stamped: bool) -> Self {
+    pub(super) fn of(is_stamped: bool) -> Self {
         match is_stamped {
-            true if level >= feature_level::OWN_REPLIES => Self::SmallOnly,
-            true => Self::AllOrUnknown,
+            true => Self::SmallOnly,
             false => Self::AllOrError,
         }
     }
@@ -39,8 +34,6 @@ impl ReplyRule {
         let fits = budget.write_max().map_or(usize::MAX, |it| it / 2);
         let (command_bytes, entry_bytes) = match self {
             Self::SmallOnly => (SMALL_BYTES, SMALL_REPLIES_BYTES),
-            // The sender can do without the replies, so take little of what this member's own clients need.
-            Self::AllOrUnknown => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits / 12)),
             Self::AllOrError => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits)),
         };
         ReplyLimit {
@@ -59,15 +52,11 @@ mod tests {
         let budget = Budget {
             limit: Some(256 << 20),
         };
-        let mebibytes = |level, is_stamped, budget| {
-            ReplyRule::of(level, is_stamped).limit(budget).entry_bytes >> 20
-        };
-        assert_eq!(mebibytes(14, true, budget), 1);
-        assert_eq!(mebibytes(14, true, Budget::default()), 1);
-        assert_eq!(mebibytes(13, true, budget), 4);
-        // A member that is catching up doesn't know the cluster's level yet.
-        assert_eq!(mebibytes(14, false, budget), 48);
-        assert_eq!(mebibytes(9, false, budget), 48);
-        assert_eq!(mebibytes(9, false, Budget::default()), 63);
+        let mebibytes =
+            |is_stamped, budget| ReplyRule::of(is_stamped).limit(budget).entry_bytes >> 20;
+        assert_eq!(mebibytes(true, budget), 1);
+        assert_eq!(mebibytes(true, Budget::default()), 1);
+        assert_eq!(mebibytes(false, budget), 48);
+        assert_eq!(mebibytes(false, Budget::default()), 63);
     }
 }

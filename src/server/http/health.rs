@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{KeyRange, RangeQuery};
 use quorate_node::{Availability, Node, NodeError, ReadLimits};
+use quorate_store::state_machine::Caller;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -82,11 +83,12 @@ impl Health {
             ..RangeQuery::latest(KeyRange::single(Bytes::new()))
         };
         let deadline = Instant::now() + self.read_timeout;
-        let me = self.node.replica.internal_caller();
-        let read = self
-            .node
-            .reads
-            .range(&me, query, serializable, ReadLimits::until(deadline));
+        let read = self.node.reads.range(
+            &Caller::Member,
+            query,
+            serializable,
+            ReadLimits::until(deadline),
+        );
         let read = tokio::select! {
             biased;
             read = read => read.map(drop),

@@ -10,6 +10,7 @@ use quorate_base::config::Secret;
 use quorate_base::shell::{Target, command};
 use quorate_node::{Node, NodeError, Progress};
 use quorate_store::auth::{Change, Password, ROOT};
+use quorate_store::state_machine::Caller;
 use quorate_store::state_machine::command::Command;
 use std::path::Path;
 use std::time::Duration;
@@ -76,8 +77,6 @@ async fn attempt(node: &Node, password: &Secret, deadline: Instant) -> Result<bo
         );
         return Ok(true);
     }
-    let caller = node.replica.internal_caller();
-    node.auth.may_change_auth(&caller, deadline).await?;
     if auth.user(ROOT).is_none() {
         let hash = node.auth.hash_password(&password.0, deadline).await?;
         let add = Change::AddUser {
@@ -102,7 +101,9 @@ async fn attempt(node: &Node, password: &Secret, deadline: Instant) -> Result<bo
 /// Proposes a change, and returns whether it was accepted.
 async fn change(node: &Node, change: Change, deadline: Instant) -> Result<bool, NodeError> {
     let command = Command::ChangeAuth(change);
-    let caller = node.replica.internal_caller();
-    let reply = node.writes.propose(&caller, command, deadline).await?;
+    let reply = node
+        .writes
+        .propose(&Caller::Member, command, deadline)
+        .await?;
     Ok(reply.result.is_ok())
 }

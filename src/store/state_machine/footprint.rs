@@ -1,18 +1,14 @@
 //! Measures the memory and disk space that a command would need, before it is proposed.
 //!
-//! Once a command is in the log, nothing can be refused. Its changes are staged, so only its reply must fit in memory. But
-//! members of older releases hold the changes too, and one that doesn't fit would kill them again at every start.
+//! Once a command is in the log, nothing can be refused. Its changes are staged, so only its reply must fit in memory.
 
 use super::command::{Command, DeleteRange, Operation, Txn};
 use super::txn::chosen_operations;
-use crate::mvcc::feature_level::STAGING;
-use crate::mvcc::write::write_txn::deletion_memory;
-use crate::mvcc::{Error, FeatureLevel, ReadView, RequestError, Store};
+use crate::mvcc::{Error, ReadView, RequestError, Store};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
 use std::collections::BTreeMap;
-use std::iter::repeat_n;
 
 /// A command that handles up to this many pairs isn't measured. That covers locks and Kubernetes' transactions.
 const FEW_PAIRS: i64 = 16;
@@ -21,14 +17,11 @@ const GLANCE_BYTES: usize = 64 << 10;
 const STEP_BYTES: usize = 1 << 10;
 /// A returned pair is in the reply, and in its encoding.
 const REPLY_COPIES: usize = 2;
-/// A put that keeps its value reads it, and has it twice in both the batch and the engine. That is as much as this many
-/// reads.
-const READS_PER_KEPT_VALUE: usize = 3;
 
 /// Whether the command could handle more than a few stored pairs. Reads nothing.
-pub fn may_be_large(command: &Command, level: FeatureLevel) -> bool {
+pub fn may_be_large(command: &Command) -> bool {
     let mut pairs: i64 = 0;
-    !all_reads(command, level, &mut |query| {
+    !all_reads(command, &mut |query| {
         pairs = pairs.saturating_add(match query.range.end {
             RangeEnd::Single => 1,
             _ if query.limit > 0 => query.limit,
@@ -47,7 +40,7 @@ pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
         _ => 0,
     };
     written <= GLANCE_BYTES
-        && all_reads(command, view.head().level, &mut |query| {
+        && all_reads(command, &mut |query| {
             bytes += STEP_BYTES;
             let scanned = view.each_live(&query.range, &mut |found, value_bytes| {
                 bytes += STEP_BYTES.max(found.key.len() + value_bytes);
@@ -87,7 +80,7 @@ pub fn held_bytes(
             Operation::Range(query) => count_written(&written, query, counted),
             Operation::Txn(_) => {}
         }
-        for query in reads_of(operation, view.head().level) {
+        if let Some(query) = read_of(operation) {
             view.range_within(&query, counted)?;
         }
     }
@@ -243,61 +236,45 @@ fn count_delete(
     delete: &DeleteRange,
     counted: &mut Allowance<'_>,
 ) -> Result<(), Error> {
-    if !is_held(delete, view.head().level) {
+    if !delete.prev_kv {
         return Ok(());
     }
     view.each_live(&delete.range, &mut |found, value_bytes| {
-        let for_key = match view.head().level < STAGING {
-            // That already includes its copies.
-            true => usize::try_from(deletion_memory(found.key)).unwrap_or_default() / REPLY_COPIES,
-            false => size_of::<KeyValue>() / 2 * 3 + found.key.len(),
-        };
-        counted.take(for_key + if delete.prev_kv { value_bytes } else { 0 });
+        counted.take(size_of::<KeyValue>() / 2 * 3 + found.key.len() + value_bytes);
         !counted.can_never_fit()
     })
 }
 
-fn is_held(delete: &DeleteRange, level: FeatureLevel) -> bool {
-    delete.prev_kv || level < STAGING
-}
-
 /// The stored pairs that an operation holds in memory.
-fn reads_of(operation: &Operation, level: FeatureLevel) -> impl Iterator<Item = RangeQuery> {
-    let (query, times) = match operation {
-        Operation::Range(query) if !query.count_only => (Some(query.clone()), 1),
-        Operation::DeleteRange(delete) if is_held(delete, level) => {
-            (Some(RangeQuery::latest(delete.range.clone())), 1)
+fn read_of(operation: &Operation) -> Option<RangeQuery> {
+    match operation {
+        Operation::Range(query) if !query.count_only => Some(query.clone()),
+        Operation::DeleteRange(delete) if delete.prev_kv => {
+            Some(RangeQuery::latest(delete.range.clone()))
         }
-        Operation::Put(put) if put.prev_kv || put.ignore_value => (
-            Some(RangeQuery::latest(KeyRange::single(put.key.clone()))),
-            usize::from(put.prev_kv)
-                + usize::from(put.ignore_value && level < STAGING) * READS_PER_KEPT_VALUE,
-        ),
-        _ => (None, 0),
-    };
-    repeat_n(query, times).flatten()
+        Operation::Put(put) if put.prev_kv => {
+            Some(RangeQuery::latest(KeyRange::single(put.key.clone())))
+        }
+        _ => None,
+    }
 }
 
 /// Whether `test` holds for what the command reads in any branch. Stops at the first failure.
-fn all_reads(
-    command: &Command,
-    level: FeatureLevel,
-    test: &mut dyn FnMut(&RangeQuery) -> bool,
-) -> bool {
-    fn of_txn(txn: &Txn, level: FeatureLevel, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
+fn all_reads(command: &Command, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
+    fn of_txn(txn: &Txn, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
         txn.success
             .iter()
             .chain(&txn.failure)
             .all(|operation| match operation {
-                Operation::Txn(nested) => of_txn(nested, level, test),
-                _ => reads_of(operation, level).all(|query| test(&query)),
+                Operation::Txn(nested) => of_txn(nested, test),
+                _ => read_of(operation).is_none_or(|query| test(&query)),
             })
     }
     match command {
-        Command::DeleteRange(delete) if is_held(delete, level) => {
+        Command::DeleteRange(delete) if delete.prev_kv => {
             test(&RangeQuery::latest(delete.range.clone()))
         }
-        Command::Txn(txn) => of_txn(txn, level, test),
+        Command::Txn(txn) => of_txn(txn, test),
         _ => true,
     }
 }

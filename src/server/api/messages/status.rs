@@ -217,9 +217,6 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
             "auth: token signing attempted with verify-only key",
         ),
         NodeError::PasswordTooLong => (Code::Unknown, "bcrypt: password length exceeds 72 bytes"),
-        NodeError::AuthUnsupported => {
-            return Status::failed_precondition(format!("quorate: {error}"));
-        }
         NodeError::KeyTooLong { .. } => {
             return Status::invalid_argument(format!("quorate: {error}"));
         }

@@ -5,19 +5,12 @@ use crate::api::services::kv;
 use quorate_proto::adoption::{FillRequest, FillResponse, Last, Row};
 use quorate_store::auth::AuthStore;
 use quorate_store::backup::etcd::auth::{AuthRows, Taken};
-use quorate_store::mvcc::feature_level;
 use quorate_store::mvcc::hash::etcd_record::EtcdRecord;
 use quorate_store::state_machine::command::Fill;
 use quorate_store::state_machine::{Command, Outcome};
 use tonic::Status;
 
 pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<FillResponse, Status> {
-    if !call.node().replica.reaches(feature_level::FILLING).await {
-        return Err(Status::failed_precondition(
-            "quorate: a member runs an older version that cannot import data: upgrade all \
-             members first",
-        ));
-    }
     let rows = request.rows.into_iter().map(|row| {
         let read = EtcdRecord::read(&row.key, row.value.clone());
         read.map(|_| (row.key, row.value))

@@ -11,7 +11,6 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
-use quorate_store::mvcc::feature_level;
 use tonic::Status;
 
 /// Lists the members, sorted by ID.
@@ -37,7 +36,6 @@ pub(in crate::api) async fn member_add(
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Status> {
     let peer_urls = check_peer_urls(&request.peer_ur_ls).ok_or_else(status::bad_member_urls)?;
-    check_peer_tls_support(&call, &peer_urls).await?;
     let id = call.node().membership.new_member_id(&peer_urls);
     let change = Reconfiguration::Add {
         id,
@@ -76,7 +74,6 @@ pub(in crate::api) async fn member_update(
             status::not_reconfigured(Refused::NotFound.into(), call.deadline)
         }
     })?;
-    check_peer_tls_support(&call, &peer_urls).await?;
     let change = Reconfiguration::Update {
         id: request.id,
         peer_urls,
@@ -97,20 +94,6 @@ pub(in crate::api) async fn member_promote(
         header: Some(header::at(call.node(), 0)),
         members,
     })
-}
-
-/// Rejects TLS peer URLs while any member runs a version that is too old to connect to them.
-async fn check_peer_tls_support(call: &Call, peer_urls: &[String]) -> Result<(), Status> {
-    let is_secure = |url: &String| url.starts_with("https:") || url.starts_with("unixs:");
-    // Peer TLS came with the same feature level as users and roles.
-    let replica = &call.node().replica;
-    if peer_urls.iter().any(is_secure) && !replica.reaches(feature_level::AUTH).await {
-        return Err(Status::failed_precondition(
-            "quorate: some members run an older version that cannot connect to peers over TLS: \
-             upgrade them first",
-        ));
-    }
-    Ok(())
 }
 
 async fn reconfigure(call: &Call, change: Reconfiguration) -> Result<Vec<wire::Member>, Status> {

@@ -86,6 +86,9 @@ pub const WHOLE_REVOKES: FeatureLevel = 14;
 /// Leaders sign their terms, and the state records who wrote its entries (`mvcc/cluster/lineage.rs`).
 pub const HISTORY: FeatureLevel = 14;
 
+/// The lowest level at which members propose anything.
+pub const FLOOR: FeatureLevel = 14;
+
 /// A client can end its token (`Command::EndToken`).
 pub const LOGOUT: FeatureLevel = 15;
 
