@@ -16,7 +16,7 @@
 
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery};
-use quorate_store::mvcc::feature_level::{FeatureLevel, LARGE_VALUES};
+use quorate_store::mvcc::feature_level::FLOOR;
 use quorate_store::state_machine::command::Put;
 use quorate_store::state_machine::{
     BatchBuilder, Command, Entry, EntryBody, StateMachine, StateOptions, Store,
@@ -222,8 +222,8 @@ fn undo(keys: u64, keeps: bool) {
     println!("{:?}", store.sizes().unwrap());
 }
 
-fn large(megabytes: u64, value_bytes: usize, level: FeatureLevel) {
-    println!("\nvalues of {value_bytes} bytes at feature level {level}");
+fn large(megabytes: u64, value_bytes: usize) {
+    println!("\nvalues of {value_bytes} bytes");
     let root = tempfile::tempdir().unwrap();
     let mut bench = Bench {
         value_bytes,
@@ -231,7 +231,7 @@ fn large(megabytes: u64, value_bytes: usize, level: FeatureLevel) {
     };
     let (keys, mut random) = ((megabytes << 20) / value_bytes as u64 / 16 * 16, Random(2));
     let store = bench.machine.store();
-    bench.run(&[Command::RaiseLevel { level }]);
+    bench.run(&[Command::RaiseLevel { level: FLOOR }]);
     let clock = Clock::start();
     bench.puts("first write", keys, 16, |n| n);
     store.flush().unwrap();
@@ -279,9 +279,7 @@ fn main() {
     let size = std::env::args().find_map(|arg| arg.parse().ok());
     if std::env::args().any(|arg| arg == "large") {
         for value_bytes in [1 << 10, 10 << 10, 100 << 10] {
-            for level in [LARGE_VALUES - 1, LARGE_VALUES] {
-                large(size.unwrap_or(1024), value_bytes, level);
-            }
+            large(size.unwrap_or(1024), value_bytes);
         }
         return;
     }

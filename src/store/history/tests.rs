@@ -178,7 +178,7 @@ fn state_records_the_same_lineage_however_entries_are_batched() {
     };
     let raise = batch(&|it| {
         it.push(&Command::RaiseLevel {
-            level: feature_level::HISTORY,
+            level: feature_level::FLOOR,
         });
     });
     let signed = |term| {

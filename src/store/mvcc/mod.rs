@@ -49,6 +49,7 @@ pub use cluster::downgrade::DowngradeTarget;
 pub use cluster::feature_level::{self, FeatureLevel};
 pub use cluster::lineage::{Lineage, Parent};
 pub use cluster::members::{MemberAttributes, Members};
+pub(crate) use cluster::old_rules;
 pub use cluster::reset_cluster;
 pub use cluster::restoration::Restoration;
 pub use cluster::restored_from::RestoredFrom;

@@ -34,12 +34,11 @@ pub struct Archived {
     /// part of that digest, so the digest of an idle cluster doesn't change. `None` until the timeline has a complete
     /// base.
     pub restorable: Option<u64>,
-    /// Whether every upload must be encrypted. It needs
-    /// [`ARCHIVE_ENCRYPTION`](crate::mvcc::feature_level::ARCHIVE_ENCRYPTION), and stays set until the archive is ended.
+    /// Whether every upload must be encrypted. It stays set until the archive is ended.
     pub is_encrypted: bool,
 }
 
-/// The flags in the encoding. Older releases read any flag as the first, so the second needs its feature level.
+/// The flags in the encoding.
 const RESTORABLE: u64 = 1;
 const ENCRYPTED: u64 = 2;
 
@@ -111,8 +110,8 @@ pub(in crate::mvcc) fn read(view: &View<'_>) -> Result<Option<Archived>, Error> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::Writer;
     use crate::mvcc::store::StoreOptions;
-    use crate::mvcc::{Writer, feature_level};
     use crate::storage::EngineOptions;
     use quorate_base::types::Position;
 
@@ -160,7 +159,7 @@ mod tests {
         let (plain, encrypted) = (Some(progress(None, false)), Some(progress(None, true)));
         let mut other_timeline = progress(None, false);
         other_timeline.line.random += 1;
-        let (old, new) = (feature_level::ARCHIVE, feature_level::ARCHIVE_ENCRYPTION);
+        let (old, new) = (8, 9);
         let steps = [
             (old, plain, plain),
             (old, encrypted, plain),

@@ -29,59 +29,11 @@
 /// See the [module](self).
 pub type FeatureLevel = u32;
 
-/// From this level on, a range delete can use up to 512 MiB of memory (`mvcc/write/write_txn.rs`).
-pub const LARGE_DELETES: FeatureLevel = 1;
-
 /// Users, roles and tokens, and commands that identify their sender (`src/store/auth/`).
 pub const AUTH: FeatureLevel = 2;
 
-/// Backups use etcd's format unless the client requests Quorate's. Older releases cannot restore etcd's format.
-pub const ETCD_SNAPSHOTS: FeatureLevel = 3;
-
-/// Expired tokens are deleted in chunks by commands that list them, instead of all at once when a round starts
-/// (`mvcc/auth/tokens.rs`).
-pub const SWEPT_TOKENS: FeatureLevel = 4;
-
-/// A running cluster can import another cluster's history (`Command::Fill`).
-pub const FILLING: FeatureLevel = 5;
-
-/// Compacted history can be retained for browsing and undo (`Command::SetUndoRetention`).
-pub const UNDO_RETENTION: FeatureLevel = 6;
-
-/// From this level on, a range delete can use up to 2 GiB of memory. The higher limit needs a level, because older
-/// members would reject a delete that newer members apply.
-pub const LARGER_DELETES: FeatureLevel = 7;
-
-/// The leader can announce how far the log is archived (`Command::Archived`).
-pub const ARCHIVE: FeatureLevel = 8;
-
-/// The archive can be encrypted (`Archived::is_encrypted`). An older leader would continue it in plaintext.
-pub const ARCHIVE_ENCRYPTION: FeatureLevel = 9;
-
-/// The leader decides how much retained history to drop when space is short (`Command::DropHistory`). Below this level,
-/// a compaction during a NOSPACE alarm drops all of it.
-pub const DROP_HISTORY: FeatureLevel = 10;
-
 /// Log segments end in `.seg`, because cleanup jobs delete `*.log`. Older releases would ignore them.
 pub const SEGMENT_SUFFIX: FeatureLevel = 10;
-
-/// Members stamp their batches, so that they can learn a write's outcome after its leader has died.
-pub const STAMPS: FeatureLevel = 11;
-
-/// The head and the events count the bytes of superseded versions, so that the quota needn't estimate them.
-pub const ENDED_BYTES: FeatureLevel = 12;
-
-/// A large value is stored only in its event (`mvcc/store/large_values.rs`).
-pub const LARGE_VALUES: FeatureLevel = 13;
-
-/// A large change is written in steps (`mvcc/write/staging.rs`). Older releases wouldn't undo them after a crash.
-pub const STAGING: FeatureLevel = 13;
-
-/// A large reply is built only by the member whose client waits for it (`src/raft/peer/reply_rule.rs`).
-pub const OWN_REPLIES: FeatureLevel = 14;
-
-/// A lease ends in one revision, however large its keys are.
-pub const WHOLE_REVOKES: FeatureLevel = 14;
 
 /// Leaders sign their terms, and the state records who wrote its entries (`mvcc/cluster/lineage.rs`).
 pub const HISTORY: FeatureLevel = 14;

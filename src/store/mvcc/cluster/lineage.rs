@@ -41,7 +41,7 @@ pub struct Lineage {
     /// The tag of the first signed run. It names the history from its first start or restore on.
     pub root: Option<u64>,
     pub parent: Option<Parent>,
-    /// The newest runs, oldest first. Empty below [`HISTORY`](super::feature_level::HISTORY).
+    /// The newest runs, oldest first. Empty below [`FLOOR`](super::feature_level::FLOOR).
     pub runs: Vec<Run>,
 }
 

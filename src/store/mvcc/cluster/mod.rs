@@ -8,6 +8,7 @@
 //! * [`alarms`]: members that are out of space or corrupt.
 //! * [`downgrade`]: the target of a downgrade in progress.
 //! * [`feature_level`]: the features that all members support.
+//! * `old_rules`: how entries from below the lowest supported level are applied.
 //! * `reset_cluster`: turns a backup's state into that of a new cluster.
 
 pub mod alarms;
@@ -16,6 +17,7 @@ pub mod downgrade;
 pub mod feature_level;
 pub mod lineage;
 pub mod members;
+pub(crate) mod old_rules;
 mod reset_cluster;
 pub mod restoration;
 pub mod restored_from;

@@ -214,7 +214,7 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::feature_level::LARGE_VALUES;
+    use crate::mvcc::feature_level::FLOOR;
     use crate::mvcc::{Meta, StoreOptions, WriteTxn, Writer};
     use crate::storage::BackgroundWork;
     use bytes::Bytes;
@@ -271,7 +271,7 @@ mod tests {
         // Each key has three versions, two of them in the second batch.
         for revisions in [10..20, 20..40] {
             let mut txn = writer.begin();
-            txn.raise_level(LARGE_VALUES).unwrap();
+            txn.raise_level(FLOOR).unwrap();
             txn.start_at(100);
             for revision in revisions {
                 let meta = Meta {
@@ -312,7 +312,7 @@ mod tests {
             }
         };
         assert!(run(writer, 0, fill) >= 200);
-        run(writer, 0, |txn| txn.raise_level(LARGE_VALUES).unwrap());
+        run(writer, 0, |txn| txn.raise_level(FLOOR).unwrap());
         run(writer, 0, fill);
         assert!(run(writer, 1 << 20, |txn| txn.compact(3).unwrap()) < 105);
     }
@@ -325,7 +325,7 @@ mod tests {
         let writer = &mut Writer::open(dir.path(), &options).unwrap();
         let store = writer.store().clone();
         run(writer, 0, |txn| {
-            txn.raise_level(LARGE_VALUES).unwrap();
+            txn.raise_level(FLOOR).unwrap();
             txn.grant_lease(7, 60).unwrap();
         });
         // The lease has all of the first five files, and half of the others.

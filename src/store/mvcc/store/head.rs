@@ -31,7 +31,7 @@
 //! same rules. When space is short, the leader finds a higher floor by reading the pointers (`retained`).
 
 use crate::mvcc::hash::digest::Digest;
-use crate::mvcc::{Error, FeatureLevel, feature_level};
+use crate::mvcc::{Error, FeatureLevel, feature_level, old_rules};
 use crate::storage::varint::{Input, Malformed, put_i64, put_u64};
 use quorate_base::types::{Position, Revision};
 
@@ -94,7 +94,7 @@ pub struct Head {
     pub lagging: Option<(Revision, Revision)>,
     /// Size of the live keys and values, plus a fixed overhead per key.
     pub live_bytes: u64,
-    /// The part of that which only events hold. 0 below [`feature_level::LARGE_VALUES`].
+    /// The part of that which only events hold.
     pub large_bytes: u64,
     /// Bytes of all events ever written, and of those below the compacted revision.
     pub event_bytes: u64,
@@ -102,9 +102,9 @@ pub struct Head {
     /// The incremental hash of the state, which members compare to detect divergence.
     pub digest: Digest,
     pub level: FeatureLevel,
-    /// Set only if undo retention is enabled, which requires [`feature_level::UNDO_RETENTION`].
+    /// Set only if undo retention is enabled.
     pub past: Option<UndoRetention>,
-    /// Set from [`feature_level::ENDED_BYTES`] on.
+    /// `None` under the old rules, which estimate these bytes.
     pub ended: Option<EndedBytes>,
 }
 
@@ -238,7 +238,7 @@ impl Head {
                 out.push(shortage.of_disk.into());
             }
         }
-        if self.level >= feature_level::LARGE_VALUES {
+        if !old_rules::stores_large_values_twice(self.level) {
             put_u64(&mut out, self.large_bytes);
         }
         out
@@ -320,7 +320,7 @@ impl Head {
                 }),
             },
         };
-        if head.level >= feature_level::LARGE_VALUES {
+        if !old_rules::stores_large_values_twice(head.level) {
             head.large_bytes = input.u64()?;
         }
         let sane = head.revision >= 1
@@ -375,7 +375,7 @@ mod tests {
         assert_eq!(
             head.encode()[0],
             2,
-            "the first release must be able to read it"
+            "a head without a level must keep its format"
         );
         (head.level, head.large_bytes) = (feature_level::KNOWN, 4);
         assert_eq!(Head::decode(&head.encode()).unwrap(), head);

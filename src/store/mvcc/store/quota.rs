@@ -48,7 +48,7 @@ impl Head {
         })
     }
 
-    /// Whether to count as older members do. A leader must drop retained history before they reject a write.
+    /// Whether the state has retained history, but no totals of ended bytes. Only the old rules leave it like that.
     fn counts_twice(&self) -> bool {
         self.ended.is_none() && self.oldest() < self.compacted
     }
@@ -140,7 +140,6 @@ pub(in crate::mvcc) fn totals_before(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mvcc::feature_level::ENDED_BYTES;
     use crate::mvcc::{StoreOptions, WriteTxn, Writer};
     use quorate_base::types::KeyRange;
     use std::ops::Range;
@@ -173,10 +172,7 @@ mod tests {
         assert_eq!(run(writer, put(0..100)), 100);
         assert_eq!(writer.head().history_bytes(), 0);
         assert_eq!(run(writer, put(0..10)), 106);
-        assert_eq!(
-            run(writer, |txn| txn.raise_level(ENDED_BYTES).unwrap()),
-            106
-        );
+        assert_eq!(run(writer, |txn| txn.raise_level(12).unwrap()), 106);
         // Revisions 112 to 131 overwrite keys, and the next 50 add some.
         assert_eq!(run(writer, put(80..150)), 176);
         assert_eq!(run(writer, |txn| txn.compact(116).unwrap()), 165);

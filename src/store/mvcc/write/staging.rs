@@ -151,7 +151,7 @@ fn revive(
 mod tests {
     use super::*;
     use crate::mvcc::store::row::{Stored, read_history};
-    use crate::mvcc::{StoreOptions, WriteTxn, feature_level};
+    use crate::mvcc::{StoreOptions, WriteTxn};
     use crate::storage::Engine;
     use quorate_base::memory::Budget;
     use quorate_base::types::{KeyRange, RangeQuery};
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn no_reader_or_checkpoint_sees_part_of_a_staged_batch() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = filled(&dir.path().join("state"), feature_level::STAGING);
+        let mut writer = filled(&dir.path().join("state"), 13);
         let store = writer.store().clone();
         let (before, hash) = (rows(&writer), store.state_hash().unwrap());
         let mut txn = writer.begin();
@@ -274,7 +274,7 @@ mod tests {
 
     fn write_sample(archive: &Path) {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = filled(&dir.path().join("state"), feature_level::STAGING);
+        let mut writer = filled(&dir.path().join("state"), 13);
         let store = writer.store().clone();
         let mut txn = writer.begin();
         change_everything(&mut txn);
@@ -312,7 +312,7 @@ mod tests {
         drop(engine);
 
         let mut stored = open(&state);
-        let mut fresh = filled(&dir.path().join("fresh"), feature_level::STAGING);
+        let mut fresh = filled(&dir.path().join("fresh"), 13);
         assert!(rows(&stored) == rows(&fresh));
         for writer in [&mut stored, &mut fresh] {
             let mut txn = writer.begin();
@@ -325,7 +325,7 @@ mod tests {
     #[test]
     fn discarded_and_rolled_back_steps_leave_no_trace() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = filled(dir.path(), feature_level::STAGING);
+        let mut writer = filled(dir.path(), 13);
         let before = rows(&writer);
         let mut txn = writer.begin();
         change_everything(&mut txn);
@@ -350,9 +350,9 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_staged_while_an_older_release_could_open_the_state() {
+    fn nothing_is_staged_below_level_13() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = filled(dir.path(), feature_level::STAGING - 1);
+        let mut writer = filled(dir.path(), 12);
         let before = rows(&writer);
         change_everything(&mut writer.begin());
         assert!(rows(&writer) == before);
@@ -362,7 +362,7 @@ mod tests {
     fn resized_store_changes_its_steps_and_its_metadata_cache() {
         for limit in [None, Some(1 << 20)] {
             let dir = tempfile::tempdir().unwrap();
-            let mut writer = filled(dir.path(), feature_level::STAGING);
+            let mut writer = filled(dir.path(), 13);
             let store = writer.store().clone();
             let options = StoreOptions {
                 engine: crate::storage::EngineOptions::small(),

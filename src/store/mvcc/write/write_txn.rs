@@ -24,7 +24,7 @@ use crate::mvcc::store::quota::{ROW_BYTES, VERSION_BYTES};
 use crate::mvcc::store::row::{Change, Event, Meta, Stored, Totals};
 use crate::mvcc::{
     Alarm, Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, MemberAttributes, Members,
-    Refusal, RequestError, StoreMeters, feature_level,
+    Refusal, RequestError, StoreMeters, feature_level, old_rules,
 };
 use crate::storage::{Family, Scan, View, keys};
 use bytes::Bytes;
@@ -37,9 +37,9 @@ use quorate_base::types::{
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// The size limit for revoking a lease below [`feature_level::WHOLE_REVOKES`], and for a range delete below
-/// [`feature_level::LARGE_DELETES`].
-pub(crate) const COMMAND_BYTES_MAX: u64 = 128 << 20;
+/// The size that one command's range deletes can have. All members must reject the same commands, so a change needs a
+/// feature level. The error in `api/messages/status.rs` quotes it.
+const DELETE_BYTES_MAX: u64 = 2 << 30;
 /// Overhead counted per key, for its revisions, its rows and the memory used to apply it.
 const KEY_BYTES: u64 = 128;
 /// Measured memory use of a deleted key: the number of copies of its bytes (in the change, the event, the rows and
@@ -241,9 +241,9 @@ impl WriteTxn<'_> {
 
     /// The limit for `loaded_bytes`.
     fn step_bytes(&self) -> u64 {
-        match self.writer.latest.head.level >= feature_level::STAGING && !self.has_imported {
-            true => self.writer.step_bytes,
-            false => u64::MAX,
+        match old_rules::writes_in_one_step(self.writer.latest.head.level) || self.has_imported {
+            true => u64::MAX,
+            false => self.writer.step_bytes,
         }
     }
 
@@ -462,7 +462,7 @@ impl WriteTxn<'_> {
         mut reply: Option<&mut Allowance<'_>>,
         is_first: bool,
     ) -> Result<DeleteStep, RequestError> {
-        let bytes_max = delete_bytes_max(self.level());
+        let bytes_max = old_rules::delete_bytes_max(self.level()).unwrap_or(DELETE_BYTES_MAX);
         let mut bytes = 0;
         let (mut keys_to_delete, mut next) = (Vec::new(), None);
         let in_hand = self.writer.store.in_hand();
@@ -495,7 +495,7 @@ impl WriteTxn<'_> {
             // The size must not depend on `wanted`. That flag differs between members, and all of them must reach the
             // same decision.
             bytes += self.deletion_bytes(found.key, &old);
-            if prev_kv && self.level() >= feature_level::LARGE_DELETES {
+            if prev_kv && !old_rules::measures_deletes_by_size(self.level()) {
                 bytes += old.value_bytes;
             }
             if is_first && self.command_bytes + bytes > bytes_max {
@@ -513,10 +513,10 @@ impl WriteTxn<'_> {
 
     /// How much deleting a version counts towards the command's limit. The same on every member.
     fn deletion_bytes(&self, key: &[u8], old: &OldVersion) -> u64 {
-        if self.level() < feature_level::LARGE_DELETES {
+        if old_rules::measures_deletes_by_size(self.level()) {
             return 3 * len(key) + old.value_bytes + KEY_BYTES;
         }
-        // Older releases need two copies of a value that moves into a `history` row.
+        // A value that moves into a `history` row counts twice. Changing that needs a feature level.
         deletion_memory(key)
             + if self.moves(old) {
                 2 * old.value_bytes
@@ -597,8 +597,8 @@ impl WriteTxn<'_> {
     }
 
     fn live(&self, meta: Meta, value: Bytes) -> Live {
-        let is_large =
-            len(&value) > SMALL_VALUE_BYTES_MAX && self.level() >= feature_level::LARGE_VALUES;
+        let is_large = len(&value) > SMALL_VALUE_BYTES_MAX
+            && !old_rules::stores_large_values_twice(self.level());
         Live {
             meta,
             value,
@@ -797,7 +797,9 @@ impl WriteTxn<'_> {
             return Err(Error::NewerLevel { found: level });
         }
         if level > self.level() {
-            if (self.level() + 1..=level).contains(&feature_level::ENDED_BYTES) {
+            if old_rules::estimates_ended_bytes(self.level())
+                && !old_rules::estimates_ended_bytes(level)
+            {
                 self.changes.head.start_counting_ended();
             }
             self.changes.head.level = level;
@@ -814,7 +816,7 @@ impl WriteTxn<'_> {
     pub fn set_archived(&mut self, term: u64, archived: Option<Archived>) {
         let is_allowed = match archived {
             None => true,
-            Some(new) if new.is_encrypted => self.level() >= feature_level::ARCHIVE_ENCRYPTION,
+            Some(new) if new.is_encrypted => !old_rules::ignores_encrypted_archive(self.level()),
             Some(_) => !self.changes.archived.is_some_and(|old| old.is_encrypted),
         };
         let applied = self.changes.head.applied;
@@ -829,16 +831,6 @@ impl WriteTxn<'_> {
         }
         self.add_to_digest(keys::DOWNGRADE, target.as_deref().unwrap_or("").as_bytes());
         self.changes.downgrade = target;
-    }
-}
-
-/// The size that one command's range deletes can have. The limit depends only on the feature level, because all
-/// members must reject the same commands. The error in `api/messages/status.rs` quotes it.
-fn delete_bytes_max(level: FeatureLevel) -> u64 {
-    match level {
-        feature_level::LARGER_DELETES.. => 2 << 30,
-        feature_level::LARGE_DELETES..feature_level::LARGER_DELETES => 512 << 20,
-        _ => COMMAND_BYTES_MAX,
     }
 }
 

@@ -10,9 +10,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 /// The first byte of a batch of commands or replies.
 pub const COMMAND_FORMAT_VERSION: u8 = 1;
-/// The first byte of a batch with a command that the first release can't read. Newer members use the cluster's feature
-/// level ([`crate::mvcc::feature_level`]) to check that they support every command, so future commands don't need
-/// another format version.
+/// The first byte of a batch with a caller, a stamp, or a command that the first format lacks. New commands need a feature
+/// level ([`crate::mvcc::feature_level`]), but no further format version.
 pub const LEVELED_FORMAT_VERSION: u8 = 2;
 
 /// The size of each command's length prefix.

@@ -39,7 +39,7 @@ const DROP_HISTORY: u8 = 20;
 pub(super) const STAMP: u8 = 21;
 const END_TOKEN: u8 = 22;
 
-/// Whether a command was added after the first release, which therefore can't read it.
+/// Whether a command exists only in the second format of batches.
 pub(super) fn needs_level(command: &Command) -> bool {
     matches!(
         command,

@@ -3,8 +3,8 @@
 
 use crate::auth::{Access, AuthStore, Change, Grant};
 use crate::mvcc::salvage::Losses;
-use crate::mvcc::write::write_txn::{COMMAND_BYTES_MAX, deletion_memory};
-use crate::mvcc::{Error, Head, Refusal, RequestError, WriteTxn, feature_level};
+use crate::mvcc::write::write_txn::deletion_memory;
+use crate::mvcc::{Error, Head, Refusal, RequestError, WriteTxn, old_rules};
 use crate::state_machine::apply::{Entry, EntryBody, apply_command, commands};
 use crate::state_machine::codec::Wanted;
 use crate::state_machine::command::{Caller, Command, Compare, CompareTarget, Operation, Put, Txn};
@@ -32,8 +32,8 @@ impl DeleteLimit {
             deletion_memory(&[0]) - deletion_memory(&[]),
         );
         match head.digest.keys * per_key + head.live_bytes * per_byte {
-            _ if head.level < feature_level::WHOLE_REVOKES => Self::Lower,
-            ..COMMAND_BYTES_MAX => Self::Distant,
+            _ if old_rules::revokes_in_parts(head.level) => Self::Lower,
+            ..old_rules::LOWEST_BYTES_MAX => Self::Distant,
             _ => Self::Near,
         }
     }

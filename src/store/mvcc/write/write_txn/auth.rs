@@ -4,7 +4,7 @@ use super::WriteTxn;
 use crate::auth::{AuthStore, Change, Refusal};
 use crate::mvcc::auth::{rows, tokens};
 use crate::mvcc::leases::rows as lease_rows;
-use crate::mvcc::{Error, RequestError, Token, TokenId, feature_level};
+use crate::mvcc::{Error, RequestError, Token, TokenId, old_rules};
 use crate::storage::keys;
 use quorate_base::types::LeaseId;
 use std::collections::BTreeSet;
@@ -89,7 +89,7 @@ impl WriteTxn<'_> {
     /// An expired token is deleted only when it is listed in `used`, so the command stays fast however many tokens
     /// exist. Until then it is still rejected ([`Store::token`](crate::mvcc::Store::token)).
     pub fn age_tokens(&mut self, used: &[(TokenId, u64)], next: Option<u64>) -> Result<(), Error> {
-        let are_swept = self.level() >= feature_level::SWEPT_TOKENS;
+        let are_swept = !old_rules::expires_tokens_at_once(self.level());
         let now = self.changes.tokens.round;
         let mut over = Vec::new();
         for (id, round) in used {
@@ -132,7 +132,7 @@ impl WriteTxn<'_> {
         }
     }
 
-    /// Finds expired tokens by scanning all of them, which can be slow. Only used below feature level `SWEPT_TOKENS`.
+    /// Finds expired tokens by scanning all of them, which can be slow. Only old entries need this.
     fn tokens_over(&self, round: u64) -> Result<Vec<TokenId>, Error> {
         let mut candidates = BTreeSet::new();
         tokens::each(&self.view(), |id, token| {
@@ -190,7 +190,7 @@ impl WriteTxn<'_> {
 mod tests {
     use super::*;
     use crate::auth::Password;
-    use crate::mvcc::{FeatureLevel, StoreOptions, TokenRounds, Writer};
+    use crate::mvcc::{FeatureLevel, StoreOptions, TokenRounds, Writer, feature_level};
     use crate::storage::EngineOptions;
     use quorate_base::types::Position;
 
@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn unused_token_expires_after_four_aging_rounds_at_every_feature_level() {
-        for level in [feature_level::AUTH, feature_level::SWEPT_TOKENS] {
+        for level in [2, feature_level::FLOOR] {
             let mut scene = Scene::new(level, 3);
             for round in 1..=3 {
                 scene.age(&[], Some(round));

@@ -4,7 +4,7 @@ use super::WriteTxn;
 use crate::mvcc::store::quota::totals_before;
 use crate::mvcc::store::row::Totals;
 use crate::mvcc::{
-    AlarmKind, Cut, Error, Refusal, RequestError, Shortage, UndoRetention, feature_level,
+    AlarmKind, Cut, Error, Refusal, RequestError, Shortage, UndoRetention, old_rules,
 };
 use quorate_base::types::Revision;
 
@@ -24,8 +24,8 @@ impl WriteTxn<'_> {
             ended.compacted = ended.compacted.max(compacted);
         }
         head.compact(revision);
-        // Older members do this, and all members must reach the same state.
-        if self.level() < feature_level::DROP_HISTORY && self.changes.alarms.any(AlarmKind::NoSpace)
+        if old_rules::alarm_drops_history(self.level())
+            && self.changes.alarms.any(AlarmKind::NoSpace)
         {
             self.forget_compacted();
         }

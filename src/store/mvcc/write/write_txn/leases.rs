@@ -1,9 +1,9 @@
 //! Grants, checkpoints and revokes leases.
 
-use super::{COMMAND_BYTES_MAX, KEY_BYTES, ROW_BYTES, WriteTxn};
+use super::{KEY_BYTES, ROW_BYTES, WriteTxn};
 use crate::mvcc::leases::pending::{Fence, PendingLease};
 use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
-use crate::mvcc::{Error, Refusal, RequestError, feature_level};
+use crate::mvcc::{Error, Refusal, RequestError, old_rules};
 use crate::storage::keys;
 use bytes::Bytes;
 use quorate_base::types::{Lease, LeaseId, LeaseMark};
@@ -39,9 +39,8 @@ impl WriteTxn<'_> {
         Ok(())
     }
 
-    /// Deletes a lease and its keys, in key order and in one revision. Below [`feature_level::WHOLE_REVOKES`], it
-    /// deletes only as many keys as fit in one command. It then keeps the lease and returns `false`, and the caller must
-    /// revoke again.
+    /// Deletes a lease and its keys, in key order and in one revision. Returns `false` if an old entry has deleted only
+    /// some of the keys, and kept the lease.
     pub fn revoke_lease(
         &mut self,
         id: LeaseId,
@@ -78,7 +77,8 @@ impl WriteTxn<'_> {
             let keys;
             (keys, next) = self.keys_of(id, &from)?;
             for key in keys {
-                if bytes > COMMAND_BYTES_MAX && self.level() < feature_level::WHOLE_REVOKES {
+                if bytes > old_rules::LOWEST_BYTES_MAX && old_rules::revokes_in_parts(self.level())
+                {
                     return Ok(false);
                 }
                 if let Some(old) = self.old(&key, false)? {

@@ -1,7 +1,7 @@
 //! Records which leaders wrote the log.
 
 use super::WriteTxn;
-use crate::mvcc::{Lineage, Parent, feature_level};
+use crate::mvcc::{Lineage, Parent, old_rules};
 use quorate_base::types::Position;
 
 impl WriteTxn<'_> {
@@ -9,7 +9,7 @@ impl WriteTxn<'_> {
     pub fn note_entry(&mut self, at: Position, body: &[u8], is_signed: impl FnOnce() -> bool) {
         let lineage = self.changes.lineage.as_ref();
         let lineage = lineage.unwrap_or(&self.writer.latest.lineage);
-        if self.level() >= feature_level::HISTORY && !lineage.is_signed_in(at.term) {
+        if !old_rules::has_no_lineage(self.level()) && !lineage.is_signed_in(at.term) {
             let mut lineage = lineage.clone();
             lineage.begin_run(at, self.revision(), body, is_signed());
             self.changes.lineage = Some(lineage);
