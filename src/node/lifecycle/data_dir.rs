@@ -36,8 +36,6 @@ use std::sync::Arc;
 
 /// Incremented whenever an older build could no longer read the directory. In format 2, log segments can end in `.seg`.
 const DATA_FORMAT_VERSION: u32 = 2;
-/// A directory keeps this format while its member can be downgraded.
-const FIRST_FORMAT_VERSION: u32 = 1;
 
 pub const IDENTITY: &str = "identity.json";
 pub const LOCK: &str = "LOCK";
@@ -99,7 +97,7 @@ impl IdentityFile {
     /// The identity of a new, unused directory.
     pub fn new(cluster: ClusterId, node: NodeId, randomness: &dyn Randomness) -> Self {
         Self {
-            format_version: FIRST_FORMAT_VERSION,
+            format_version: DATA_FORMAT_VERSION,
             cluster,
             node,
             incarnation: randomness.next_u64().max(1),
@@ -167,6 +165,13 @@ impl DataDir {
         }
         if let Some(found) = mixture(opened.disk.as_ref(), &opened.member_dir, &opened.identity) {
             return Err(opened.mixed(&found));
+        }
+        // This must be durable before any segment gets a name that builds of the first format would overlook.
+        if opened.identity.format_version < DATA_FORMAT_VERSION {
+            opened.identity.format_version = DATA_FORMAT_VERSION;
+            opened
+                .store()
+                .with_context(|| format!("cannot upgrade data directory {shown}"))?;
         }
         opened.note_owner();
         if let Err(error) = keep_etcd_out(opened.disk.as_ref(), &opened.member_dir) {
@@ -260,23 +265,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Durably locks out the releases that only know the first format.
-    pub(super) fn raise_format(&self) -> anyhow::Result<()> {
-        let mut stored = self.stored.lock();
-        if stored.format_version < DATA_FORMAT_VERSION {
-            let raised = IdentityFile {
-                format_version: DATA_FORMAT_VERSION,
-                ..stored.clone()
-            };
-            write_identity(self.disk.as_ref(), &self.member_dir, &raised)?;
-            *stored = raised;
-        }
-        Ok(())
-    }
-
     pub(super) fn store(&mut self) -> io::Result<()> {
         let mut stored = self.stored.lock();
-        self.identity.format_version = stored.format_version;
         // Even if the write fails, the next one must not go back.
         stored.clone_from(&self.identity);
         write_identity(self.disk.as_ref(), &self.member_dir, &self.identity)

@@ -13,7 +13,6 @@
 //! | [`mix_ups`] | a member's files in the wrong place |
 //! | [`own_history`] | the directory's history, before consensus runs |
 //! | [`new_address`] | whether a member has moved, or is a clone |
-//! | [`migration`] | raises the directory's format after an upgrade |
 //! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
 //! | [`repair_time`] [`recovery`] | when a running member stops for a repair; what follows a failure |
@@ -43,7 +42,6 @@ mod force_new_cluster;
 mod initial_check;
 mod join;
 mod lost_quorum;
-mod migration;
 mod mix_ups;
 mod new_address;
 mod new_cluster;

@@ -14,8 +14,8 @@ use super::scrub::Scrubber;
 use super::start_mode::{StartMode, Startup};
 use super::state::{State, state_dir};
 use super::{
-    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration,
-    new_address, own_history, rescue,
+    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, new_address,
+    own_history, rescue,
 };
 use crate::Deployment;
 use crate::availability::Relayed;
@@ -324,6 +324,8 @@ impl OpenMember {
             let (disk, machine) = (self.env.disk.as_ref(), &state.machine);
             force_new_cluster::apply(&self.config, disk, data_dir, &self.log, machine).await?;
         }
+        // Until here, the vote could be the guess of a repair that has accepted a loss.
+        self.log.start_copying_vote();
 
         self.progress.set_stage("replaying the log");
         let hub = Arc::new(Hub::within(&self.memory));
@@ -335,11 +337,6 @@ impl OpenMember {
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
         self.keep_notes(&mut tasks, data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
-        tasks.spawn(migration::run(
-            consensus.clone(),
-            data_dir.clone(),
-            self.closer.clone(),
-        ));
         let reconfigurer = self.reconfigurer(&consensus, &peers);
         let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers)?;
         tasks.spawn(scrubber.run(self.config.scrub_interval, halt.clone()));

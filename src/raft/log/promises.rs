@@ -1,7 +1,7 @@
 //! Files next to the log's directory, which say what the log has promised even if its end is destroyed.
 //!
 //! * `vote` repeats the vote and the number of the newest segment. It is durable before either is relied on, so it is
-//!   never behind. Older releases wouldn't update it, so it exists only once they are locked out.
+//!   never behind. A vote that a repair has guessed gets no copy.
 //! * `seal` says how far the log is durable. It is written after each group without a sync, so it is never ahead, and
 //!   is behind only after a power failure. A bad record before that point is damage, and not a torn write.
 //! * `torn` has the term of the last power failure. Opening the log removes the signs of it, and a second restart can follow.

@@ -34,7 +34,6 @@ impl LogBuilder {
         dir: &Path,
         vote: Option<Vote>,
         purged: Option<Position>,
-        is_renamed: bool,
     ) -> io::Result<Self> {
         let staging = dir.join(STAGING);
         if disk.exists(&staging)? {
@@ -48,9 +47,6 @@ impl LogBuilder {
         let newest = numbers.fold(Promises::read(&*disk, dir)?.end().0, Ord::max);
         let pool = Arc::new(SegmentPool::new(disk, &staging, SEGMENT_BYTES));
         pool.resume(newest.saturating_add(2), 1, Vec::new());
-        if is_renamed {
-            pool.rename_all()?;
-        }
         let start = SegmentStart {
             vote,
             purged,

@@ -30,8 +30,8 @@ use super::index::{Index, Place};
 use super::promises::{Promises, note_torn, torn_term};
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, SegmentStart, header_at};
 use super::segment::{
-    FORMAT_VERSION, ParsedHeader, RECORDS_AT, SUFFIX, Segment, SegmentHeader, Sequence,
-    is_leftover, parse_segment_name, parse_spare_name, segment_name, spare_name,
+    FORMAT_VERSION, ParsedHeader, RECORDS_AT, Segment, SegmentHeader, Sequence, is_leftover,
+    parse_segment_name, parse_spare_name, segment_name, spare_name,
 };
 use super::segment_pool::Spare;
 use quorate_base::env::{Disk, DiskFile};
@@ -55,8 +55,6 @@ pub(super) struct Recovered {
     pub(super) next_incarnation: u64,
     /// Files that hold no needed records and can be recycled or removed.
     pub(super) unused: Vec<PathBuf>,
-    /// Whether any segment has the new suffix.
-    pub(super) is_renamed: bool,
     /// Whether there are signs of a power failure, which may hide damage to the last write.
     is_end_in_doubt: bool,
 }
@@ -169,7 +167,6 @@ pub(super) fn recover(
         next_incarnation: incarnations.fold(incarnation, Ord::max).saturating_add(1),
         unused,
         is_end_in_doubt,
-        is_renamed: files.iter().any(OpenSegment::is_renamed),
     })
 }
 
@@ -333,10 +330,6 @@ fn damaged(file: &Path, offset: u64, reason: &str) -> LogError {
 }
 
 impl OpenSegment {
-    fn is_renamed(&self) -> bool {
-        self.path.to_string_lossy().ends_with(SUFFIX)
-    }
-
     fn damaged(&self, offset: u64, reason: &str) -> LogError {
         damaged(&self.path, offset, reason)
     }

@@ -13,7 +13,7 @@ use std::io;
 const CHUNK_BYTES: usize = 1 << 20;
 
 impl SegmentedLog {
-    /// Checks that a restart would find every segment. Blocks. A segment that is just being renamed or recycled looks lost
+    /// Checks that a restart would find every segment. Blocks. A segment that is just being recycled looks lost
     /// too, so on a running log only a repeated result counts.
     pub fn check_files(&self) -> Result<(), LostFile> {
         let pool = &self.shared.pool;
@@ -45,13 +45,7 @@ impl SegmentedLog {
             .max(durably_applied.filter(|it| self.holds(*it)));
         // If the new log ends early, a repair will need this copy.
         self.mend_vote_copy()?;
-        let mut new = LogBuilder::new(
-            pool.disk.clone(),
-            &pool.dir,
-            state.vote,
-            purged,
-            pool.is_renamed(),
-        )?;
+        let mut new = LogBuilder::new(pool.disk.clone(), &pool.dir, state.vote, purged)?;
         let next = |new: &LogBuilder| new.last().map_or(0, |it| it.index + 1);
         while let Ok(entries) =
             self.read_locked(self.shared.inner.lock(), next(&new), u64::MAX, CHUNK_BYTES)

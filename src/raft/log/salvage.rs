@@ -12,7 +12,7 @@ use super::record::{HEADER_BYTES, Record, STATE_BYTES, SegmentStart};
 use super::recovery::recover;
 use super::scan::{Found, Scan};
 use super::segment::{
-    ParsedHeader, RECORDS_AT, SUFFIX, Segment, SegmentHeader, Sequence, parse_segment_name,
+    ParsedHeader, RECORDS_AT, Segment, SegmentHeader, Sequence, parse_segment_name,
 };
 use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Disk, DiskFile};
@@ -43,8 +43,6 @@ pub struct SalvagedLog {
     pub sealed: Option<Position>,
     /// The highest term of any vote that is left.
     pub term: u64,
-    /// Whether the segments have the new suffix.
-    pub is_renamed: bool,
     /// Whether a bad last write was dropped, because it can't be told from a torn one.
     pub is_torn: bool,
     fragments: Vec<Vec<Slot>>,
@@ -121,15 +119,12 @@ impl SalvagedLog {
         if has_lost_end || !is_certain {
             log.forget();
         }
-        log.is_renamed = files
-            .values()
-            .any(|(path, _)| path.to_string_lossy().ends_with(SUFFIX));
         if let Some(copy) = promises.copy {
             // A higher vote in the log was never sent, or was raised by a repair that is now repeated.
             if copy.vote.term > log.term || log.vote == Fact::Lost {
                 log.vote = Fact::Known(Some(copy.vote));
             }
-            (log.term, log.is_renamed) = (log.term.max(copy.vote.term), true);
+            log.term = log.term.max(copy.vote.term);
         }
         Ok(log)
     }

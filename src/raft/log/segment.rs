@@ -132,8 +132,7 @@ impl Segment {
 }
 
 pub(super) const SUFFIX: &str = ".seg";
-/// Used until [`SegmentedLog::rename_segments`](super::SegmentedLog::rename_segments), because older releases know no
-/// other suffix.
+/// Old data directories have this suffix, which cleanup jobs match. Opening the log replaces it.
 pub(super) const OLD_SUFFIX: &str = ".log";
 
 pub(super) fn segment_name(sequence: Sequence, suffix: &str) -> String {

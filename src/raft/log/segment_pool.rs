@@ -18,13 +18,12 @@ use super::segment::{
     OLD_SUFFIX, RECORDS_AT, SEGMENT_BYTES_MIN, SUFFIX, Segment, SegmentHeader, Sequence,
     is_leftover, parse_segment_name, segment_name, spare_name,
 };
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Condvar, Mutex};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::{AlignedBuffer, Disk, DiskFile};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Size of a segment that the writer must fill itself.
@@ -42,10 +41,6 @@ pub(super) struct SegmentPool {
     pub(super) dir: PathBuf,
     segment_bytes: u64,
     inner: Mutex<Inner>,
-    /// Segments from this one on have the new suffix. Hold a read lock while using a segment's path.
-    renamed_from: RwLock<Sequence>,
-    /// Whether the new names are durable. The writer asks for each group, and must not wait for the lock above.
-    is_renamed: AtomicBool,
     changed: Condvar,
     prefill: Prefill,
 }
@@ -91,8 +86,6 @@ impl SegmentPool {
                 disk_full: false,
                 stop: false,
             }),
-            renamed_from: RwLock::new(Sequence::MAX),
-            is_renamed: AtomicBool::new(false),
             changed: Condvar::new(),
             prefill: Prefill::default(),
         }
@@ -103,11 +96,7 @@ impl SegmentPool {
     }
 
     pub(super) fn path(&self, sequence: Sequence) -> PathBuf {
-        let is_renamed = sequence >= *self.renamed_from.read_recursive();
-        self.dir.join(segment_name(
-            sequence,
-            if is_renamed { SUFFIX } else { OLD_SUFFIX },
-        ))
+        self.dir.join(segment_name(sequence, SUFFIX))
     }
 
     /// The segments that have a name, but are not in use: purged ones, and the next one.
@@ -116,36 +105,24 @@ impl SegmentPool {
         inner.retired.iter().chain(&inner.ready).cloned().collect()
     }
 
-    pub(super) fn is_renamed(&self) -> bool {
-        self.is_renamed.load(Ordering::Relaxed)
-    }
-
-    /// Gives all present and future segments the new suffix. Recovery accepts any mix of the two.
-    pub(super) fn rename_all(&self) -> Result<(), LogError> {
-        let mut renamed_from = self.renamed_from.write();
+    /// Converts a log from an old data directory. Recovery accepts any mix of the two suffixes, so a crash here is harmless.
+    pub(super) fn rename_old_segments(&self) -> Result<(), LogError> {
         let names = self
             .disk
             .list(&self.dir)
             .map_err(LogError::io("list", &self.dir))?;
-        for name in names.iter().rev().filter(|it| it.ends_with(OLD_SUFFIX)) {
+        for name in names.iter().filter(|it| it.ends_with(OLD_SUFFIX)) {
             let Some(sequence) = parse_segment_name(name) else {
                 continue;
             };
-            let (old, new) = (
-                self.dir.join(name),
-                self.dir.join(segment_name(sequence, SUFFIX)),
-            );
+            let old = self.dir.join(name);
             let renamed = match is_leftover(&names, name) {
                 true => self.disk.remove_file(&old),
-                false => self.disk.rename(&old, &new),
+                false => self.disk.rename(&old, &self.path(sequence)),
             };
             renamed.map_err(LogError::io("rename", old))?;
-            *renamed_from = sequence.min(*renamed_from);
         }
-        *renamed_from = 0;
-        self.sync_dir()?;
-        self.is_renamed.store(true, Ordering::Relaxed);
-        Ok(())
+        self.sync_dir()
     }
 
     /// Initializes the pool after recovery, with the next unused numbers and the reusable files.
@@ -394,7 +371,6 @@ impl SegmentPool {
             // The size fits in 32 bits, because `new` limits it to 1 GiB.
             bytes: u32::try_from(spare.bytes).unwrap_or(0),
         };
-        let _names = self.renamed_from.read();
         let path = self.path(header.sequence);
         spare
             .file
@@ -423,7 +399,6 @@ impl SegmentPool {
     fn reuse_or_remove(&self, segment: Segment) -> Result<(), LogError> {
         let spares = self.inner.lock().spares.len();
         let keep = spares < SPARES_KEPT || (spares < SPARES_MAX && self.has_room_for_surplus());
-        let names = self.renamed_from.read();
         let path = self.path(segment.header.sequence);
         // Don't recycle a file that a reader still has open, because its content must not change.
         let bytes = segment.file.len().map_err(LogError::io("measure", &path))?;
@@ -438,8 +413,6 @@ impl SegmentPool {
                 file: segment.file,
                 bytes,
             };
-            // `name` takes these two locks in the opposite order.
-            drop(names);
             self.inner.lock().spares.push(spare);
             Ok(())
         } else {

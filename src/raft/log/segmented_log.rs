@@ -22,6 +22,7 @@ use quorate_base::witness::{self, Fact};
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -137,9 +138,7 @@ impl SegmentedLog {
         let spares =
             recovery::remove_unused(&**disk, dir, &recovered.unused, pool.segment_bytes())?;
         pool.resume(recovered.next_sequence, recovered.next_incarnation, spares);
-        if recovered.is_renamed || promises.copy.is_some() {
-            pool.rename_all()?;
-        }
+        pool.rename_old_segments()?;
 
         let (mut writer, segments, mut ops) = continue_log(&pool, &mut recovered)?;
         let turns = threads.is_inline().then(|| threads.clone());
@@ -166,10 +165,11 @@ impl SegmentedLog {
             pool,
             syncs: writer.syncs().clone(),
             vote_file: VoteFile::new(disk.clone(), dir),
+            copies_vote: AtomicBool::new(promises.copy.is_some()),
             seal_file: OnceLock::new(),
             is_end_in_doubt,
         });
-        if shared.pool.is_renamed() {
+        if promises.copy.is_some() {
             // The copy is ahead if the log's last write was torn. Even without a vote to add, this brings the copy up to date.
             let is_ahead = |copy: &Vote| recovered.vote.is_none_or(|it| it.term < copy.term);
             let ahead = promises.copy.map(|it| it.vote).filter(is_ahead);
@@ -177,7 +177,7 @@ impl SegmentedLog {
             shared.inner.lock().vote = ahead.or(recovered.vote);
             ops.extend(ahead.map(|vote| Op::Vote(vote, Box::new(drop))));
         }
-        if shared.pool.is_renamed() || !ops.is_empty() {
+        if promises.copy.is_some() || !ops.is_empty() {
             shared.write_group(&mut writer, &mut ops);
             shared
                 .inner
@@ -194,16 +194,14 @@ impl SegmentedLog {
         Ok(Self { shared, owner })
     }
 
-    /// Gives the segments a suffix that no log rotation matches, for good. Older releases would overlook them and open a
-    /// shorter log, so the caller must lock those out first. Blocks. After an error, the log still works.
-    pub fn rename_segments(&self) -> Result<(), LogError> {
-        let was_renamed = self.shared.pool.is_renamed();
-        self.shared.pool.rename_all()?;
-        if !was_renamed {
-            // The next write creates the vote's second copy.
+    /// From now on, keeps a second copy of the vote. A log that already has one always keeps it.
+    ///
+    /// A repair trusts that copy, so don't call this while the vote may be a guess.
+    pub fn start_copying_vote(&self) {
+        if !self.shared.copies_vote.swap(true, Ordering::SeqCst) {
+            // The next write creates the copy.
             self.repeat_vote();
         }
-        Ok(())
     }
 
     /// Whether a durable last write may have been dropped as a torn one when the log was opened.

@@ -15,6 +15,7 @@ use quorate_base::types::Position;
 use std::collections::VecDeque;
 use std::error::Error;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
@@ -31,6 +32,7 @@ pub(super) struct Shared {
     pub(super) syncs: Arc<Syncs>,
     pub(super) is_end_in_doubt: bool,
     pub(super) vote_file: VoteFile,
+    pub(super) copies_vote: AtomicBool,
     pub(super) seal_file: OnceLock<Box<dyn DiskFile>>,
 }
 
@@ -142,6 +144,9 @@ impl Shared {
     }
 
     fn write_with_vote_copy(&self, writer: &mut Writer, ops: &mut Vec<Op>) -> io::Result<()> {
+        if !self.copies_vote.load(Ordering::SeqCst) {
+            return writer.write_group(ops);
+        }
         match writer.vote_copy(ops) {
             // One sync after the other would make elections on slow disks twice as long.
             Some(copy) if self.turns.is_none() && !self.vote_file.covers(copy) => {

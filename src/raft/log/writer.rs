@@ -152,16 +152,14 @@ impl Writer {
         }
     }
 
-    /// What the vote's second copy must hold, with the votes among `ops`. `None` if no copy is kept yet.
+    /// What the vote's second copy must hold, with the votes among `ops`. `None` if there is no vote yet.
     pub(super) fn vote_copy(&self, ops: &[Op]) -> Option<VoteCopy> {
         let newest = ops.iter().rev().find_map(|op| match op {
             Op::Vote(vote, _) => Some(*vote),
             _ => None,
         });
         Some(VoteCopy {
-            vote: newest
-                .or(self.state.vote)
-                .filter(|_| self.pool.is_renamed())?,
+            vote: newest.or(self.state.vote)?,
             segment: self.segment.header.sequence,
         })
     }

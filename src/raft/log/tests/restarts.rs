@@ -14,7 +14,7 @@ const SEAL: &str = "/seal";
 fn start(disk: &MemoryDisk) -> SegmentedLog {
     let log = open(disk).unwrap();
     log.start_sealing().unwrap();
-    log.rename_segments().unwrap();
+    log.start_copying_vote();
     log
 }
 

@@ -19,7 +19,7 @@ fn written() -> (MemoryDisk, SegmentedLog) {
     let disk = MemoryDisk::default();
     let log = open(&disk).unwrap();
     log.start_sealing().unwrap();
-    log.rename_segments().unwrap();
+    log.start_copying_vote();
     save_vote(&log, Vote { term: 2, ..VOTE }).unwrap();
     append(&log, entries(1, 0..50)).unwrap();
     log.truncate_after(Some(at(1, 39))).unwrap();
@@ -184,14 +184,8 @@ fn rebuilt_log_is_recognized_as_damaged_until_the_last_old_segment_is_gone() {
     let (disk, log) = written();
     log.close().unwrap();
     let (old, bytes) = (segment(&disk, 2), disk.bytes(&segment(&disk, 2)).unwrap());
-    let mut new = LogBuilder::new(
-        shared(&disk),
-        Path::new(DIR),
-        Some(VOTE),
-        Some(at(2, 69)),
-        true,
-    )
-    .unwrap();
+    let mut new =
+        LogBuilder::new(shared(&disk), Path::new(DIR), Some(VOTE), Some(at(2, 69))).unwrap();
     new.append(entries(2, 70..90)).unwrap();
     new.install().unwrap();
     disk.create(&old).unwrap().write_all_at(&bytes, 0).unwrap();

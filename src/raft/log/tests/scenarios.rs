@@ -163,7 +163,7 @@ fn purged_segments_are_recycled_and_the_directory_stays_small() {
     }
     assert_eq!(read_all(&log), entries(1, 2991..3000));
     // Each round nearly fills a segment, so sequence numbers advanced while files were reused.
-    assert!(segment_names(&disk)[0].as_str() > "0000000000000030.log");
+    assert!(segment_names(&disk)[0].as_str() > "0000000000000030.seg");
     assert!(disk.files_created() < 12, "{} files", disk.files_created());
     drop(log);
     assert_eq!(read_all(&open(&disk).unwrap()), entries(1, 2991..3000));

@@ -324,11 +324,9 @@ impl Mender {
                 committed: false,
             }),
         };
-        // Only a renamed log keeps a second copy of its vote, and a guess must not get one.
-        let is_renamed = old.is_renamed && old.vote != Fact::Lost;
         let (disk, dir) = (self.donor.snapshots.disk().clone(), self.log_dir.clone());
         let mut new = self
-            .on_disk(move || LogBuilder::new(disk, &dir, vote, applied, is_renamed))
+            .on_disk(move || LogBuilder::new(disk, &dir, vote, applied))
             .await?;
         for (node, mut span) in route {
             while span.first <= span.last {

@@ -32,9 +32,6 @@ pub type FeatureLevel = u32;
 /// Users, roles and tokens, and commands that identify their sender (`src/store/auth/`).
 pub const AUTH: FeatureLevel = 2;
 
-/// Log segments end in `.seg`, because cleanup jobs delete `*.log`. Older releases would ignore them.
-pub const SEGMENT_SUFFIX: FeatureLevel = 10;
-
 /// Leaders sign their terms, and the state records who wrote its entries (`mvcc/cluster/lineage.rs`).
 pub const HISTORY: FeatureLevel = 14;
 
