@@ -1,4 +1,4 @@
-//! Reads archives that a release or the `age` program encrypted. `tests/data/README.md` describes the samples.
+//! Reads archives that a release wrote, or that the `age` program encrypted. `tests/data/README.md` describes the samples.
 
 use super::{Archive, succeeded};
 use std::path::Path;
@@ -14,6 +14,14 @@ fn unpacked(sample: &str) -> Archive {
     archive.url += "/archive";
     archive.files.push("archive");
     archive
+}
+
+#[test]
+fn archive_written_by_commit_e75ffdd_restores() {
+    let archive = unpacked("e75ffdd");
+    let proof = archive.verify_stopped(&[]);
+    assert!(proof.contains("revision 50"), "{proof}");
+    succeeded(archive.try_restore(&[]));
 }
 
 #[test]

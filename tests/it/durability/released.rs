@@ -180,6 +180,16 @@ async fn directories_and_backup_written_by_commit_3b66a21_keep_all_their_data() 
 }
 
 #[tokio::test]
+async fn directories_and_backup_written_by_commit_e75ffdd_keep_all_their_data() {
+    assert_keeps_data(
+        "e75ffdd",
+        "three/backup.db",
+        (2_636_262_540, 0x44c8_b1f5_aada_f9c0),
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn directories_and_backup_written_by_commit_5583af4_keep_all_their_data() {
     assert_keeps_data(
         "5583af4",
