@@ -63,8 +63,7 @@ impl Fault {
             "damage" => Self::Damage(member()?),
             "cut" => Self::Cut(member()?),
             "heal" => Self::Heal(member()?),
-            // `wire` is an older name for `toggle-link`.
-            "toggle-link" | "wire" => match (member()?, find(&asked.other)?) {
+            "toggle-link" => match (member()?, find(&asked.other)?) {
                 (a, b) if a == b => return Err("a link needs two different members".to_owned()),
                 (a, b) => Self::ToggleLink(a, b),
             },

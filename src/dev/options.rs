@@ -21,7 +21,7 @@ pub(super) struct Options {
     pub(super) no_open: bool,
 
     /// Disrupt some client requests with leader changes, lost leases, compactions and timeouts
-    #[arg(long, alias = "mean")]
+    #[arg(long)]
     pub(super) chaos: bool,
 
     /// Seed for --chaos: the same seed disrupts the same requests [default: random]
@@ -62,15 +62,6 @@ mod tests {
         let options = Options::try_parse_from(words).unwrap();
         assert_eq!((options.chaos, options.seed), (true, Some(7)));
         assert_eq!(options.command, ["go", "test", "--chaos", "--", "x"]);
-    }
-
-    #[test]
-    fn the_old_name_of_chaos_is_a_hidden_alias() {
-        let options = Options::try_parse_from(["quorate dev", "--mean", "--seed", "7"]).unwrap();
-        assert!(options.chaos);
-        let help = Options::try_parse_from(["quorate dev", "--help"]).unwrap_err();
-        assert!(help.to_string().contains("--chaos"));
-        assert!(!help.to_string().contains("--mean"));
     }
 
     #[test]

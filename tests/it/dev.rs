@@ -479,12 +479,12 @@ fn five_members_survive_the_loss_of_two_leaders_but_not_of_three() {
 }
 
 #[test]
-fn wire_is_an_alias_of_toggle_link() {
+fn toggle_link_cuts_a_link_and_restores_it() {
     let dev = Running::idle();
     let mut next = dev.watch();
     next(&|frame| frame["of"].is_array());
-    for (fault, outcome) in [("toggle-link", "cut"), ("wire", "restored")] {
-        dev.inject(&json!({"fault": fault, "member": "n1", "other": "n3"}));
+    for outcome in ["cut", "restored"] {
+        dev.inject(&json!({"fault": "toggle-link", "member": "n1", "other": "n3"}));
         next(&|event| event["text"] == format!("The link between n1 and n3 was {outcome}"));
     }
 }

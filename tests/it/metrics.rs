@@ -207,19 +207,6 @@ async fn every_series_used_by_etcds_alert_rules_is_exported() {
 }
 
 #[tokio::test]
-async fn renamed_metric_is_still_exported_under_its_old_name() {
-    let old = "quorate_requests_turned_away_total";
-    let new = "quorate_requests_rejected_total";
-    let cluster = extensive(1);
-    cluster.put(0, "k", "v").await;
-    let text = get(&cluster, 0, "/metrics").await.body;
-    let page = Page::read(&text);
-    assert_eq!(page.value(old), page.value(new));
-    let help = format!("# HELP {old} Deprecated: use {new}.\n");
-    assert!(text.contains(&help), "{text}");
-}
-
-#[tokio::test]
 async fn snapshot_is_counted_by_sender_and_receiver() {
     let mut cluster = Cluster::started_with_snapshots(3, 50);
     cluster.put(0, "k", "v").await;

@@ -108,14 +108,8 @@ async fn full_queue_rejects_requests_immediately_and_counts_them() {
         assert_eq!(refused.code(), Code::Unknown, "{refused:?}");
         assert_eq!(refused.message(), "etcdserver: too many requests");
     }
-    // The second metric is a deprecated alias of the first.
-    for name in [
-        "quorate_requests_rejected_total",
-        "quorate_requests_turned_away_total",
-    ] {
-        let rejected = measured(&cluster, left, name).await;
-        assert!(rejected >= 8.0, "{name}: {rejected}");
-    }
+    let rejected = measured(&cluster, left, "quorate_requests_rejected_total").await;
+    assert!(rejected >= 8.0, "{rejected}");
     let bytes = measured(&cluster, left, "quorate_proposals_queued_bytes").await;
     assert!(bytes > 60e6, "{bytes}");
     let waiting = r#"quorate_queue_length{queue="proposals"}"#;

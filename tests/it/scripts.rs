@@ -1,4 +1,4 @@
-//! Tests of the development scripts. A script from a released commit must still work or name its replacement, and
+//! Tests of the development scripts. A retired flag must name its replacement, and
 //! `scripts/test` must fail if a part fails, or if a part is skipped in CI.
 
 use std::path::Path;
@@ -6,9 +6,8 @@ use std::process::Command;
 
 /// In each of these cases the script exits before it would build anything.
 #[test]
-fn retired_scripts_and_flags_say_what_replaces_them() {
+fn retired_flags_say_what_replaces_them() {
     for (line, succeeds, expected) in [
-        ("order --check", true, "Use scripts/release"),
         ("partition --help --packets", true, "through TCP proxies"),
         (
             "faults --wiring packets --only kill",

@@ -149,12 +149,6 @@ fn write_queues(page: &mut Page, node: &Node) {
         "Total number of requests that this member rejected with 'too many requests'.",
         &meters.rejected,
     );
-    // Released versions export this name, so dashboards and alerts may still use it.
-    page.counter(
-        "quorate_requests_turned_away_total",
-        "Deprecated: use quorate_requests_rejected_total.",
-        &meters.rejected,
-    );
 }
 
 fn write_alarms(page: &mut Page, node: &Node) {
