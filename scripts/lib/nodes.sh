@@ -95,7 +95,7 @@ pack_for_nodes() (
 
 # pack_releases PROGRAM: puts this release into $SMOKE_DIR/current, and the one before it into $SMOKE_DIR/previous.
 pack_releases() {
-    local commit="${RELEASED_COMMITS[-1]}" version
+    local commit="$LAST_RELEASE" version
     version="$(release_version)"
     git cat-file -e "$commit^{commit}" || skip "this clone lacks the commit $commit; run git fetch --unshallow"
     setup_released "$commit"

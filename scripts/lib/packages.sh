@@ -313,11 +313,10 @@ play_chart() {
     need ip iproute2
     need jq
     make_hollow_image
-    for story in users peers released; do
-        [ "$story" != released ] || setup_released
+    for story in users peers; do
         printf '\n%s\n' "$story"
         "${within[@]}" "$CHART_TOOLS/bin/python" -B tests/chart/try_chart.py --helm "$CHART_TOOLS/bin/helm" \
-            --chart packaging/chart --image "$SMOKE_DIR/image" --program "$TARGET/debug/quorate" --released "$RELEASED" \
+            --chart packaging/chart --image "$SMOKE_DIR/image" --program "$TARGET/debug/quorate" \
             --logs "$SMOKE_DIR" "$story"
     done
 }

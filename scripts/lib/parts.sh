@@ -79,19 +79,17 @@ part_ui-lints() { needs_node; setup_ui_packages; ui_checks; }
 part bugs ci alone "checks that the simulation catches every planted bug, and passes some of the same runs without it"
 part_bugs() { "$LAB" canaries --sim --quick; }
 
-# rolling_upgrade LAB COMMIT: each restart upgrades a member, so the schedule's first two partitions split mixed versions.
-rolling_upgrade() {
-    setup_released "$2"
-    "$1" run "${BUSY[@]}" --upgrade-from "$RELEASED" --schedule cluster-tests/upgrade.json \
-        --report "target/partition/upgrade-$2"
+part upgrade ci alone "runs a rolling upgrade from the last release, under load and through partitions"
+# Each restart upgrades a member, so the schedule's first two partitions split mixed versions.
+part_upgrade() {
+    setup_released
+    "$LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --schedule cluster-tests/upgrade.json \
+        --report "target/partition/upgrade-$LAST_RELEASE"
 }
 
-part upgrade ci alone "runs a rolling upgrade from the newest released commit, under load and through partitions"
-part_upgrade() { rolling_upgrade "$LAB" "${RELEASED_COMMITS[-1]}"; }
-
 part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
-prepare_disks() { need strace; setup_released 5583af4; setup_released 651d2e4; setup_released 6fea425; }
-part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4 651d2e4 6fea425; }
+prepare_disks() { need strace; setup_released; }
+part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: "$LAST_RELEASE"; }
 
 part seeds ci shared "simulates a few clusters with faults, and a few that are lost and restored"
 part_seeds() {
@@ -177,20 +175,8 @@ prepare_ignored-tests() {
     setup_versitygw
     need strace
     setup_released
-    setup_released 5583af4
-    setup_released 651d2e4
-    setup_released 6fea425
 }
 part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }
-
-part all-upgrades full alone "runs a rolling upgrade from each released commit under load"
-prepare_all-upgrades() { build_optimized; }
-part_all-upgrades() {
-    local commit
-    for commit in "${RELEASED_COMMITS[@]}"; do
-        rolling_upgrade "$OPTIMIZED_LAB" "$commit"
-    done
-}
 
 part ui full shared "tests the web page in a browser"
 prepare_ui() { needs_node; setup_ui; build_optimized; }

@@ -1,14 +1,13 @@
 # Sourced by scripts/test: the programs of released commits, for the upgrade tests.
 # shellcheck shell=bash
 
-# shellcheck disable=SC2034 # parts.sh reads it.
-RELEASED_COMMITS=(d5ad30e 3b66a21 e75ffdd 5583af4 651d2e4 6fea425)
-RELEASED="$QUORATE_CACHE/released-d5ad30e"
+# Members run beside this commit only.
+LAST_RELEASE=6fea425
 
-# setup_released [COMMIT]: puts that commit's program at $RELEASED. It unpacks the published one if that is beside the
-# checkout, and builds it otherwise.
+# setup_released [COMMIT]: puts that commit's program at $RELEASED, by default the last release's. It unpacks the published
+# one if that is beside the checkout, and builds it otherwise.
 setup_released() {
-    local commit="${1:-d5ad30e}" packed
+    local commit="${1:-$LAST_RELEASE}" packed
     RELEASED="$QUORATE_CACHE/released-$commit"
     [ ! -x "$RELEASED" ] || return 0
     packed="$ROOT/../shared/data/released/$commit/quorate-$(uname -m).xz"

@@ -1,5 +1,5 @@
 """Checks that `helm upgrade --reuse-values` works from every release. Helm then uses the old release's defaults instead of
-values.yaml. They are in released-values/, one file for each released commit that has a chart.
+values.yaml. They are in released-values/, one file for each release.
 """
 
 import pathlib

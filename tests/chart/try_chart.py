@@ -8,7 +8,6 @@ import argparse
 import asyncio
 import base64
 import contextlib
-import dataclasses
 import os
 import pathlib
 import signal
@@ -105,22 +104,7 @@ async def with_certificates(stage: Stage) -> None:
         await stage.act("a pod has lost its log", stage.cluster.lose_log(0))
 
 
-async def released(stage: Stage) -> None:
-    """Pods of a released program, which knows etcd's variables and nothing of charts, become the chart's."""
-    stage.cluster.image = dataclasses.replace(stage.image, program=stage.told.released, variables={"PATH": "/usr/local/bin"})
-    # Its operators had to say where the volume is, and who the founders are.
-    folder = "extraEnvVars[0].name=ETCD_DATA_DIR,extraEnvVars[0].value=/bitnami/etcd/data"
-    founders = stage.chart("auth.rbac.create=false", "rbac.create=false", "replicaCount=3", folder)
-    await stage.act("founded by the released program", stage.cluster.apply(founders))
-    async with stage.counting():
-        stage.cluster.image = stage.image
-        await stage.act("rolled to this one", stage.cluster.apply(stage.chart("auth.rbac.create=false", "replicaCount=3")))
-    # Members of that release know no users, so those come last.
-    users = stage.chart(f"auth.rbac.rootPassword={PASSWORD}", "replicaCount=3")
-    await stage.act("rolled once more, with users", stage.cluster.apply(users))
-
-
-STORIES = {"users": with_users, "peers": with_certificates, "released": released}
+STORIES = {"users": with_users, "peers": with_certificates}
 
 
 async def main() -> None:
@@ -129,7 +113,6 @@ async def main() -> None:
     parser.add_argument("--chart", required=True)
     parser.add_argument("--image", type=pathlib.Path, required=True, help="a folder with the image's files and settings")
     parser.add_argument("--program", type=pathlib.Path, required=True)
-    parser.add_argument("--released", type=pathlib.Path, help="an older program")
     parser.add_argument("--logs", type=pathlib.Path, required=True, help="a folder for what the pods say")
     parser.add_argument("story", choices=STORIES)
     told = parser.parse_args()

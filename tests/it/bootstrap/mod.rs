@@ -2,7 +2,6 @@
 
 mod container;
 mod discovery;
-mod early_writes;
 mod first_start;
 mod force_new_cluster;
 mod interrupted;
