@@ -18,7 +18,7 @@ use super::frame::{Frame, Margin, MemberState, id_text};
 use super::text::{agreeing, latency_text};
 use super::verdict::{Finding, Health, KINDS, Kind, Severity, Verdict};
 pub(super) use cluster::REPORT_AGE_MS_MAX;
-use cluster::{Cluster, Trouble, runs};
+use cluster::{Cluster, Trouble, condition, runs};
 use quorate_base::types::NodeId;
 use quorate_node::Member;
 use std::cmp::Reverse;
@@ -151,14 +151,26 @@ pub(super) fn not_reporting(frame: &Frame, members: &[Member]) -> Vec<String> {
 fn well(cluster: Cluster<'_>) -> Verdict {
     let (frame, noun) = (cluster.frame, cluster.noun());
     let voters = cluster.having(|it| it.evidence.votes);
+    let unconfirmed =
+        cluster.having(|it| it.evidence.votes && condition(it).is_none() && !cluster.is_dev());
     let all = format!("All {} {noun}s are healthy.", voters.len());
     let headline = match (voters.len(), cluster.spare()) {
         (1, _) => format!("The only {noun} is healthy. If it fails, the cluster stops."),
         (2, _) => format!("Both {noun}s are healthy. If either fails, writes stop."),
+        _ if !unconfirmed.is_empty() => all,
         (_, 1) => format!("{all} You can lose any one."),
         (_, spare) => format!("{all} You can lose any {spare}."),
     };
     let detail = match frame.p50.zip(frame.p99) {
+        _ if !unconfirmed.is_empty() => format!(
+            "{} not reported whether {} links work.",
+            cluster.subject(&unconfirmed, "has", "have"),
+            if unconfirmed.len() == 1 {
+                "its"
+            } else {
+                "their"
+            }
+        ),
         Some((median, p99)) => format!(
             "Writes take {} (median), {} (p99).",
             latency_text(median),

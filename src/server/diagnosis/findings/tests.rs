@@ -184,10 +184,13 @@ fn redundancy_is_promised_only_if_every_voter_confirms_its_links() {
         healthy(5).diagnosed().headline,
         "All 5 members are healthy. You can lose any 2."
     );
-    let (mut older, mut just_broken) = (healthy(3), healthy(3));
-    older.member(2).evidence.condition = None;
+    let (mut unconfirmed, mut just_broken) = (healthy(3), healthy(3));
+    unconfirmed.member(2).evidence.condition = None;
     just_broken.fail(2, 3, "").failing_ms = Some(0);
-    assert_eq!(older.diagnosed().headline, "All 3 members are healthy.");
+    assert_eq!(
+        unconfirmed.diagnosed().headline,
+        "All 3 members are healthy."
+    );
     let mut overdue = healthy(3);
     overdue.member(3).evidence.reported = NOW - 3000;
     for frame in [just_broken, overdue] {
