@@ -9,9 +9,8 @@ use crate::history::recording::About;
 /// another server.
 const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv", "lock-holder"])];
 
-/// Judges that are skipped in upgrade runs. Those runs start on a released version of Quorate, which fails these
-/// checks.
-const NOT_IN_UPGRADES: &[&str] = &["watch-header", "lease-outage", "lock-holder"];
+/// Judges that are skipped in upgrade runs. Those runs start on the last release, which fails these checks.
+const NOT_IN_UPGRADES: &[&str] = &["lock-holder"];
 
 /// The features that a judge needs beyond those of its workload.
 fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
