@@ -47,7 +47,7 @@ Usage:
   quorate role add|delete|get|list|grant-permission|revoke-permission
   quorate alarm list|disarm
   quorate defrag|move-leader
-  quorate downgrade validate|enable|cancel
+  quorate upgrade status|hold|finish   see when an upgrade becomes final, delay that, or do it now
   quorate snapshot save                save a backup
   quorate snapshot restore|status      restore or verify a Quorate or etcd backup, offline
   quorate snapshot hashkv              hash the keys in a backup, like endpoint hashkv

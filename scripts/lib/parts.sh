@@ -97,6 +97,7 @@ part_seeds() {
     "$LAB" sim --seeds 4..7 --life-story
     "$LAB" sim --seeds 0..2 --accidents
     "$TARGET/debug/quorate-sim" distance --round-trip-ms 80 --seconds 3
+    "$TARGET/debug/quorate-sim" upgrade
 }
 
 needs_machines() {

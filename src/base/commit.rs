@@ -8,7 +8,11 @@ pub fn set(commit: Option<&'static str>) {
     COMMIT.get_or_init(|| commit.filter(|commit| !commit.is_empty()));
 }
 
+pub fn known() -> Option<&'static str> {
+    COMMIT.get().copied().flatten()
+}
+
 /// The commit, or etcd's text for an unknown one.
 pub fn get() -> &'static str {
-    COMMIT.get().copied().flatten().unwrap_or("Not provided")
+    known().unwrap_or("Not provided")
 }

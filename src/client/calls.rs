@@ -13,6 +13,7 @@ use quorate_proto::etcdserverpb::{
     self, LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse,
 };
 use quorate_proto::quorate::insight_client::InsightClient;
+use quorate_proto::quorate::upgrade_client::UpgradeClient;
 use quorate_proto::quorate::{TimesRequest, TimesResponse};
 use quorate_proto::{adoption, quorate};
 use tonic::metadata::MetadataValue;
@@ -97,7 +98,7 @@ calls! {
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse, UnlessSent;
 }
 
-// The next two services are Quorate extensions that etcd doesn't have.
+// The next three services are Quorate extensions that etcd doesn't have.
 calls! {
     insight: InsightClient in quorate;
     /// One page of the keys and folders directly under a prefix, from the member's own state.
@@ -116,6 +117,16 @@ calls! {
     writers(WritersRequest) -> WritersResponse, WhileUnavailable;
     /// The material for a bug report, from all members that one member can reach.
     bundle(BundleRequest) -> BundleResponse, WhileUnavailable;
+}
+
+calls! {
+    upgrade: UpgradeClient in quorate;
+    /// The feature level, when it will rise, and each member's release.
+    upgrade_status(UpgradeRequest) -> UpgradeResponse, WhileUnavailable;
+    /// Keeps the feature level until the upgrade is finished.
+    upgrade_hold(UpgradeRequest) -> UpgradeResponse, WhileUnavailable;
+    /// Raises the feature level now. Members can't return to the previous release afterward.
+    upgrade_finish(UpgradeRequest) -> UpgradeResponse, WhileUnavailable;
 }
 
 calls! {

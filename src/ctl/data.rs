@@ -412,7 +412,7 @@ fn restore_etcd_directory(
         options.leave_v2_keys,
     )?;
     let made = make(config, options.bump_revision, env, |state| {
-        etcd_dir.fill(state, config.initial_cluster.len(), report)
+        etcd_dir.fill(state, report)
     })?;
     Ok(made.map(|moved| {
         let mut text = from_etcd(&moved.imported);

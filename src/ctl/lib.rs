@@ -67,6 +67,7 @@ mod snapshot;
 mod suggestion;
 mod terminal;
 mod txn;
+mod upgrade;
 mod users;
 mod verify;
 mod verify_newest;

@@ -6,6 +6,7 @@ use super::outcome::{Done, Failure, complain, write_out};
 use super::print::Answer;
 use super::roster;
 use super::session::Session;
+use super::terminal::has_etcds_name;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{
     DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
@@ -102,6 +103,12 @@ pub(super) async fn downgrade(
     session: &Session,
     command: &DowngradeCommand,
 ) -> Result<Done, Failure> {
+    if !has_etcds_name() {
+        return Err(Failure::error(
+            "downgrade has no effect on Quorate. Members can return to the previous release until the feature level rises: \
+             run `quorate upgrade status` to see whether it has",
+        ));
+    }
     let (action, version) = match command {
         DowngradeCommand::Validate { arguments } => {
             (DowngradeAction::Validate, target_version(arguments)?)

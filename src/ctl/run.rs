@@ -9,7 +9,7 @@ use super::terminal::own_name;
 use super::usage::{self, elsewhere};
 use super::{
     adopt, alarm, check, deletion, doctor, elect, endpoint, kv, lease, lock, ls, maintenance,
-    manual, member, mirror, past, repl, snapshot, txn, users, watch,
+    manual, member, mirror, past, repl, snapshot, txn, upgrade, users, watch,
 };
 use clap::CommandFactory;
 use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
@@ -118,6 +118,7 @@ async fn execute(
         Command::Role { command } => users::role::run(session, &command).await,
         Command::Alarm { command } => alarm::run(session, &command).await,
         Command::Defrag(options) => maintenance::defrag(session, &options).await,
+        Command::Upgrade { command } => upgrade::run(session, command).await,
         Command::Downgrade { command } => maintenance::downgrade(session, &command).await,
         Command::MoveLeader { arguments } => maintenance::move_leader(session, &arguments).await,
         Command::Snapshot { command } => snapshot::run(session, &command).await,

@@ -5,7 +5,7 @@ use quorate_base::env::Network;
 use quorate_base::types::NodeId;
 use quorate_node::{Member, Observation};
 use quorate_proto::peer::peer_client::PeerClient;
-use quorate_proto::peer::{InspectRequest, InspectResponse, RosterRequest};
+use quorate_proto::peer::{InspectRequest, InspectResponse};
 use quorate_raft::{LinkTimes, anonymous_client};
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl ExternalObserver {
 
     /// The cluster's members, if this member can list them.
     pub(super) async fn roster(&mut self, limit: Duration) -> Option<Vec<Member>> {
-        let response = timeout(limit, self.client.roster(RosterRequest {})).await;
+        let response = timeout(limit, self.client.roster(quorate_raft::roster_request())).await;
         let members = response.ok()?.ok()?.into_inner().members;
         Some(members.into_iter().map(Into::into).collect())
     }

@@ -12,6 +12,7 @@ use super::propose::{Proposer, Writes};
 use super::read::{Backups, Hashes, Reads};
 use super::replica::Replica;
 use super::times::Times;
+use super::upgrade::Upgrade;
 use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
 use quorate_base::config::{Archive, Config};
@@ -35,6 +36,7 @@ pub struct Node {
     _tasks: JoinSet<()>,
     pub membership: Membership,
     pub auth: Authenticator,
+    pub upgrade: Arc<Upgrade>,
     pub hashes: Hashes,
     pub backups: Backups,
     pub inspector: Arc<Inspector>,
@@ -82,12 +84,8 @@ impl Node {
         tasks.spawn(round_links.clone().keep_open(&[Lane::Control]));
         tasks.spawn(links.clone().keep_open(&[Lane::Control, Lane::Relay]));
         // Leases use the read rounds' connections, so that renewals don't wait behind a large write batch.
-        let leases = Arc::new(Leases::start(
-            writes.clone(),
-            round_links,
-            peers,
-            &mut tasks,
-        ));
+        let leases = Leases::start(writes.clone(), round_links, peers, &mut tasks);
+        let leases = Arc::new(leases);
         let leader_changes = replica.meters.leader_changes.clone();
         tasks.spawn(consensus.leader_watch().count_changes(leader_changes));
         tasks.spawn(batcher.run());
@@ -98,6 +96,7 @@ impl Node {
         tasks.spawn(availability.clone().follow());
         tasks.spawn(availability.clone().cover_relayed());
         tasks.spawn(availability.clone().test_detours());
+        let upgrade = Upgrade::start(&writes, &links, &running.upgrade_notes, &mut tasks);
 
         // The parts that have no tasks.
         let hashes = Hashes {
@@ -128,6 +127,7 @@ impl Node {
             writes,
             leases,
             auth,
+            upgrade,
             hashes,
             inspector,
             _tasks: tasks,

@@ -8,6 +8,7 @@ use super::mtu_check::MtuCheck;
 use super::replica::Replica;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use quorate_base::commit;
 use quorate_base::config::QUORATE_VERSION;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
@@ -83,6 +84,9 @@ impl InspectSource for Inspector {
         answer.repairs = Some(self.repairs.lock().clone());
         answer.disk_full = self.replica.consensus.disk_space() != DiskSpace::Enough;
         QUORATE_VERSION.clone_into(&mut answer.version);
+        commit::known()
+            .unwrap_or_default()
+            .clone_into(&mut answer.commit);
         answer.started_ms = self.started_ms;
         if let Some(restoration) = self.replica.restoration() {
             answer.restoration = restoration.encode().into();

@@ -22,6 +22,7 @@
 //! | [`auth`] | authentication: tokens, passwords, certificates |
 //! | [`watch`](mod@watch) | streams of watchers |
 //! | [`membership`] | membership changes and leadership transfer |
+//! | [`upgrade`] | raises the feature level, a week after an upgrade |
 //! | [`times`] [`archive_monitor`] [`inspection`] [`mtu_check`] | revision timestamps; archive lag; data for the status page |
 //! | [`upkeep`] | maintenance on Raft's runtime: snapshots, purging the log, freeing space |
 //! | [`lifecycle`] | the data directory, the first start, joining; consensus from start to close |
@@ -66,6 +67,7 @@ mod read;
 mod replica;
 mod rounds;
 mod times;
+mod upgrade;
 mod upkeep;
 mod watch;
 
@@ -100,5 +102,6 @@ pub use read::{
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times, write_times};
+pub use upgrade::{MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus};
 pub use upkeep::Compactor;
 pub use watch::{EventReader, WatchStream, Watches};

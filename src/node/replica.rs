@@ -12,7 +12,9 @@ use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode, Rep
 use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::history::History;
-use quorate_store::mvcc::{Alarm, Alarms, DowngradeTarget, Restoration, Sizes, Store, StoreMeters};
+use quorate_store::mvcc::{
+    Alarm, Alarms, DowngradeTarget, Restoration, Sizes, Store, StoreMeters, feature_level,
+};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -237,6 +239,20 @@ impl Replica {
     /// Signals every change of users, roles or the feature level.
     pub fn auth_changes(&self) -> watch::Receiver<()> {
         self.store().auth_changes()
+    }
+
+    /// Whether this member has applied the lowest feature level at which it can propose commands.
+    pub(super) fn has_floor(&self) -> bool {
+        self.consensus.store().load().level() >= feature_level::FLOOR.min(raft::supported_level())
+    }
+
+    /// Returns once [`Self::has_floor`] holds.
+    pub(super) async fn reaches_floor(&self) {
+        let mut applied = self.consensus.applied();
+        if applied.wait_for(|_| self.has_floor()).await.is_err() {
+            // Consensus has stopped, and the caller is about to be dropped.
+            std::future::pending::<()>().await;
+        }
     }
 
     /// Wall-clock time, in milliseconds since 1970.

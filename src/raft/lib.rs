@@ -74,6 +74,7 @@ pub use peer::histories::Conflict;
 pub use peer::identity::attempt::RestoreAttempt;
 pub use peer::identity::{MemberRegistry, Pins, REMOVED, SelfIdentity};
 pub use peer::inspect::InspectSource;
+pub use peer::levels::{UpgradeHandler, roster_request, supported_level};
 pub use peer::link_times::LinkTimes;
 pub use peer::links::{
     Client, Lane, Links, PeerLinks, RelayChannel, anonymous_client, was_never_sent,

@@ -5,6 +5,7 @@ use super::front::Front;
 use super::ports::{Ports, SharedPorts};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
+use crate::diagnosis::runs;
 use crate::start::from_archive::repair;
 use crate::start::{DirectoryId, Start, decide, prepare_to_join, stateful_set};
 use quorate_base::config::{Archive, Config};
@@ -158,6 +159,7 @@ impl Member<'_> {
             archive: repair::source(start),
             bucket_env: start.env.clone(),
             likely_peers: stateful_set::likely_peers(start.config),
+            upgraded_ms: runs::upgraded_ms(&self.vitals.process.runs),
             stop: start.stop.clone(),
         };
         let progress = start.progress.clone();

@@ -425,23 +425,30 @@ fn revision_filters_and_size_limits_take_effect() {
 }
 
 #[test]
-fn downgrade_is_validated_enabled_and_canceled() {
+fn downgrade_works_only_under_etcdctls_name() {
     let server = Server::started(&[]);
-    has(&err(&server, "downgrade enable", 128), "not provided");
-    has(&err(&server, "downgrade enable 3.6 -w table", 4), "table");
+    has(&err(&server, "downgrade enable 3.6", 1), "upgrade status");
+    assert!(!out(&server, "help").contains("downgrade"));
+    let link = server.place.data_dir.with_file_name("etcdctl");
+    symlink(BINARY, &link).unwrap();
+    let etcdctl = |line: &str| {
+        let mut client = command(&link);
+        client.args(["--endpoints", &server.place.endpoint]);
+        client.args(line.split(' ')).output().unwrap()
+    };
+    let printed = |line| String::from_utf8(etcdctl(line).stdout).unwrap();
+    assert_eq!(etcdctl("downgrade enable").status.code(), Some(128));
+    assert_eq!(
+        etcdctl("downgrade enable 3.6 -w table").status.code(),
+        Some(4)
+    );
     has(
-        &out(&server, "downgrade validate 3.6 -w json"),
+        &printed("downgrade validate 3.6 -w json"),
         r#""version":"3.7"#,
     );
-    has(
-        &out(&server, "downgrade enable 3.6"),
-        "Downgrade enable success",
-    );
+    has(&printed("downgrade enable 3.6"), "Downgrade enable success");
     has(&out(&server, "status -w json"), r#""enabled":true"#);
-    has(
-        &out(&server, "downgrade cancel"),
-        "Downgrade cancel success",
-    );
+    has(&printed("downgrade cancel"), "Downgrade cancel success");
 }
 
 #[test]

@@ -129,6 +129,7 @@ async fn liveness_check_fails_while_the_disk_hangs() {
         config.clone(),
         env.clone(),
         node::Startup {
+            upgraded_ms: None,
             mode: StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
             archive: None,
             bucket_env: env.clone(),

@@ -83,9 +83,6 @@ pub struct About {
     /// The members started on an older version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_upgrade: bool,
-    /// The lowest feature level that a simulated member reported, if it was an older one.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub old_level: Option<u32>,
     /// When each simulated link that drops large packets lost its first one. Until then, nobody can notice the fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_losses: Vec<u64>,

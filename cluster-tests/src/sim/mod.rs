@@ -23,6 +23,7 @@
 //! | [`archive`] | an unreliable bucket, the judge that restores from it, and life stories |
 //! | [`accidents`] | an operator clones, rolls back, restores and forces |
 //! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
+//! | [`upgrade`] | checks that members with old data reach the same state, and wait a week |
 //! | [`fairness`] | checks that no client starves during a flood |
 //! | [`hunt`] | how many seeds it takes to catch each planted bug |
 //! | [`run_seed`] [`summary`] [`text`] | runs one seed; its result as data; its result as text |
@@ -65,6 +66,7 @@ pub mod sweep;
 pub mod text;
 pub mod trace;
 mod undo_client;
+pub mod upgrade;
 pub mod world;
 
 use anyhow::{Result, bail};

@@ -97,7 +97,6 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let recording = result.lock().take();
     let mut recording = recording.context("the laboratory left nothing")??;
     recording.notes = notes::take();
-    recording.about.old_level = world.setup().old_levels.iter().map(|it| it.1).min();
     recording.about.auto_compaction_ms = compaction_s.map(|it| it * 1000);
     let losses = world.fabric().first_losses().into_iter();
     recording.about.first_losses = losses

@@ -19,7 +19,7 @@
 //! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention |
 //! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
 //! | segments | in half of the runs, the Raft log's have only 16 to 256 KiB |
-//! | versions | in one run in six, about half of the members start with the feature level of a released version |
+//! | versions | in one run in six, about half of the members start with the feature level of the last release |
 //! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
 //! | archive | one run in four has one; half of those keep only a few seconds |
 
@@ -27,7 +27,7 @@ use super::archive::ArchiveSettings;
 use super::saved::Settings;
 use super::world::Setup;
 use crate::schedule::Schedule;
-use crate::schedule::fault::{Fault, Store};
+use crate::schedule::fault::Fault;
 use crate::schedule::generate::{Pace, ScheduleSpec};
 use crate::schedule::nemesis::{
     self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, Nemesis, OVER_QUOTA, RUNNING_SNAPSHOT,
@@ -35,6 +35,7 @@ use crate::schedule::nemesis::{
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::Result;
+use quorate_store::mvcc::feature_level::FLOOR;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
@@ -57,8 +58,6 @@ const OTHER_ENTRIES: u64 = 30;
 /// A fifth of the shortest heartbeat interval.
 const TIMER_SLACK_MS: u32 = 10;
 
-/// The feature levels of the released versions that have users. The first has no archive.
-const RELEASED_LEVELS: [u32; 4] = [6, 8, 9, 13];
 const SEGMENT_BYTES_MIN: u32 = 16 << 10;
 /// More than the workloads write in a run.
 const QUOTA_BYTES: u64 = 6 << 20;
@@ -129,11 +128,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
         ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
     };
     let schedule = spec.schedule()?;
-    setup.old_levels = old_levels(
-        streams,
-        nodes,
-        lowest_level(&schedule, setup.archive.is_some()),
-    );
+    setup.old_levels = old_levels(streams, nodes);
     setup.flags.extend(limits(streams, &schedule));
     let settings = Settings {
         workloads,
@@ -170,34 +165,12 @@ fn suit_faults(setup: &mut Setup, nemeses: &[String], streams: Streams) {
     }
 }
 
-/// The place in [`RELEASED_LEVELS`] of the oldest one that a run can use. Only the last has a second copy of the vote, and
-/// without that a member with a damaged or rolled-back log must be replaced.
-fn lowest_level(schedule: &Schedule, has_archive: bool) -> usize {
-    let damages_log = |it: &Fault| {
-        matches!(
-            it,
-            Fault::Damage {
-                what: Store::Log,
-                ..
-            } | Fault::DamageRunning {
-                what: Store::Log,
-                ..
-            } | Fault::OldDisk
-        )
-    };
-    match schedule.faults().any(damages_log) {
-        true => RELEASED_LEVELS.len() - 1,
-        false => usize::from(has_archive),
-    }
-}
-
-fn old_levels(streams: Streams, nodes: usize, lowest: usize) -> Vec<(usize, u32)> {
+fn old_levels(streams: Streams, nodes: usize) -> Vec<(usize, u32)> {
     let Some(mut random) = streams.one_in(6, "versions") else {
         return Vec::new();
     };
-    let level = RELEASED_LEVELS[random.random_range(lowest..RELEASED_LEVELS.len())];
     let old = (1..=nodes).filter(|_| random.random());
-    old.map(|node| (node, level)).collect()
+    old.map(|node| (node, FLOOR)).collect()
 }
 
 /// The limits that the schedule's faults must be able to reach.

@@ -550,6 +550,12 @@ impl World {
         config_of(&words)
     }
 
+    /// The member's next start runs the current release.
+    pub(super) fn upgrade(&mut self, node: usize) -> Result<()> {
+        self.member(node)?.knobs.feature_level = None;
+        Ok(())
+    }
+
     pub(super) fn start(&mut self, node: usize) -> Result<()> {
         self.start_with(node, |_| {})
     }
@@ -565,7 +571,7 @@ impl World {
         adjust(&mut config);
         let is_old = member.has_booted() && member.knobs.feature_level.is_some();
         if is_old && self.random.random_ratio(2, 3) {
-            self.member(node)?.knobs.feature_level = None;
+            self.upgrade(node)?;
         }
         let (fabric, bucket) = (self.fabric.clone(), self.bucket.clone());
         self.member(node)?.boot(&fabric, config, bucket);

@@ -37,6 +37,7 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
         let table = columns(titles, report.members.iter().map(row));
         lines.push(String::new());
         lines.extend(table.lines().map(str::to_owned));
+        lines.extend(report.upgrade.iter().map(|it| it.summary.clone()));
         lines.push(format!(
             "As seen by {} ({endpoint}) of cluster {} at {}, in term {}.",
             report.seen_by, report.cluster_id, report.time, report.term
@@ -80,7 +81,10 @@ fn row(member: &MemberRow) -> [String; 9] {
         member.sync_p99_ms.map(latency_text),
         member.size_bytes.map(bytes_text),
         member.free_bytes.map(bytes_text),
-        member.version.clone(),
+        member.version.as_ref().map(|version| match &member.commit {
+            Some(commit) => format!("{version} ({commit})"),
+            None => version.clone(),
+        }),
     ];
     cells.map(|cell| printable(cell.as_deref().unwrap_or("-")))
 }

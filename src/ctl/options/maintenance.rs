@@ -30,6 +30,16 @@ pub(crate) struct Defrag {
     pub(crate) data_dir: String,
 }
 
+#[derive(Subcommand, Clone, Copy, Debug)]
+pub(crate) enum UpgradeCommand {
+    /// Shows each member's release, the feature level, and when it will rise
+    Status,
+    /// Keeps the feature level until `upgrade finish`, so that members can return to the previous release
+    Hold,
+    /// Raises the feature level now. Members can't return to the previous release afterward
+    Finish,
+}
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum DowngradeCommand {
     /// Checks whether the cluster can be downgraded

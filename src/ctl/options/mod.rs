@@ -32,6 +32,7 @@ pub(super) use kv::{Compaction, Del, Get, Ls, Operation, Put, Txn};
 pub(super) use lease::{Elect, Holding, LeaseCommand, Lock, Watch, WatchLine};
 pub(super) use maintenance::{
     AlarmCommand, CheckCommand, Defrag, DowngradeCommand, SnapshotCommand, SnapshotFormat,
+    UpgradeCommand,
 };
 
 pub(super) use mirror::MakeMirror;
@@ -39,6 +40,7 @@ pub use moment::Moment;
 pub(super) use past::{Diff, History, PastRange, Revert};
 
 use super::go;
+use super::terminal::has_etcds_name;
 use clap::error::{ContextKind, ContextValue};
 use clap::{ArgAction, ArgMatches, Args, CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
@@ -111,6 +113,8 @@ pub(super) enum Command {
         command: AuthCommand,
     },
     /// User related commands
+    // Scripts can use this abbreviation, which is also a prefix of `upgrade`.
+    #[command(alias = "u")]
     User {
         #[command(subcommand)]
         command: UserCommand,
@@ -130,7 +134,13 @@ pub(super) enum Command {
         after_help = "Exits with 6 if a member has not finished in time, or lacks the disk space to rewrite all files."
     )]
     Defrag(Defrag),
+    /// Shows, holds or finishes an upgrade
+    Upgrade {
+        #[command(subcommand)]
+        command: UpgradeCommand,
+    },
     /// Downgrade related commands
+    #[command(hide = !has_etcds_name(), after_help = "This has no effect on Quorate. See `quorate upgrade status`.")]
     Downgrade {
         #[command(subcommand)]
         command: DowngradeCommand,

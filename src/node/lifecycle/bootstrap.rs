@@ -198,7 +198,8 @@ async fn ask(
             ),
             Seen::Rejected(Rejection::OtherCluster, why) => {
                 let roster =
-                    quorate_raft::ask(time_limit, client.roster(peer::RosterRequest {})).await;
+                    quorate_raft::ask(time_limit, client.roster(quorate_raft::roster_request()))
+                        .await;
                 let is_awaited = |it: &peer::RosterMember| {
                     it.name.is_empty()
                         && it

@@ -15,6 +15,7 @@
 //! <data-dir>/member/times           timestamps of revisions (node/times)
 //! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)
 //! <data-dir>/member/runs.json       how the last runs ended (server/diagnosis/runs)
+//! <data-dir>/member/upgrade.json    when the week of an upgrade began, and a hold (node/upgrade)
 //! <data-dir>/member/admin.sock      a client port for operators, while the member runs
 //! <data-dir>/member/snap            a file that keeps etcd out
 //! <data-dir>/member.restoring/      a restore that is not finished
@@ -91,6 +92,9 @@ pub struct IdentityFile {
     /// A hash of the last `--initial-cluster-token` that the member was accepted with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
+    /// Set if the directory began its cluster, empty or with etcd's data. Holds the highest feature level of that release.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub founded_at_level: Option<u32>,
 }
 
 impl IdentityFile {
@@ -110,6 +114,7 @@ impl IdentityFile {
             restored_for: None,
             forced: Some(false),
             token: None,
+            founded_at_level: None,
         }
     }
 

@@ -22,7 +22,7 @@ pub(super) fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Resu
     ensure!(
         theirs == ours,
         "member {} is starting {}, but this one is starting {}: the members of a new \
-         cluster must restore the same backup; once a majority serves it, the others can start empty",
+         cluster must restore the same backup, with the same release; once a majority serves it, the others can start empty",
         HexId(node),
         comes(theirs),
         comes(ours)

@@ -126,7 +126,7 @@ pub(super) async fn claim_late(
     if pins.origin() != 0 {
         check_origin(node, attempt.origin, pins.origin())?;
     }
-    let roster = ask(time_limit, client.roster(peer::RosterRequest {})).await;
+    let roster = ask(time_limit, client.roster(quorate_raft::roster_request())).await;
     if let Some(roster) = roster.answer()
         && let Some(leader) = roster
             .members

@@ -22,7 +22,8 @@ use crate::availability::Relayed;
 use crate::disk_budget::DiskBudget;
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
-use crate::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_supported};
+use crate::upgrade::UpgradeNotes;
+use crate::upkeep::{Compactor, Housekeeping, LogLimits};
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener, Worker, allocator};
@@ -32,7 +33,7 @@ use quorate_base::types::Position;
 use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
     Applier, Consensus, FatalError, Lane, Links, Locator, Parts, PeerService, SelfIdentity,
-    Snapshots, Timers, Workers, last_membership, members_of, probe,
+    Snapshots, Timers, Workers, last_membership, members_of, probe, supported_level,
 };
 use quorate_store::state_machine::StateMachine;
 use quorate_store::storage::Failure;
@@ -82,6 +83,7 @@ pub struct Running {
     pub(crate) last_call: watch::Sender<bool>,
     pub(crate) archive_check: ArchiveCheck,
     pub(crate) relayed: watch::Sender<Relayed>,
+    pub(crate) upgrade_notes: Arc<UpgradeNotes>,
 }
 
 /// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
@@ -360,6 +362,7 @@ impl OpenMember {
             links: self.peers.links.clone(),
             hub: hub.clone(),
             memory: self.memory.clone(),
+            upgrade_notes: self.upgrade_notes(data_dir, &peers),
             peers,
             compactor,
             reconfigurer,
@@ -399,6 +402,19 @@ impl OpenMember {
             dir.clone(),
             self.closer.clone(),
         ));
+    }
+
+    /// Reads the notes, and lets the other members ask for them.
+    fn upgrade_notes(&self, data_dir: &DataDir, peers: &PeerService) -> Arc<UpgradeNotes> {
+        let notes = Arc::new(UpgradeNotes::open(
+            &data_dir.member_dir,
+            data_dir.identity.founded_at_level == Some(supported_level()),
+            self.startup.upgraded_ms,
+            &self.env,
+            self.closer.clone(),
+        ));
+        peers.set_upgrade_handler(notes.clone());
+        notes
     }
 
     fn watch_directory(&self, data_dir: &DataDir, consensus: &Consensus) -> Option<DirWatch> {
@@ -626,6 +642,9 @@ impl OpenMember {
         if let Some(new_cluster) = self.startup.mode.first_entry(&self.peers.pins) {
             let bootstrapped = consensus.bootstrap(new_cluster.members.clone()).await;
             bootstrapped.context("cannot bootstrap the cluster")?;
+            if data_dir.identity.origin == 0 {
+                data_dir.identity.founded_at_level = Some(supported_level());
+            }
         }
         data_dir
             .mark_bootstrapped()
@@ -682,7 +701,6 @@ impl OpenMember {
         let lanes = &[Lane::Control, Lane::Entries];
         tasks.spawn(self.peers.links.clone().keep_open(lanes));
         tasks.spawn(consensus.clone().sign_terms());
-        tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
         let disk_budget = Arc::new(DiskBudget::new(
             self.env.disk.clone(),

@@ -29,6 +29,8 @@ pub struct Startup {
     pub bucket_env: Env,
     /// Peer URLs to ask if no file has the membership any more.
     pub likely_peers: Vec<String>,
+    /// When this release last took the directory over from an older one, if that is known.
+    pub upgraded_ms: Option<u64>,
     /// Becomes true when the whole member must stop. It differs from the `stop` argument of `run`, which also becomes
     /// true after consensus fails.
     pub stop: tokio::sync::watch::Receiver<bool>,

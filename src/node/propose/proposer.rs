@@ -7,10 +7,10 @@ use super::key_length;
 use super::scheduler::{BYTES_MAX, COMMANDS_MAX, Proposal, Scheduler};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
-use crate::pacing::{Pacing, Sender};
+use crate::pacing::Sender;
+use crate::replica::Replica;
 use parking_lot::Mutex;
 use quorate_base::fair_queue::flow;
-use quorate_base::memory::Memory;
 use quorate_raft::{FORWARDS_MAX, Links, PeerService};
 use quorate_store::state_machine::{Caller, Command, Reply};
 use std::sync::{Arc, Weak};
@@ -22,8 +22,7 @@ pub(crate) struct Proposer {
     /// The batcher owns it, so that the callers hear when that stops.
     scheduler: Weak<Mutex<Scheduler>>,
     arrived: mpsc::Sender<()>,
-    memory: Arc<Memory>,
-    pacing: Arc<Pacing>,
+    replica: Arc<Replica>,
 }
 
 impl Proposer {
@@ -40,8 +39,7 @@ impl Proposer {
         let proposer = Self {
             scheduler: Arc::downgrade(&scheduler),
             arrived,
-            memory: availability.replica.memory.clone(),
-            pacing: availability.replica.pacing.clone(),
+            replica: availability.replica.clone(),
         };
         (
             proposer,
@@ -84,12 +82,15 @@ impl Proposer {
         deadline: Instant,
         if_cut_off: IfCutOff,
     ) -> Result<Reply, NodeError> {
-        let budget = self.memory.budget();
+        if !self.replica.has_floor() && !matches!(command, Command::RaiseLevel { .. }) {
+            timeout_at(deadline, Box::pin(self.replica.reaches_floor())).await?;
+        }
+        let (budget, pacing) = (self.replica.memory.budget(), &self.replica.pacing);
         key_length::check(&command, budget)?;
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
         let flow = flow(caller.name().unwrap_or(""), remote);
-        let mut pending = (!remote.is_empty()).then(|| self.pacing.begin_write(flow[2], bytes));
+        let mut pending = (!remote.is_empty()).then(|| pacing.begin_write(flow[2], bytes));
         let proposal = Proposal {
             caller,
             command,

@@ -5,16 +5,13 @@
 //! | [`housekeeping`] | ten times a second: snapshots, log purging and the check for a stalled leader |
 //! | [`log_purge`] | how much of the log is kept, and for which followers |
 //! | [`stalled_leader`] | a leader whose disk hangs gives up leadership |
-//! | [`feature_level`] | the leader enables the features that all members support |
 //! | [`compactor`] | frees the space of compacted revisions |
 
 mod compactor;
-mod feature_level;
 mod housekeeping;
 mod log_purge;
 mod stalled_leader;
 
 pub use compactor::Compactor;
-pub(super) use feature_level::raise_when_supported;
 pub(super) use housekeeping::Housekeeping;
 pub(super) use log_purge::LogLimits;

@@ -122,16 +122,6 @@ impl Links {
         known.forks.contains_key(&node)
     }
 
-    /// Whether a member with another history runs a release that describes histories. It rejects all other questions.
-    pub(super) async fn is_described_fork(&self, node: NodeId) -> bool {
-        let is_fork = self.histories().0.lock().forks.contains_key(&node);
-        is_fork
-            && self
-                .inspect_member(node)
-                .await
-                .is_some_and(|it| !it.history.is_empty())
-    }
-
     async fn account_of(&self, node: NodeId) -> Option<(u64, Account)> {
         let seen = self.inspect_member(node).await?;
         let account = account_in(&seen);

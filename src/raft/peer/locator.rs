@@ -174,7 +174,7 @@ impl Locator {
             .filter_map(|it| self.links.registered_urls(it));
         let clients = places.flat_map(|it| self.links.anonymous_clients(&it));
         let calls =
-            clients.map(|mut it| ((), async move { it.roster(peer::RosterRequest {}).await }));
+            clients.map(|mut it| ((), async move { it.roster(crate::roster_request()).await }));
         let rosters =
             survey(self.move_timeout(), calls).filter_map(async |(_, seen)| seen.answer());
         let is_me =
@@ -188,7 +188,7 @@ impl Locator {
     pub async fn find_members(&self, urls: &[String]) {
         for mut client in self.links.anonymous_clients(urls) {
             if let Ok(Ok(roster)) =
-                timeout(self.move_timeout(), client.roster(peer::RosterRequest {})).await
+                timeout(self.move_timeout(), client.roster(crate::roster_request())).await
                 && roster.get_ref().cluster_id == self.links.me().cluster
             {
                 let nodes = roster.into_inner().members.into_iter().map(|it| {

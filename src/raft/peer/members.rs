@@ -115,7 +115,7 @@ pub(super) async fn member_list(
         && let Some(mut leader) = consensus.hidden_leader()
         && let Ok(Ok(roster)) = timeout(
             consensus.election_duration(),
-            leader.roster(peer::RosterRequest {}),
+            leader.roster(crate::roster_request()),
         )
         .await
     {

@@ -30,7 +30,7 @@ pub(super) mod hashes;
 pub(super) mod histories;
 pub(super) mod identity;
 pub(super) mod inspect;
-mod levels;
+pub(crate) mod levels;
 mod link_health;
 pub(super) mod link_times;
 pub(super) mod links;

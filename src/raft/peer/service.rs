@@ -8,6 +8,7 @@ use super::forward::{self, ForwardCall};
 use super::hashes;
 use super::identity::{CallingPeer, Pins, Source};
 use super::inspect::InspectSource;
+use super::levels::{self, UpgradeHandler};
 use super::links::PEER_MESSAGE_BYTES_MAX;
 use super::locator::Locator;
 use super::members::{self, MembershipHandler};
@@ -83,6 +84,7 @@ struct Shared {
     lease_calls: OnceLock<mpsc::Sender<LeaseCall>>,
     relayed_calls: OnceLock<mpsc::Sender<RelayedCall>>,
     inspect_source: OnceLock<Arc<dyn InspectSource>>,
+    upgrade_handler: OnceLock<Arc<dyn UpgradeHandler>>,
     /// Reports reasons to stop the process.
     fatal: mpsc::Sender<FatalError>,
 }
@@ -113,6 +115,7 @@ impl PeerService {
             lease_calls: OnceLock::new(),
             inspect_source: OnceLock::new(),
             relayed_calls: OnceLock::new(),
+            upgrade_handler: OnceLock::new(),
             fatal,
         });
         Self { shared }
@@ -167,6 +170,11 @@ impl PeerService {
         answered
             .await
             .unwrap_or_else(|_| Status::unavailable("etcdserver: server stopped").into_http())
+    }
+
+    /// Enables `Upgrade`.
+    pub fn set_upgrade_handler(&self, handler: Arc<dyn UpgradeHandler>) {
+        self.shared.upgrade_handler.set(handler).ok();
     }
 
     /// Sets the source of additional statistics for `Inspect`.
@@ -615,7 +623,7 @@ impl Peer for PeerService {
             incarnation: self.shared.pins.me().incarnation,
             origin: self.shared.pins.origin(),
             has_joined_restore: self.shared.pins.attempt().is_some(),
-            level: super::levels::supported(),
+            level: levels::supported_level(),
             disk: disk_space.map_or(Disk::HasRoom, Disk::from).into(),
             last_log: last_log.map(wire::position_to_proto),
             process: self.shared.pins.process(),
@@ -722,8 +730,23 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::RosterResponse>, Status> {
         let me = self.shared.pins.me();
         let is_for_member = Source::of(request.metadata()).process != 0;
+        if !is_for_member {
+            levels::check_can_join(self.consensus()?, *request.get_ref())?;
+        }
         let answer = members::member_list(me.cluster, self.consensus()?, is_for_member).await;
         Ok(Response::new(answer))
+    }
+
+    async fn upgrade(
+        &self,
+        request: Request<peer::UpgradeReport>,
+    ) -> Result<Response<peer::UpgradeReport>, Status> {
+        self.caller(&request).await?;
+        let handler = self.shared.upgrade_handler.get();
+        let handler = handler.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        let report = handler.exchange(request.into_inner()).await;
+        let report = report.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(report))
     }
 
     async fn bundle_part(

@@ -7,7 +7,7 @@ use super::grpc::framing::{self, ReplyBody};
 use super::messages::{audited, status, txn_decoding, validate};
 use super::services::{
     adoption, auth, cluster, doctor, downgrade, election, hashes, health, insight, kv, lease, lock,
-    maintenance, range_stream, snapshot, watch,
+    maintenance, range_stream, snapshot, upgrade, watch,
 };
 use bytes::Bytes;
 use http::{Request, Response};
@@ -143,6 +143,9 @@ rpcs! {
     "/quorate.v1.Insight/Writers"        Unary        insight::writers   Itself Root      nothing [];
     "/quorate.v1.Insight/Diagnose"       Unary        doctor::diagnose   Itself Named     nothing [];
     "/quorate.v1.Insight/Bundle"         Unary        doctor::bundle     Itself Root      nothing [];
+    "/quorate.v1.Upgrade/UpgradeStatus"  Unary        upgrade::status    Itself Named     nothing [];
+    "/quorate.v1.Upgrade/UpgradeHold"    Unary        upgrade::hold      Never  Root      nothing [];
+    "/quorate.v1.Upgrade/UpgradeFinish"  Unary        upgrade::finish    Never  Root      nothing [];
     "/quorate.v1.Session/LogOut"         Unary        auth::log_out      Itself Named     nothing [];
     "/grpc.health.v1.Health/Check"       Unary        health::check      Itself Anybody   nothing [];
     "/grpc.health.v1.Health/Watch"       ServerStream health::watch      Itself Anybody   nothing [];

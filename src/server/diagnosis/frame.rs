@@ -3,6 +3,7 @@
 use super::archive::ArchiveState;
 use super::verdict::Verdict;
 use quorate_base::types::NodeId;
+use quorate_node::UpgradeStatus;
 use quorate_proto::peer::{Condition, DroppedHistory, RepairReport};
 use serde::{Serialize, Serializer};
 
@@ -48,6 +49,8 @@ pub struct Frame {
     pub alarms: Vec<Alarm>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archive: Option<ArchiveState>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeStatus>,
     /// The blocked links, as `ID>ID`. Only `quorate dev` knows them, because it creates the partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cuts: Option<Vec<String>>,
@@ -167,6 +170,8 @@ pub struct Details {
     /// Bytes that count towards the quota.
     pub size: u64,
     pub version: String,
+    /// Empty if the member doesn't report it.
+    pub commit: String,
     pub started: u64,
 }
 

@@ -401,6 +401,7 @@ impl Tracked {
                 free: report.free_bytes,
                 size: report.bytes_in_use,
                 version: report.version.clone(),
+                commit: report.commit.clone(),
                 started: report.started_ms,
             }),
             ..MemberState::default()

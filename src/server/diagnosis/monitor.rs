@@ -137,6 +137,7 @@ impl Monitor {
             let mut frame = frames.next(now, &seen);
             let members = frames.members();
             frame.archive = ArchiveState::of(node);
+            frame.upgrade = Some(node.upgrade.status());
             frame.origin = node.replica.history_root().map(id_text);
             assess(&mut frame, members);
             restored::announce(node, &mut frame.verdict);

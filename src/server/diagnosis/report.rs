@@ -5,7 +5,7 @@ use super::frame::{Frame, MemberState, id_text};
 use super::verdict::Verdict;
 use quorate_base::telemetry::time_text;
 use quorate_base::types::HexId;
-use quorate_node::{Member, MemberIdentity};
+use quorate_node::{Member, MemberIdentity, UpgradeStatus};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -23,6 +23,7 @@ pub struct Report {
     /// Sorted by name.
     pub members: Vec<MemberRow>,
     pub advice: Vec<Advice>,
+    pub upgrade: Option<UpgradeStatus>,
 }
 
 /// The optional fields are `None` for a member that doesn't respond.
@@ -40,6 +41,7 @@ pub struct MemberRow {
     pub size_bytes: Option<u64>,
     pub free_bytes: Option<u64>,
     pub version: Option<String>,
+    pub commit: Option<String>,
     /// When it started. This tells apart two processes that have the same ID.
     pub started_ms: Option<u64>,
 }
@@ -82,6 +84,9 @@ impl Report {
                 free_bytes: details
                     .map(|it| it.free)
                     .filter(|free| *free > 0 || state.full),
+                commit: details
+                    .map(|it| it.commit.clone())
+                    .filter(|it| !it.is_empty()),
                 version: details
                     .map(|it| it.version.clone())
                     .filter(|it| !it.is_empty()),
@@ -98,6 +103,7 @@ impl Report {
             verdict: frame.verdict.clone(),
             members,
             advice,
+            upgrade: frame.upgrade.clone(),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The record of a member's last runs: when each began, how far it got, and how it ended.
 //!
-//! Only the diagnosis reads it, so it isn't synced, and a damaged record counts as empty. It is in `member/runs.json`. A
+//! The member works without it, so it isn't synced, and a damaged record counts as empty. It is in `member/runs.json`. A
 //! directory that is empty, or that belongs to etcd or a newer build, must not get a new file. It gets an extended
 //! attribute instead.
 
@@ -9,7 +9,7 @@ use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, Env};
 use quorate_node::data_dir::{IDENTITY, LOCK, read_identity};
 use quorate_proto::peer::Restarts;
-use quorate_raft::check_formats;
+use quorate_raft::{check_formats, supported_level};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,6 +29,8 @@ const RESTARTS_MIN: u64 = 6;
 #[serde(default)]
 pub struct Run {
     pub started_ms: u64,
+    /// The highest feature level of its release. 6fea425d leaves this out, also from the runs before its own.
+    pub level: u32,
     pub has_served: bool,
     /// `None` if the process is running, or was killed.
     pub ended_ms: Option<u64>,
@@ -73,6 +75,12 @@ pub(super) fn restarts(runs: &[Run], now_ms: u64) -> Option<Restarts> {
     (restarts.unclean >= UNCLEAN_RESTARTS_MIN || restarts.total >= RESTARTS_MIN).then_some(restarts)
 }
 
+/// When this release last took the directory over from an older one. No other member sees that if all were stopped.
+pub(crate) fn upgraded_ms(runs: &[Run]) -> Option<u64> {
+    let older = runs.iter().rposition(|it| it.level < supported_level())?;
+    Some(runs.get(older + 1)?.started_ms)
+}
+
 /// Records an error that keeps a member from starting at all, such as a wrong flag.
 pub fn record_failure(data_dir: &Path, error: &str, env: &Env) {
     Recorder::begin(data_dir, env).end(Some(error));
@@ -108,6 +116,7 @@ impl Recorder {
             earlier: Vec::new(),
             run: Run {
                 started_ms: env.clock.unix_ms(),
+                level: supported_level(),
                 ..Run::default()
             },
         };
@@ -193,6 +202,7 @@ mod tests {
             .zip(0_u64..)
             .map(|(end, minute)| Run {
                 started_ms: minute * 60_000,
+                level: 0,
                 has_served: end != 'f',
                 ended_ms: (end != 'k').then_some(1),
                 has_failed: matches!(end, 'e' | 'f'),
@@ -215,6 +225,7 @@ mod tests {
         let sample = include_bytes!("../../../tests/data/runs/version-1.json");
         let failed = Run {
             started_ms: 1_800_000_060_000,
+            level: 0,
             has_served: true,
             ended_ms: Some(1_800_000_090_000),
             has_failed: true,

@@ -130,7 +130,7 @@ async fn ask_roster(
 ) -> Result<peer::RosterResponse, String> {
     let mut client = start.peer(urls);
     // The leader asks a quorum before it answers.
-    ask(time_limit, client.roster(peer::RosterRequest {}))
+    ask(time_limit, client.roster(quorate_raft::roster_request()))
         .await
         .into_result()
 }

@@ -69,7 +69,6 @@ pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<
             env.disk.as_ref(),
             &plan.backup,
             !plan.skip_hash_check,
-            plan.config.initial_cluster.len(),
             state,
             report,
         )
@@ -84,18 +83,11 @@ pub fn restore_with_bump(
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<Restored> {
-    let (disk, members) = (env.disk.as_ref(), plan.config.initial_cluster.len());
+    let disk = env.disk.as_ref();
     plan.check_auth(disk)?;
     let revision: Cell<Revision> = Cell::new(0);
     let read = |state: &Path| {
-        let filled = fill(
-            disk,
-            &plan.backup,
-            !plan.skip_hash_check,
-            members,
-            state,
-            report,
-        )?;
+        let filled = fill(disk, &plan.backup, !plan.skip_hash_check, state, report)?;
         let writer = Writer::open(state, &StateOptions::default())?;
         revision.set(writer.head().revision);
         anyhow::Ok(filled)
@@ -118,11 +110,10 @@ pub(super) async fn at_start(
     );
     let staging = Staging::open(data_dir, start.env)?;
     let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
-    let members = new_cluster.members.len();
     let mut report = start.reporter("restoring the snapshot");
     let restore = move || {
         check_auth(disk.as_ref(), &file, "repeat the rescue")?;
-        let fill = |state: &Path| fill(disk.as_ref(), &file, true, members, state, &mut report);
+        let fill = |state: &Path| fill(disk.as_ref(), &file, true, state, &mut report);
         let made = staging.build(&new_cluster, |_| Ok(0), None, fill)?;
         staging.install()?;
         anyhow::Ok(made.revision)
@@ -187,12 +178,11 @@ pub fn make_with_bump<T>(
     made
 }
 
-/// Fills a state directory from a backup in Quorate's format or in etcd's, for a cluster of `members`.
+/// Fills a state directory from a backup in Quorate's format or in etcd's.
 fn fill(
     disk: &dyn Disk,
     backup: &Path,
     check_hash: bool,
-    members: usize,
     state: &Path,
     report: Report<'_>,
 ) -> anyhow::Result<Filled<Option<Imported>>> {
@@ -201,14 +191,14 @@ fn fill(
             return anyhow::Ok((None, unpack(disk, backup, check_hash, state, report)?));
         }
         let file = disk.open_to_read(backup)?;
-        let mut writer = etcd::empty_store(state, members)?;
+        let mut writer = etcd::empty_store(state)?;
         let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
         Ok((Some(imported), sha256))
     };
     let (what, contents) = read().with_context(|| backup.display().to_string())?;
     Ok(Filled {
         contents,
-        is_checked: what.is_some(),
+        is_from_etcd: what.is_some(),
         as_of_ms: None,
         previous_ms: None,
         what,
@@ -276,7 +266,7 @@ pub fn open_as_etcd(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Box<d
     let dir = disk::private_temporary_dir()?;
     let state = dir.path().join("state");
     disk.create_dir_all(&state)?;
-    fill(disk.as_ref(), backup, true, 1, &state, &mut |_| Ok(()))?;
+    fill(disk.as_ref(), backup, true, &state, &mut |_| Ok(()))?;
     let writer = Writer::open(&state, &StateOptions::default())?;
     let view = HeldView::of(writer.store().clone())?;
     let (sorting, never) = (dir.path().join("sorting"), Abandoned::default());

@@ -10,8 +10,8 @@ use quorate_base::sha256::Sha256;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_node::NewCluster;
 use quorate_node::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
-use quorate_raft::{StateDir, bootstrap_entry};
-use quorate_store::mvcc::Restoration;
+use quorate_raft::{StateDir, bootstrap_entry, supported_level};
+use quorate_store::mvcc::{Restoration, feature_level};
 use quorate_store::state_machine::{StateOptions, reset_cluster};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,8 +20,8 @@ use std::path::{Path, PathBuf};
 pub struct Filled<T> {
     /// A hash of the source.
     pub contents: [u8; 32],
-    /// Whether the new state was read back and verified.
-    pub is_checked: bool,
+    /// Whether the source has etcd's format. The new state was then read back and verified.
+    pub is_from_etcd: bool,
     /// When the old cluster had this state, if the source records it.
     pub as_of_ms: Option<u64>,
     /// The order of the last restore that the source's archive records.
@@ -135,7 +135,7 @@ impl Staging {
             bootstrap_entry(&new_cluster.members)?,
             StateOptions::default(),
         );
-        let origin = origin(&filled.contents, bump_revision);
+        let origin = origin(&filled, bump_revision);
         // A takeover from etcd loses no writes.
         let restoration = etcd_log_end.is_none().then(|| Restoration {
             id: origin ^ new_cluster.cluster,
@@ -149,11 +149,11 @@ impl Staging {
             &options,
             bump_revision,
             &first,
-            filled.is_checked,
+            filled.is_from_etcd,
             restoration,
         )?;
         self.env.disk.sync_dir(state)?;
-        self.seal(new_cluster, origin, etcd_log_end)?;
+        self.seal(new_cluster, origin, filled.is_from_etcd, etcd_log_end)?;
         Ok(Made {
             revision: head.revision,
             cluster: new_cluster.cluster,
@@ -167,6 +167,7 @@ impl Staging {
         &self,
         new_cluster: &NewCluster,
         origin: u64,
+        is_from_etcd: bool,
         etcd_log_end: Option<(u64, u64)>,
     ) -> io::Result<()> {
         let (disk, randomness) = (self.env.disk.as_ref(), self.env.randomness.as_ref());
@@ -174,6 +175,7 @@ impl Staging {
             origin,
             restored_for: Some(new_cluster.flags.clone()),
             etcd_log_end,
+            founded_at_level: is_from_etcd.then(supported_level),
             ..IdentityFile::new(new_cluster.cluster, new_cluster.node, randomness)
         };
         data_dir::keep_etcd_out(disk, &self.dir)?;
@@ -216,9 +218,13 @@ impl Staging {
 
 /// Identifies the data. Initial members compare origins to ensure that they all start with the same data. Never 0,
 /// which means an empty cluster.
-fn origin(contents: &[u8; 32], bump: Revision) -> u64 {
+fn origin<T>(filled: &Filled<T>, bump: Revision) -> u64 {
     let mut hash = Sha256::new();
-    hash.update(contents);
+    hash.update(&filled.contents);
+    if filled.is_from_etcd {
+        // The last release imports at another level, and so makes another state from the same file.
+        hash.update(&feature_level::FLOOR.to_be_bytes());
+    }
     hash.update(&bump.to_be_bytes());
     quorate_node::first_eight(&hash.finalize()).max(1)
 }

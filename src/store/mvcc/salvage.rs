@@ -269,7 +269,7 @@ impl Remains {
     pub(crate) fn settle(mut self, writer: &mut Writer) -> Result<Losses, Error> {
         self.drop_doubtful_rows()?;
         let (view, losses, mut txn) = (self.engine.latest(), &mut self.losses, writer.begin());
-        txn.raise_level(feature_level::KNOWN)?;
+        txn.raise_level(feature_level::FLOOR.max(self.head.level))?;
         txn.start_at(self.head.revision + 1);
         for lease in lease_rows::leases(&view)? {
             txn.settle_lease(lease);

@@ -11,3 +11,4 @@ mod pod_recovery;
 mod start;
 mod stateful_set;
 mod upgrade;
+mod way_back;

@@ -55,7 +55,7 @@ async fn reaches(member: &Server, wanted: u32) {
 /// The older member can't read the command that ends a token.
 #[tokio::test]
 #[ignore = "needs a released program"]
-async fn logout_ends_a_token_only_once_6fea425_is_gone() {
+async fn logout_ends_a_token_only_once_the_upgrade_from_6fea425_is_finished() {
     let (old, new) = (&cached("released-6fea425"), Path::new(BINARY));
     let (mut members, flags) = Server::three(|| serve(old));
     reaches(&members[0], 14).await;
@@ -103,6 +103,8 @@ async fn logout_ends_a_token_only_once_6fea425_is_gone() {
     write(2, &private).await.unwrap();
 
     upgrade(&mut members, 2);
+    assert!(!log_out(&private).await);
+    members[0].text(&["--user=root:secret", "upgrade", "finish"]);
     reaches(&members[0], KNOWN).await;
     assert_eq!(
         [log_out(&private).await, log_out(&shared).await],

@@ -42,7 +42,7 @@ fn refusal(dir: &Path, wal_dir: Option<&Path>) -> String {
 
 fn restored(etcd_dir: &EtcdDataDir, config: &Config) -> anyhow::Result<Made<Moved>> {
     make(config, 0, &Env::real(), |state| {
-        etcd_dir.fill(state, 1, &mut |_| Ok(()))
+        etcd_dir.fill(state, &mut |_| Ok(()))
     })
 }
 

@@ -450,7 +450,7 @@ impl Cluster {
             .map(|pair| String::from_utf8(pair.value.to_vec()).unwrap())
     }
 
-    /// A new cluster serves before it has raised its feature level, which changes how values are stored and deleted.
+    /// A new member can be ready before it has applied the entry that raises the feature level.
     pub async fn gets_all_features(&self, number: usize) {
         eventually("the newest feature level", async || {
             (self.inspect(number).await?.level == feature_level::KNOWN).then_some(())

@@ -53,6 +53,11 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
+    /// Check that members with old data and different logs reach the same state, and raise the level after a week
+    Upgrade {
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Check that the simulator really intercepts libc calls
     SelfTest,
 }
@@ -109,6 +114,13 @@ fn main() -> Result<ExitCode> {
                 cluster_tests::sim::fairness::simulate(seed, ROOT.as_ref(), shim::set_clock)
             })?;
             println!("no client starved: seed {seed}");
+            Ok(ExitCode::SUCCESS)
+        }),
+        Command::Upgrade { seed } => seeded(seed, move || {
+            in_scratch(|| {
+                cluster_tests::sim::upgrade::simulate(seed, ROOT.as_ref(), shim::set_clock)
+            })?;
+            println!("upgraded with equal hashes: seed {seed}");
             Ok(ExitCode::SUCCESS)
         }),
         Command::Distance(distance) => seeded(distance.seed, move || {

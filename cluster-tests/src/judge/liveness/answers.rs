@@ -25,8 +25,6 @@ const RECORDING_DELAY: u64 = 25_000;
 const HOLD_MAX: u64 = 4_940_000;
 /// A member's own proposals have arrived this long after it was cut off, unless TCP holds them back.
 const IN_FLIGHT_MAX: u64 = 500_000;
-/// Below this feature level, a member can't tell from the log whether a write was applied or lost.
-const STAMPS: u32 = 11;
 
 pub fn answers(case: &Case<'_>) -> Finding {
     let requests = case.recording.requests.iter();
@@ -66,7 +64,6 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         return None;
     }
     let fact = match revision_of(case, put) {
-        Some(_) if recording.about.old_level.is_some_and(|it| it < STAMPS) => None,
         Some(revision)
             if put.is_timeout() && has_lost_relayed_response(recording, node, put, revision) =>
         {

@@ -65,7 +65,10 @@ pub(super) fn is_local(path: &str) -> bool {
     method.is_some_and(|method| method != "Alarm")
         || matches!(
             path,
-            WRITERS | "/quorate.v1.Insight/Diagnose" | "/quorate.v1.Insight/Bundle"
+            WRITERS
+                | "/quorate.v1.Insight/Diagnose"
+                | "/quorate.v1.Insight/Bundle"
+                | "/quorate.v1.Upgrade/UpgradeStatus"
         )
         || path.starts_with("/grpc.health.")
 }

@@ -28,6 +28,7 @@ impl Rpc {
                     | "etcdserverpb.Lease"
                     | "quorate.adoption.v1.Adoption"
                     | "quorate.v1.Session"
+                    | "quorate.v1.Upgrade"
                     | "grpc.health.v1.Health"
             ),
         }

@@ -9,6 +9,7 @@
 //! | [`lock`] [`election`] [`lock_queue`] [`queued_key`] | two services, the queue of keys that both use, and a call's place in it |
 //! | [`adoption`] | `quorate.adoption.v1.Adoption`, a Quorate extension |
 //! | [`insight`] [`doctor`] | `quorate.v1.Insight`, a Quorate extension |
+//! | [`upgrade`] | `quorate.v1.Upgrade`, a Quorate extension |
 
 pub(super) mod adoption;
 pub(super) mod auth;
@@ -28,4 +29,5 @@ pub(super) mod maintenance;
 mod queued_key;
 pub(super) mod range_stream;
 pub(super) mod snapshot;
+pub(super) mod upgrade;
 pub(super) mod watch;

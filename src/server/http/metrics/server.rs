@@ -2,7 +2,8 @@
 
 use super::super::checks::Checks;
 use super::super::health::Health;
-use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION};
+use quorate_base::commit;
+use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
 use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_base::types::HexId;
 use quorate_node::Node;
@@ -84,6 +85,38 @@ pub(super) fn write(page: &mut Page, node: &Node) {
         failures.sum::<u64>(),
     );
     write_versions(page, node);
+    write_upgrade(page, node);
+}
+
+fn write_upgrade(page: &mut Page, node: &Node) {
+    let name = "quorate_build_info";
+    page.family(name, Kind::Gauge, "1 for this member's version and commit.");
+    page.sample(
+        name,
+        &[("version", QUORATE_VERSION), ("commit", commit::get())],
+        1,
+    );
+    let status = node.upgrade.status();
+    page.gauge(
+        "quorate_feature_level",
+        "The cluster's feature level.",
+        u64::from(status.level),
+    );
+    page.gauge(
+        "quorate_feature_level_supported",
+        "The highest feature level that this member supports.",
+        u64::from(status.supported_level),
+    );
+    page.gauge(
+        "quorate_feature_level_held",
+        "1 if the feature level stays until `quorate upgrade finish`.",
+        u64::from(status.is_held),
+    );
+    page.gauge(
+        "quorate_feature_level_rise_timestamp_seconds",
+        "When the feature level will rise, or 0 if that isn't scheduled.",
+        status.rises_at_ms.unwrap_or(0) / 1000,
+    );
 }
 
 fn write_versions(page: &mut Page, node: &Node) {

@@ -281,7 +281,7 @@ pub async fn fill_reporting(
     write_times(env.disk.as_ref(), &state.with_file_name("times"), notes)?;
     Ok(Filled {
         contents: contents.finalize(),
-        is_checked: false,
+        is_from_etcd: false,
         as_of_ms: Some(reached.point.unix_ms),
         previous_ms,
         what: reached,

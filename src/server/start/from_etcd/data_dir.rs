@@ -143,15 +143,10 @@ impl EtcdDataDir {
         Ok(keys)
     }
 
-    /// Converts the data into a new member's state, in the directory `state`, for a cluster of `members`.
-    pub fn fill(
-        &self,
-        state: &Path,
-        members: usize,
-        report: Report<'_>,
-    ) -> anyhow::Result<Filled<Moved>> {
+    /// Converts the data into a new member's state, in the directory `state`.
+    pub fn fill(&self, state: &Path, report: Report<'_>) -> anyhow::Result<Filled<Moved>> {
         let file = self.disk.open_to_read(&self.database)?;
-        let mut writer = etcd::empty_store(state, members)?;
+        let mut writer = etcd::empty_store(state)?;
         let (imported, sha256) = etcd::import(file.as_ref(), false, &mut writer, report)?;
         drop(writer);
         let mut entries = self.history.entries(self.disk.as_ref(), self.applied)?;
@@ -164,7 +159,7 @@ impl EtcdDataDir {
         }
         Ok(Filled {
             contents: contents.finalize(),
-            is_checked: true,
+            is_from_etcd: true,
             as_of_ms: None,
             previous_ms: None,
             what: Moved { imported, tail },

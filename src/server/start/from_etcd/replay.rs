@@ -12,7 +12,6 @@ use quorate_base::types::Revision;
 use quorate_store::auth::AuthStore;
 use quorate_store::backup::etcd::log::messages::{RaftRequest, RequestHeader};
 use quorate_store::backup::etcd::log::{Entries, EntryBody};
-use quorate_store::mvcc::feature_level;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use quorate_store::state_machine::command::{Alarm, AlarmChange, Caller};
 use quorate_store::state_machine::{
@@ -75,10 +74,6 @@ pub(super) fn replay(
                 &Caller::Member,
                 &Command::Alarm(AlarmChange { alarm, on: true }),
             );
-        }
-        if matches!(command, Command::ChangeAuth(_)) && store.level() < feature_level::AUTH {
-            let level = feature_level::AUTH;
-            batch.push(&Command::RaiseLevel { level });
         }
         batch.push_for(&caller(&header, &command), &command);
         let entry = Entry {

@@ -194,7 +194,7 @@ impl Takeover<'_> {
                 &new_cluster,
                 |_| Ok(0),
                 Some(end),
-                |state| etcd_dir.fill(state, new_cluster.members.len(), &mut report),
+                |state| etcd_dir.fill(state, &mut report),
             )
         };
         let (revision, keys, hash_kv) = self.start.worker.run(build).await??.what.outcome();
@@ -216,8 +216,12 @@ impl Takeover<'_> {
             .run(move || staging.start_over())
             .await??;
         newest.copy_state(&state, &self.server.ticket).await?;
-        self.staging
-            .seal(self.new_cluster, origin, Some(self.server.standing().end))?;
+        self.staging.seal(
+            self.new_cluster,
+            origin,
+            true,
+            Some(self.server.standing().end),
+        )?;
         self.offer_staged()
     }
 }

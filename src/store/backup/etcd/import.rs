@@ -40,15 +40,12 @@ pub struct Imported {
     pub without_lease: usize,
 }
 
-/// Creates the store for an import into a cluster of `members`. Only a sole member gets the newest format at once, because
-/// others may run an older release, and must reach the same state.
-pub fn empty_store(dir: &Path, members: usize) -> Result<Writer, Error> {
+/// Creates the store for an import. Its level is fixed, so that every later release makes the same state from the same file.
+pub fn empty_store(dir: &Path) -> Result<Writer, Error> {
     let mut writer = Writer::open(dir, &StoreOptions::filling())?;
-    if members == 1 {
-        let mut txn = writer.begin();
-        txn.raise_level(feature_level::KNOWN)?;
-        txn.commit()?;
-    }
+    let mut txn = writer.begin();
+    txn.raise_level(feature_level::FLOOR)?;
+    txn.commit()?;
     Ok(writer)
 }
 

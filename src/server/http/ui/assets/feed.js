@@ -5,7 +5,7 @@
  * A member's state in one frame. Its log matches the leader's up to `same`. `own` counts later entries that the leader lacks.
  * @typedef {{id: string, role: string, term: number, same: number, own: number, answers: number | null, silent: number,
  *   disk: number | null, slow: boolean, full: boolean, stalled: number, free?: number, size?: number, version?: string,
- *   started?: number, without: Margin, controls?: {cut: boolean}}} State
+ *   commit?: string, started?: number, without: Margin, controls?: {cut: boolean}}} State
  */
 /**
  * The voters, as the diagnosis counts them. `spare` is null if the healthy ones can't form a quorum.
@@ -20,6 +20,7 @@
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
  *   quota: number, watchers: number, leases: number | null, failed: number, alarms: {id: string, alarm: string}[],
  *   verdict: Verdict, serves: boolean, margin: Margin, origin?: string, archive?: Archive, cuts?: string[],
+ *   upgrade?: {level: number, supported_level: number, summary: string},
  *   outage?: {to: number, text: string}, storm?: Storm, acknowledged?: number, lost?: number, changed?: number}} Frame
  */
 /**

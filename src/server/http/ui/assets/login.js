@@ -98,7 +98,7 @@ async function endToken() {
     if ((await response.json()).ended) return "";
     return feed.token.split(".").length > 2
       ? "A JWT can't be revoked."
-      : "Tokens can be revoked only once all members are upgraded.";
+      : "Revoking a token needs feature level 15: upgrade all members, and run quorate upgrade finish.";
   } catch (error) {
     const isOver = error instanceof Refused && /invalid auth token|auth store is old/.test(error.message);
     return isOver ? "" : `The logout wasn't confirmed: ${reasonOf(error)}`;

@@ -63,7 +63,7 @@ function membersView(box) {
       state?.free === undefined ? "–" : `${bytes(state.free)} free`,
       state?.disk ? `sync p99 ${lasted(state.disk)}` : "",
       state?.started && runs(state) ? clock(state.started) : "–",
-      state?.version ? `version ${state.version}` : "",
+      state?.version ? `version ${state.version}${state.commit ? ` (${state.commit})` : ""}` : "",
     ]);
     const update = () => {
       const texts = numbers.flat();

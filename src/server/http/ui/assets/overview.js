@@ -67,6 +67,7 @@ function overview(box) {
   const traffic = charts();
   const [lately, facts] = [activity(), el("dl", { class: "facts" })];
   const archive = archiveFacts();
+  const upgrade = el("p", { class: "note", hidden: true });
   const deletion = deletionNotice();
   // In `quorate dev`, the fault buttons must not move when a fault appears.
   put(
@@ -77,7 +78,7 @@ function overview(box) {
     el("div", { class: "below" }, traffic.box, lately.box),
     facts,
   );
-  box.append(archive.box);
+  box.append(archive.box, upgrade);
 
   /** Runs four times a second. */
   function slowly() {
@@ -111,7 +112,10 @@ function overview(box) {
       stored("watchers", grouped(frame.watchers)),
       fact("leases", frame.leases === null ? "unknown" : grouped(frame.leases)),
       fact("version", `${hello?.version} (etcd ${hello?.etcd} API)`),
+      frame.upgrade && fact("feature level", String(frame.upgrade.level)),
     );
+    upgrade.hidden = frame.upgrade === undefined || frame.upgrade.level >= frame.upgrade.supported_level;
+    say(upgrade, frame.upgrade?.summary.replaceAll("`", "") ?? "");
   }
   /** The sentence below the logs. @param {Frame} frame */
   function caption(frame) {

@@ -9,10 +9,10 @@
 
 use super::{ROW_BYTES, WriteTxn, len};
 use crate::auth::AuthStore;
+use crate::mvcc::Error;
 use crate::mvcc::auth::rows;
 use crate::mvcc::leases::pending::PendingLease;
 use crate::mvcc::store::row::Meta;
-use crate::mvcc::{Error, feature_level};
 use crate::storage::keys;
 use bytes::Bytes;
 use quorate_base::types::{Lease, Revision};
@@ -85,10 +85,8 @@ impl WriteTxn<'_> {
         self.set_lease(lease.id, PendingLease { now, is_new: true });
     }
 
-    /// Imports all users and roles. Also raises the feature level, because a release without auth would serve this
-    /// state to anyone.
+    /// Imports all users and roles.
     pub fn settle_auth(&mut self, auth: AuthStore) -> Result<(), Error> {
-        self.raise_level(feature_level::AUTH)?;
         self.set_row(keys::AUTH.to_vec(), Some(rows::state_row(auth.state())));
         for (name, user) in auth.users() {
             let key = keys::of(keys::USER_PREFIX, name.as_bytes());

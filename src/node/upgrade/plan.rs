@@ -1,0 +1,225 @@
+//! Decides when the feature level rises. Everything here is a pure function of the members' reports.
+
+use super::notes::Notes;
+use quorate_proto::peer::UpgradeReport;
+use quorate_store::mvcc::{FeatureLevel, feature_level};
+
+pub(super) const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
+/// While an older member runs, the week's start stays up to this far ahead, so that it is written only once a minute.
+const LEAD_MS: u64 = 60_000;
+
+/// A member, as of the last poll.
+#[derive(Clone, Debug)]
+pub(super) struct Polled {
+    pub name: String,
+    pub votes: bool,
+    /// `None` if it didn't respond.
+    pub report: Option<UpgradeReport>,
+}
+
+/// What one member knows.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub level: FeatureLevel,
+    /// The highest level that this member supports.
+    pub top: FeatureLevel,
+    pub notes: Notes,
+    /// Includes this member.
+    pub members: &'a [Polled],
+}
+
+/// What stands between the cluster and the top level.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Outlook {
+    Complete,
+    /// No older release has ever had this cluster, so there is none to return to.
+    New,
+    Held,
+    /// These members run an older release.
+    Older(Vec<String>),
+    /// The week ends at this time.
+    Until(u64),
+    /// These members don't respond, and could return with either release.
+    Silent(Vec<String>),
+    Due,
+}
+
+impl View<'_> {
+    fn names(&self, has: impl Fn(Option<&UpgradeReport>) -> bool) -> Vec<String> {
+        let members = self.members.iter().filter(|it| has(it.report.as_ref()));
+        members.map(|it| it.name.clone()).collect()
+    }
+
+    pub(super) fn older(&self) -> Vec<String> {
+        self.names(|report| report.is_some_and(|it| it.level < self.top))
+    }
+
+    pub(super) fn silent(&self) -> Vec<String> {
+        self.names(|report| report.is_none())
+    }
+
+    fn reports(&self) -> impl Iterator<Item = &UpgradeReport> {
+        self.members.iter().filter_map(|it| it.report.as_ref())
+    }
+
+    /// Whether no member knows of an older release.
+    fn may_be_new(&self) -> bool {
+        self.notes == Notes::default() && self.older().is_empty()
+    }
+
+    fn is_new(&self) -> bool {
+        let voters = || self.members.iter().filter(|it| it.votes);
+        let is_founder = |it: &&Polled| it.report.is_some_and(|it| it.is_founder);
+        self.may_be_new() && voters().filter(is_founder).count() > voters().count() / 2
+    }
+
+    /// The notes after this poll. A member that hasn't caught up may not know all members, so it starts no week.
+    pub(super) fn learned(mut self, now_ms: u64, has_caught_up: bool) -> Notes {
+        let theirs = self.reports().map(|it| Notes::of(it, self.top));
+        self.notes = theirs.fold(self.notes, Notes::merge);
+        if !self.older().is_empty() && self.notes.since_ms < Some(now_ms) {
+            self.notes.since_ms = Some(now_ms + LEAD_MS);
+        } else if has_caught_up && self.silent().is_empty() && !self.is_new() {
+            self.notes.since_ms.get_or_insert(now_ms);
+        }
+        self.notes
+    }
+
+    pub(super) fn outlook(&self) -> Outlook {
+        let (older, silent) = (self.older(), self.silent());
+        // One clock that is ahead must not cut the week short.
+        let now_ms = self.reports().map(|it| it.now_ms).min().unwrap_or(0);
+        let since_ms = self.notes.since_ms.or(silent.is_empty().then_some(now_ms));
+        match since_ms.map(|it| it.saturating_add(WEEK_MS)) {
+            _ if self.level >= self.top => Outlook::Complete,
+            _ if self.is_new() => Outlook::New,
+            _ if self.notes.is_held => Outlook::Held,
+            _ if !older.is_empty() => Outlook::Older(older),
+            Some(end_ms) if now_ms < end_ms => Outlook::Until(end_ms),
+            _ if !silent.is_empty() => Outlook::Silent(silent),
+            _ => Outlook::Due,
+        }
+    }
+
+    /// The level that this member should propose now. Every member proposes the floor, because a leader of the last
+    /// release raises nothing while a member is down.
+    pub(super) fn proposal(&self, is_founder: bool, leads: bool) -> Option<FeatureLevel> {
+        let floor = feature_level::FLOOR.min(self.top);
+        match self.outlook() {
+            Outlook::New => Some(self.top),
+            // The floor would let clients in before the other founders have answered.
+            _ if self.level < floor => (!(is_founder && self.may_be_new())).then_some(floor),
+            Outlook::Due if leads => Some(self.top),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use feature_level::{FLOOR, KNOWN};
+
+    const NOW: u64 = 100 * WEEK_MS;
+
+    /// One letter for each voter: `f` founded the cluster, `n` runs this release, `o` the last one, and `-` is silent.
+    fn members(letters: &str) -> Vec<Polled> {
+        let member = |(number, letter)| Polled {
+            name: format!("n{number}"),
+            votes: true,
+            report: (letter != '-').then_some(UpgradeReport {
+                level: if letter == 'o' { FLOOR } else { KNOWN },
+                is_founder: letter == 'f',
+                now_ms: NOW,
+                ..UpgradeReport::default()
+            }),
+        };
+        letters.chars().enumerate().map(member).collect()
+    }
+
+    fn view(level: FeatureLevel, since_ms: Option<u64>, members: &[Polled]) -> View<'_> {
+        let notes = Notes {
+            since_ms,
+            is_held: false,
+        };
+        let mut view = View {
+            level,
+            top: KNOWN,
+            notes,
+            members,
+        };
+        view.notes = view.learned(NOW, true);
+        view
+    }
+
+    #[test]
+    fn only_a_majority_of_founders_skips_the_week() {
+        for (letters, level, expected) in [
+            ("f", 0, Some(KNOWN)),
+            ("ff-", 0, Some(KNOWN)),
+            ("ff-", FLOOR, Some(KNOWN)),
+            ("f--", 0, None),
+            ("ffo", 0, Some(FLOOR)),
+            ("fnn", 0, Some(FLOOR)),
+            ("nn-", 6, Some(FLOOR)),
+            ("no-", 0, Some(FLOOR)),
+            ("nnn", FLOOR, None),
+        ] {
+            let members = members(letters);
+            let proposal = view(level, None, &members).proposal(letters.starts_with('f'), false);
+            assert_eq!(proposal, expected, "{letters} at {level}");
+        }
+        // The last release has run on the founders' directories since.
+        let founders = members("fff");
+        assert_eq!(
+            view(0, Some(NOW), &founders).proposal(true, true),
+            Some(FLOOR)
+        );
+    }
+
+    #[test]
+    fn level_rises_a_week_after_the_last_older_member() {
+        let outlook = |letters, since_ms| view(FLOOR, since_ms, &members(letters)).outlook();
+        let (over, third) = (Some(NOW - WEEK_MS), vec!["n2".to_owned()]);
+        assert_eq!(outlook("nnn", None), Outlook::Until(NOW + WEEK_MS));
+        assert_eq!(outlook("nn-", None), Outlook::Silent(third.clone()));
+        assert_eq!(
+            outlook("nnn", Some(NOW - WEEK_MS + 1)),
+            Outlook::Until(NOW + 1)
+        );
+        assert_eq!(outlook("nnn", over), Outlook::Due);
+        assert_eq!(outlook("nn-", over), Outlook::Silent(third.clone()));
+        assert_eq!(outlook("nno", over), Outlook::Older(third));
+        let restarted = view(FLOOR, over, &members("nno")).notes.since_ms;
+        assert_eq!(restarted, Some(NOW + LEAD_MS));
+        let all = members("nnn");
+        let proposals = [true, false].map(|leads| view(FLOOR, over, &all).proposal(false, leads));
+        assert_eq!(proposals, [Some(KNOWN), None]);
+    }
+
+    #[test]
+    fn one_member_with_a_hold_a_later_start_or_a_slower_clock_keeps_the_level() {
+        let with = |change: fn(&mut UpgradeReport)| {
+            let mut members = members("nnn");
+            change(members[2].report.as_mut().unwrap());
+            view(FLOOR, Some(NOW - WEEK_MS), &members).outlook()
+        };
+        assert_eq!(with(|it| it.is_held = true), Outlook::Held);
+        assert_eq!(
+            with(|it| it.since_ms = Some(NOW)),
+            Outlook::Until(NOW + WEEK_MS)
+        );
+        assert_eq!(with(|it| it.now_ms -= 1), Outlook::Until(NOW));
+    }
+
+    #[test]
+    fn added_member_takes_over_the_week_instead_of_starting_one() {
+        let alone = members("n");
+        let mut joining = view(0, None, &alone);
+        joining.notes = Notes::default();
+        assert_eq!(joining.learned(NOW, false), Notes::default());
+        let mut all = members("nn");
+        all[1].report.as_mut().unwrap().since_ms = Some(5);
+        assert_eq!(view(FLOOR, None, &all).notes.since_ms, Some(5));
+    }
+}
