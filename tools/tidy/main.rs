@@ -10,5 +10,6 @@ mod cycles;
 mod docs;
 mod error_texts;
 mod layers;
+mod levels;
 mod manual;
 mod source;
