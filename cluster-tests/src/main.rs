@@ -133,7 +133,8 @@ struct BenchArguments {
     /// Run only these scenarios.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Scenario>,
-    /// In the `load` scenario, run only these loads, given as CALL:CLIENTS (for example put:64,get:256).
+    /// In the `load` scenario, run only these loads, given as CALL:CLIENTS (for example put:64,get:256). In `light`, they are
+    /// CALL:RATE or `idle`.
     #[arg(long, value_delimiter = ',')]
     loads: Vec<String>,
     /// In the `control-plane` scenario, try only these numbers of nodes, given as [STORE:]NODES (for example

@@ -13,6 +13,9 @@ pub enum Unit {
     Seconds,
     Megabytes,
     MegabytesPerSecond,
+    KbPerSecond,
+    /// CPU time.
+    MillisPerSecond,
     /// A count of occurrences.
     Times,
     /// The ratio of two figures from the same system.
@@ -30,6 +33,8 @@ impl Unit {
             Self::Seconds => (value, " s"),
             Self::Megabytes => (value, " MB"),
             Self::MegabytesPerSecond => (value, " MB/s"),
+            Self::KbPerSecond => (value, " kB/s"),
+            Self::MillisPerSecond => (value, " ms/s"),
             Self::Times => return format!("{value:.0}"),
             Self::Ratio => (value, ""),
         };
@@ -127,6 +132,14 @@ impl Collection {
 
     pub fn get(&self, name: &str) -> Option<&Series> {
         self.series.iter().find(|series| series.name == name)
+    }
+
+    /// The figure with this name, and its variants, which add their settings in parentheses.
+    pub fn variants(&self, name: &str) -> impl Iterator<Item = &Series> {
+        self.series.iter().filter(move |series| {
+            let rest = series.name.strip_prefix(name);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(" ("))
+        })
     }
 
     pub fn all(&self) -> &[Series] {

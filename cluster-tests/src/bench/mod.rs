@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`scenario`] | the measurements, with one kind of load per file |
 //! | [`setup`] | starts the servers, and measures their CPU time, memory and fsyncs |
+//! | [`usage`] | the finer counters for light loads: wake-ups, system calls, packets and bytes |
 //! | [`connection`] | the client's bare HTTP/2 connection |
 //! | [`certificates`] | mutual TLS for a cluster and its clients |
 //! | [`load`], [`open`] | callers in a closed loop, and at a fixed rate |
@@ -28,6 +29,7 @@ pub mod open;
 pub mod report;
 pub mod scenario;
 pub mod setup;
+pub mod usage;
 
 use anyhow::{Context as _, Result, ensure};
 use figures::Collection;
@@ -118,24 +120,35 @@ pub async fn run(plan: &Plan) -> Result<()> {
             if round % 2 == 1 {
                 systems.reverse();
             }
-            for system in systems {
+            let at_once = match scenario {
+                Scenario::Light => systems.len().max(1),
+                _ => 1,
+            };
+            for systems in systems.chunks(at_once) {
+                let names = Vec::from_iter(systems.iter().map(System::to_string)).join(" and ");
                 println!(
-                    "[{:>4} s] round {} of {}: {scenario}: {system}",
+                    "[{:>4} s] round {} of {}: {scenario}: {names}",
                     begun.elapsed().as_secs(),
                     round + 1,
                     plan.rounds
                 );
+                let setups = systems.iter().map(|it| plan.setup(*it, etcd_capacity));
                 // One failed scenario must not discard an hour of results.
-                match Box::pin(scenario.measure(&plan.setup(system, etcd_capacity))).await {
+                match Box::pin(scenario.measure(&Vec::from_iter(setups))).await {
                     Ok(found) => {
-                        for figure in found {
-                            println!("    {figure}");
-                            all.add(system, figure);
+                        for (system, figures) in systems.iter().zip(found) {
+                            for figure in figures {
+                                match at_once {
+                                    1 => println!("    {figure}"),
+                                    _ => println!("    {system}: {figure}"),
+                                }
+                                all.add(*system, figure);
+                            }
                         }
                     }
                     Err(error) => {
                         println!("    FAILED: {error:#}");
-                        all.fail(format!("{scenario} of {system}: {error:#}"));
+                        all.fail(format!("{scenario} of {names}: {error:#}"));
                     }
                 }
             }

@@ -26,20 +26,20 @@ pub fn markdown(plan: &Plan, all: &Collection) -> String {
     let mut missed = Vec::new();
     text.push_str("| row | figure | etcd | quorate | ratio | floor | aim | |\n");
     text.push_str("|--:|---|--:|--:|--:|--:|--:|---|\n");
-    for goal in GOALS {
-        let Some(series) = all.get(goal.figure) else {
-            continue;
-        };
+    let rows = GOALS
+        .iter()
+        .flat_map(|goal| all.variants(goal.figure).map(move |series| (goal, series)));
+    for (goal, series) in rows {
         let verdict = verdict(goal, series);
         if verdict == "MISSED" {
-            missed.push(format!("{}: {}", goal.row, goal.figure));
+            missed.push(format!("{}: {}", goal.row, series.name));
         }
         append(
             &mut text,
             format_args!(
                 "| {} | {} | {} | {} | {} | {} | {} | {verdict} |",
                 goal.row,
-                goal.figure,
+                series.name,
                 shown(series, System::Etcd),
                 shown(series, System::Quorate),
                 ratio(series),

@@ -64,29 +64,7 @@ impl Setup {
 
     /// Like `start`, with mutual TLS on every port.
     pub async fn start_with_tls(&self, nodes: usize, flags: &[&str]) -> Result<Running> {
-        let mut spec = self.spec(nodes, flags)?;
-        let tls = Some(certificates::issue(&mut spec)?);
-        let mut cluster = Cluster::prepare(spec).await?;
-        cluster.start_with_tls()?;
-        let mut running = Running {
-            servers: Servers::Cluster(Box::new(cluster)),
-            leader: 0,
-            tls,
-        };
-        running.leader = until_ok("a leader", CLUSTER_TIMEOUT, async || {
-            let mut leader = None;
-            for node in running.nodes() {
-                let mut member = running.connect(node).await?.maintenance();
-                let status = member.status(StatusRequest {}).await?.into_inner();
-                ensure!(status.leader != 0, "n{node} has no leader");
-                if status.leader == status.header.unwrap_or_default().member_id {
-                    leader = Some(node);
-                }
-            }
-            leader.context("no member leads")
-        })
-        .await?;
-        Ok(running)
+        Running::start_with_tls(self.spec(nodes, flags)?).await
     }
 
     /// Describes a new cluster, and erases the data of the last one.
@@ -176,6 +154,32 @@ impl Running {
         })
     }
 
+    /// Like `start`, with mutual TLS on every port.
+    pub async fn start_with_tls(mut spec: Spec) -> Result<Self> {
+        let tls = Some(certificates::issue(&mut spec)?);
+        let mut cluster = Cluster::prepare(spec).await?;
+        cluster.start_with_tls()?;
+        let mut running = Self {
+            servers: Servers::Cluster(Box::new(cluster)),
+            leader: 0,
+            tls,
+        };
+        running.leader = until_ok("a leader", CLUSTER_TIMEOUT, async || {
+            let mut leader = None;
+            for node in running.nodes() {
+                let mut member = running.connect(node).await?.maintenance();
+                let status = member.status(StatusRequest {}).await?.into_inner();
+                ensure!(status.leader != 0, "n{node} has no leader");
+                if status.leader == status.header.unwrap_or_default().member_id {
+                    leader = Some(node);
+                }
+            }
+            leader.context("no member leads")
+        })
+        .await?;
+        Ok(running)
+    }
+
     pub fn cluster(&mut self) -> Result<&mut Cluster> {
         match &mut self.servers {
             Servers::Cluster(cluster) => Ok(cluster),
@@ -208,6 +212,20 @@ impl Running {
                 Ok(&mut handler.with_context(|| format!("no handler {node}"))?.1)
             }
         }
+    }
+
+    pub fn pids(&mut self) -> Result<Vec<u32>> {
+        let nodes = self.nodes().into_iter();
+        nodes
+            .map(|node| self.process(node)?.pid().context("a member has exited"))
+            .collect()
+    }
+
+    /// Where the members listen for each other.
+    pub fn peer_addresses(&mut self) -> Result<Vec<String>> {
+        let cluster = self.cluster()?;
+        let address = |node| cluster.peer_address(node);
+        Ok(cluster.nodes().map(address).collect())
     }
 
     pub async fn connect(&self, node: usize) -> Result<Connection> {

@@ -36,14 +36,14 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
 }
 
 /// A lease and the stream on which it is renewed.
-struct Renewer {
+pub(super) struct Renewer {
     id: i64,
     requests: mpsc::Sender<LeaseKeepAliveRequest>,
     responses: Streaming<LeaseKeepAliveResponse>,
 }
 
 impl Renewer {
-    async fn open(connection: &Connection) -> Result<Self> {
+    pub(super) async fn open(connection: &Connection) -> Result<Self> {
         let mut client = connection.lease();
         let grant = LeaseGrantRequest {
             ttl: TTL_SECONDS,

@@ -16,6 +16,7 @@ mod kubernetes;
 mod large_reads;
 mod latency;
 mod lease;
+mod light;
 mod limited;
 mod load;
 mod million;
@@ -34,7 +35,7 @@ pub use latency::EtcdCapacity;
 use super::System;
 use super::figures::Figures;
 use super::setup::Setup;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::ValueEnum as _;
 use std::fmt;
 
@@ -84,6 +85,8 @@ pub enum Scenario {
     Fairness,
     /// Puts at the leader of members that are 30 ms apart (row 32).
     Distance,
+    /// Idle and lightly loaded clusters, with both systems running at once (row 33). Runs only if it is named.
+    Light,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
     Crowd,
     /// A million keys or 125 MB changed by one call, on members with 256 MiB. Runs only if it is named.
@@ -152,9 +155,11 @@ impl Scenario {
         }
     }
 
-    /// Starts a system and measures it.
-    pub async fn measure(self, setup: &Setup) -> Result<Figures> {
-        match self {
+    /// Starts the systems, and returns the figures of each. Only [`Self::Light`] takes several.
+    pub async fn measure(self, setups: &[Setup]) -> Result<Vec<Figures>> {
+        let setup = setups.first().context("no system to measure")?;
+        let figures = match self {
+            Self::Light => return Box::pin(light::measure(setups)).await,
             Self::Load => load::measure(setup).await,
             Self::GoClient => go_client::measure(setup).await,
             Self::LargeReads => large_reads::measure(setup).await,
@@ -179,6 +184,7 @@ impl Scenario {
             Self::Sizing => sizing::measure(setup).await,
             Self::Repair => repair::measure(setup).await,
             Self::Archive => archive::measure(setup).await,
-        }
+        };
+        Ok(vec![figures?])
     }
 }

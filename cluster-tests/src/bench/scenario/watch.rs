@@ -12,7 +12,7 @@ use crate::wait::{Attempt, until};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
-use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -79,6 +79,19 @@ pub(super) async fn watch_from(
     count: usize,
     received: &Arc<AtomicU64>,
 ) -> Result<JoinSet<()>> {
+    let received = Arc::clone(received);
+    let count_events = move |response: WatchResponse| {
+        received.fetch_add(response.events.len() as u64, Ordering::Relaxed);
+    };
+    watch_with(start_revision, connections, count, count_events).await
+}
+
+pub(super) async fn watch_with(
+    start_revision: i64,
+    connections: &[Connection],
+    count: usize,
+    receive: impl Fn(WatchResponse) + Clone + Send + 'static,
+) -> Result<JoinSet<()>> {
     let mut watchers = JoinSet::new();
     for connection in connections.iter().cycle().take(count) {
         let (requests, queue) = mpsc::channel(1);
@@ -96,11 +109,11 @@ pub(super) async fn watch_from(
         let mut responses = responses.context("watch")?.into_inner();
         let created = responses.message().await.context("created")?;
         ensure!(created.is_some_and(|it| it.created), "it is not created");
-        let received = Arc::clone(received);
+        let receive = receive.clone();
         watchers.spawn(async move {
             // If a stream ends early, the caller notices the missing events.
             while let Ok(Some(response)) = responses.message().await {
-                received.fetch_add(response.events.len() as u64, Ordering::Relaxed);
+                receive(response);
             }
             drop(requests);
         });
