@@ -5,8 +5,9 @@
 //! kernel's does. A fast clock gets an occasional extra tick. A crash drops the runtime with all its tasks.
 
 use std::cell::RefCell;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::sync::Once;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::{JoinHandle, LocalSet};
@@ -31,6 +32,14 @@ fn notice_panics() {
     });
 }
 
+/// How much a host's tasks have run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Work {
+    /// The ticks in which a timer or a message made any task run.
+    pub wake_ups: u64,
+    pub polls: u64,
+}
+
 pub struct Host {
     runtime: Runtime,
     local: LocalSet,
@@ -42,29 +51,39 @@ pub struct Host {
     ahead: i64,
     /// The clock's drift, in thousandths. Positive means too fast.
     rate_per_mille: i64,
+    /// `None` unless it is counted.
+    work: Option<Work>,
 }
 
 impl Host {
     /// Spawns `software` on the host's runtime. It first runs in the first tick.
     pub fn start(software: impl Future<Output = ()> + Send + 'static) -> Self {
-        let mut host = Self::new();
+        let mut host = Self::new(None);
+        host.software = Some(host.runtime.spawn(software));
+        host
+    }
+
+    /// Like [`Self::start`], but counts the host's [`Work`]. That makes ticks slower.
+    pub fn start_counting(software: impl Future<Output = ()> + Send + 'static) -> Self {
+        let mut host = Self::new(Some(Work::default()));
         host.software = Some(host.runtime.spawn(software));
         host
     }
 
     /// Starts software that isn't `Send`.
     pub fn start_local(software: impl Future<Output = ()> + 'static) -> Self {
-        let mut host = Self::new();
+        let mut host = Self::new(None);
         host.software = Some(host.local.spawn_local(software));
         host
     }
 
-    fn new() -> Self {
+    fn new(work: Option<Work>) -> Self {
         notice_panics();
-        let runtime = Builder::new_current_thread()
-            .enable_time()
-            .start_paused(true)
-            .build();
+        let mut builder = Builder::new_current_thread();
+        if work.is_some() {
+            builder.event_interval(1).global_queue_interval(u32::MAX);
+        }
+        let runtime = builder.enable_time().start_paused(true).build();
         Self {
             runtime: runtime.expect("a runtime without I/O needs nothing from the system"),
             local: LocalSet::new(),
@@ -72,7 +91,31 @@ impl Host {
             missed: 0,
             ahead: 0,
             rate_per_mille: 0,
+            work,
         }
+    }
+
+    pub fn work(&self) -> Option<Work> {
+        self.work
+    }
+
+    /// Runs all tasks that are ready, and counts their polls. tokio's own count is an unstable feature.
+    ///
+    /// This runtime polls its main future after every task. It takes the marker, which is last in the global queue,
+    /// only when no other task is ready.
+    fn count_work(&mut self) {
+        let Some(work) = &mut self.work else { return };
+        let (marker, mut turns) = (self.runtime.spawn(async {}), 0);
+        self.runtime.block_on(poll_fn(|context| {
+            if marker.is_finished() {
+                return Poll::Ready(());
+            }
+            turns += 1;
+            context.waker().wake_by_ref();
+            Poll::Pending
+        }));
+        work.polls += turns - 1;
+        work.wake_ups += u64::from(turns > 1);
     }
 
     /// Runs one tick. Returns whether the software has ended, or an error if any of its tasks panicked.
@@ -82,6 +125,7 @@ impl Host {
         self.ahead += 1000 + self.rate_per_mille;
         while self.ahead >= 1000 && self.software.is_some() {
             self.ahead -= 1000;
+            self.count_work();
             let missed = TICK * std::mem::take(&mut self.missed);
             // A paused clock advances only when no task can run, so the sleep ends after all the work of this tick.
             self.local.block_on(&self.runtime, async {
@@ -127,6 +171,25 @@ mod tests {
         assert_eq!(host.tick(), Ok(false));
         let end = (1..2000).find(|_| !host.doze(10) && host.tick().unwrap());
         assert!((1000..=1011).contains(&end.unwrap()), "{end:?}");
+    }
+
+    #[test]
+    fn timers_that_expire_together_share_a_wake_up() {
+        let mut host = Host::start_counting(async {
+            for period in [10, 10, 25] {
+                tokio::spawn(async move {
+                    loop {
+                        tokio::time::sleep(TICK * period).await;
+                    }
+                });
+            }
+            std::future::pending::<()>().await;
+        });
+        for _ in 0..105 {
+            assert_eq!(host.tick(), Ok(false));
+        }
+        let (wake_ups, polls) = (1 + 10 + 2, 4 + 10 + 10 + 4);
+        assert_eq!(host.work(), Some(Work { wake_ups, polls }));
     }
 
     #[test]

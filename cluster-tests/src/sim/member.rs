@@ -3,7 +3,7 @@
 use super::archive::SimBucket;
 use super::disk::{Caller, DiskImage, Now, Operation, SimDisk};
 use super::env::{WallClock, member};
-use super::host::Host;
+use super::host::{Host, Work};
 use super::knobs::Knobs;
 use super::net::{Fabric, HostCrash};
 use super::{logs, marks};
@@ -44,6 +44,7 @@ pub(super) struct Member {
     share: Option<u32>,
     pub(super) knobs: Knobs,
     pub(super) timer_slack_ms: u32,
+    pub(super) counts_work: bool,
 }
 
 struct Process {
@@ -116,6 +117,7 @@ impl Member {
             share: None,
             knobs: Knobs::default(),
             timer_slack_ms: 0,
+            counts_work: false,
         }
     }
 
@@ -173,7 +175,10 @@ impl Member {
                 *error_slot.lock() = Some(format!("{error:#}"));
             }
         };
-        let mut host = Host::start(software);
+        let mut host = match self.counts_work {
+            true => Host::start_counting(software),
+            false => Host::start(software),
+        };
         host.set_clock_rate(self.rate_per_mille);
         fabric.power_on(self.node);
         self.share = None;
@@ -220,6 +225,10 @@ impl Member {
         };
         self.kill(fabric, false)?;
         Ok(Some(exit))
+    }
+
+    pub(super) fn work(&self) -> Option<Work> {
+        self.process.as_ref()?.host.work()
     }
 
     /// Kills the process if it is running, and passes its files to the next boot. With `power`, the machine loses power too,

@@ -25,6 +25,7 @@
 //! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
 //! | [`upgrade`] | checks that members with old data reach the same state, and wait a week |
 //! | [`fairness`] | checks that no client starves during a flood |
+//! | [`idle`] | checks that an idle cluster stays within its budget |
 //! | [`hunt`] | how many seeds it takes to catch each planted bug |
 //! | [`run_seed`] [`summary`] [`text`] | runs one seed; its result as data; its result as text |
 //! | [`command`] [`args`] | the command line; the arguments shared with the simulator process |
@@ -44,6 +45,7 @@ pub mod fairness;
 mod go_client;
 pub mod host;
 pub mod hunt;
+pub mod idle;
 pub mod knobs;
 pub mod ledger;
 pub mod logs;

@@ -6,7 +6,7 @@
 use super::archive::{ArchiveSettings, Ending, SimBucket};
 use super::config_of;
 use super::disk::{DiskImage, Now, SimDisk};
-use super::host::{Host, TICK};
+use super::host::{Host, TICK, Work};
 use super::knobs::Knobs;
 use super::logs;
 use super::member::{Exit, Member};
@@ -68,6 +68,9 @@ pub struct Setup {
     /// Additional flags for the members.
     pub flags: Vec<String>,
     pub archive: Option<ArchiveSettings>,
+    /// Whether [`World::work`] is available.
+    #[serde(skip)]
+    pub counts_work: bool,
     /// The directory for the members' real files, on an in-memory file system.
     #[serde(skip)]
     pub root: PathBuf,
@@ -200,6 +203,18 @@ impl World {
     /// The milliseconds that were simulated, as opposed to skipped.
     pub(super) fn simulated_ms(&self) -> u64 {
         (self.now() - self.skipped) / 1000
+    }
+
+    /// The work of all members since they started. Fails if one isn't running.
+    pub fn work(&self) -> Result<Work> {
+        let mut sum = Work::default();
+        for (node, member) in &self.members {
+            let work = member.work();
+            let work = work.with_context(|| format!("n{node} isn't counting its work"))?;
+            sum.wake_ups += work.wake_ups;
+            sum.polls += work.polls;
+        }
+        Ok(sum)
     }
 
     /// The network as the test harness sees it.
@@ -509,6 +524,7 @@ impl World {
             .set_lacks_hard_links(self.setup.lacks_hard_links);
         let mut member = Member::new(node, seed, disk, self.now.clone());
         member.timer_slack_ms = self.setup.timer_slack_ms;
+        member.counts_work = self.setup.counts_work;
         member.knobs = Knobs {
             feature_level: (self.setup.old_levels.iter())
                 .find_map(|(old, level)| (*old == node).then_some(*level)),

@@ -58,6 +58,11 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
+    /// Check that an idle cluster stays within its budget of messages, bytes and wake-ups
+    Idle {
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Check that the simulator really intercepts libc calls
     SelfTest,
 }
@@ -121,6 +126,12 @@ fn main() -> Result<ExitCode> {
                 cluster_tests::sim::upgrade::simulate(seed, ROOT.as_ref(), shim::set_clock)
             })?;
             println!("upgraded with equal hashes: seed {seed}");
+            Ok(ExitCode::SUCCESS)
+        }),
+        Command::Idle { seed } => seeded(seed, move || {
+            let simulate =
+                || cluster_tests::sim::idle::simulate(seed, ROOT.as_ref(), shim::set_clock);
+            println!("{}", in_scratch(simulate)?);
             Ok(ExitCode::SUCCESS)
         }),
         Command::Distance(distance) => seeded(distance.seed, move || {

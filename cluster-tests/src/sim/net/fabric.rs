@@ -54,6 +54,8 @@ pub(super) struct State {
     /// The links (from, to) that have lost a packet for its size since they got their limit.
     choked: BTreeSet<(usize, usize)>,
     first_losses: Vec<u64>,
+    /// The number of writes from one member to another, and their bytes.
+    sent_among_members: (u64, u64),
     /// The hosts that something has reached since they last asked.
     pub(super) reached: BTreeSet<usize>,
     /// The machines that are powered off.
@@ -79,6 +81,7 @@ impl Fabric {
             listeners: BTreeMap::new(),
             choked: BTreeSet::new(),
             first_losses: Vec::new(),
+            sent_among_members: (0, 0),
             reached: BTreeSet::new(),
             off: BTreeSet::new(),
         })))
@@ -185,6 +188,11 @@ impl Fabric {
         self.lock().off.remove(&host);
     }
 
+    /// The number of writes from one member to another so far, and their bytes.
+    pub fn sent_among_members(&self) -> (u64, u64) {
+        self.lock().sent_among_members
+    }
+
     pub(super) fn listen(&self, host: usize, address: &str) -> io::Result<Listening> {
         let mut state = self.lock();
         if state.listeners.contains_key(address) {
@@ -268,6 +276,10 @@ impl Fabric {
         state
             .trace
             .bytes(state.now, number ^ length.rotate_left(32), seen);
+        if among_members {
+            state.sent_among_members.0 += 1;
+            state.sent_among_members.1 += length;
+        }
         state.send(number, Payload::Bytes(Bytes::copy_from_slice(bytes)));
         Some(Ok(count))
     }
