@@ -44,11 +44,7 @@ struct ImportedStore {
 fn take(path: &Path) -> Result<ImportedStore, EtcdError> {
     let file = RealDisk.open_to_read(path)?;
     let dir = tempfile::tempdir()?;
-    let options = StoreOptions {
-        engine: EngineOptions::small(),
-        ..StoreOptions::default()
-    };
-    let mut writer = Writer::open(dir.path(), &options)?;
+    let mut writer = super::empty_store(dir.path())?;
     let (imported, _) = import(file.as_ref(), true, &mut writer, &mut |_| Ok(()))?;
     Ok(ImportedStore {
         _dir: dir,
