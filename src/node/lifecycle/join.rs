@@ -183,6 +183,7 @@ pub(super) async fn claim_own_id(consensus: &Consensus, links: &Links) -> anyhow
         if held {
             return Ok(());
         }
-        leaders.changed(time_limit).await;
+        // A new leader may not be ready for the claim yet.
+        leaders.changed(consensus.timers().heartbeat).await;
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-/// How often to poll for a new leader, and for its distance. A member whose disk hangs gets no notification of one.
+/// How often to check the leader's distance, and whether this member has been cut off while batches are in flight.
 const LEADER_CHECK: Duration = Duration::from_millis(250);
 /// Maximum number of held batches. Beyond it, commands stay in the queue.
 const HELD_MAX: usize = 16;

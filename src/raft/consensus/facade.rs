@@ -5,9 +5,8 @@
 use super::disk_space::SharedDiskSpace;
 use super::election::ElectionTask;
 use super::election::state::ElectionState;
-use super::leader_watch::LeaderWatch;
+use super::leader_watch::{LeaderWatch, announce_changes};
 use super::log_store::LogStore;
-use super::membership;
 use super::openraft_config;
 use super::quorum_round::AskingOrder;
 use super::status::{Role, Status};
@@ -127,6 +126,8 @@ pub(super) struct Inner {
     pub(super) timers: Timers,
     membership_doubts: Notify,
     election: Arc<ElectionState>,
+    /// See [`announce_changes`].
+    changes: watch::Receiver<()>,
     /// The term at the start.
     pub(super) stored_term: u64,
 }
@@ -174,6 +175,7 @@ impl Consensus {
             RaftError::APIError(error) => io::Error::other(error),
         })?;
         phase.end_replay();
+        let changes = follow_changes(&raft, election.clone(), links.clone());
         let inner = Inner {
             raft,
             log,
@@ -195,6 +197,7 @@ impl Consensus {
             timers,
             membership_doubts: Notify::new(),
             election,
+            changes,
             stored_term,
         };
         let consensus = Self {
@@ -205,10 +208,6 @@ impl Consensus {
             return Err(io::Error::other(consensus.stopped().await));
         }
         debug_assert!(consensus.term() >= stored_term, "Raft reports an old term");
-        tokio::spawn(membership::follow_addresses(
-            consensus.inner.raft.server_metrics(),
-            consensus.inner.links.clone(),
-        ));
         consensus.ask_about_torn_write();
         tokio::spawn(ElectionTask::run(consensus.downgrade(), randomness));
         Ok(consensus)
@@ -425,7 +424,9 @@ impl Consensus {
     }
 
     pub fn leader_watch(&self) -> LeaderWatch {
-        LeaderWatch::new(self.inner.raft.server_metrics(), self.election().clone())
+        let (metrics, mut changes) = (self.inner.raft.server_metrics(), self.inner.changes.clone());
+        changes.mark_unchanged();
+        LeaderWatch::new(metrics, changes, self.election().clone())
     }
 
     pub fn term(&self) -> u64 {
@@ -498,10 +499,9 @@ impl Consensus {
         status
     }
 
-    /// Waits until consensus stops and returns the reason. It watches openraft's server metrics because, unlike its
-    /// other metrics, they don't change with every entry. All metrics channels close together.
+    /// Waits until consensus stops and returns the reason.
     pub async fn stopped(&self) -> Stopped {
-        let mut alive = self.inner.raft.server_metrics();
+        let mut alive = self.inner.changes.clone();
         while alive.changed().await.is_ok() {}
         match &self.inner.raft.metrics().borrow_watched().running_state {
             Err(fatal) => stop_reason::of(fatal, self.inner.failure.get()),
@@ -524,4 +524,22 @@ impl Consensus {
         }
         self.inner.phase.close().await;
     }
+}
+
+/// Spawns [`announce_changes`], which also passes the addresses of each new membership to the links.
+fn follow_changes(
+    raft: &Raft<TypeConfig, Applier>,
+    election: Arc<ElectionState>,
+    links: Links,
+) -> watch::Receiver<()> {
+    let (metrics, (sender, changes)) = (raft.server_metrics(), watch::channel(()));
+    tokio::spawn(announce_changes(
+        metrics,
+        election,
+        sender,
+        move |membership| {
+            links.update_members(membership);
+        },
+    ));
+    changes
 }

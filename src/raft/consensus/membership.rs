@@ -9,15 +9,12 @@
 
 use super::facade::{Consensus, WeakConsensus};
 use crate::peer::identity::MemberRegistry;
-use crate::peer::links::Links;
 use crate::peer::members::notify_removed;
 use crate::type_config::{MemberNode, Membership, TypeConfig, log_id_of, position_of};
 use crate::wire::{encode_membership, stored_membership};
 use bytes::Bytes;
-use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload};
 use quorate_base::types::{HexId, NodeId, Position};
@@ -242,28 +239,6 @@ impl MemberRegistry for WeakConsensus {
 
     fn account(&self) -> Option<Account> {
         Some(self.upgrade()?.account())
-    }
-}
-
-/// Passes the addresses of each new membership to the links, until consensus stops. It watches openraft's server
-/// metrics because, unlike its other metrics, they don't change with every entry.
-pub(super) async fn follow_addresses(
-    mut metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
-    links: Links,
-) {
-    let mut seen = None;
-    loop {
-        {
-            let now = metrics.borrow_and_update();
-            let stored = &now.membership_config;
-            if stored.log_id() != &seen {
-                seen = *stored.log_id();
-                links.update_members(stored.membership());
-            }
-        }
-        if metrics.changed().await.is_err() {
-            return;
-        }
     }
 }
 

@@ -175,6 +175,7 @@ impl Change {
 
 /// Runs until it is dropped.
 pub(super) async fn log_elections(replica: &Replica) {
+    const LEADERLESS_CHECK: Duration = Duration::from_millis(50);
     let mut leaders = replica.leader_watch();
     let mut last = (0, 0);
     loop {
@@ -199,8 +200,10 @@ pub(super) async fn log_elections(replica: &Replica) {
                 term: last.0,
             });
         }
-        // A member also learns of a leader from heartbeats, which don't wake this loop.
-        leaders.changed(Duration::from_millis(250)).await;
+        // A known leader is reported only once it has been heard from, or a majority has answered it. Neither wakes this
+        // loop.
+        let wait = status.leader.map_or(LEADERLESS_CHECK, |_| Duration::MAX);
+        leaders.changed(wait).await;
     }
 }
 

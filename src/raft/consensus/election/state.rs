@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// If fewer new bytes than this arrive on the leader's entry connection, they are assumed to be pings.
@@ -18,6 +19,8 @@ pub(crate) struct ElectionState {
     pub(super) timer: Mutex<ElectionTimer>,
     /// The highest term with a known leader, so that [`Self::leader_after`] rarely needs the lock.
     led_term: AtomicU64,
+    /// Notified when `led_term` grows.
+    pub(in crate::consensus) new_leader: Notify,
     /// Each member's newest stream of entries. A deposed leader can open one after the current leader has.
     incoming: Mutex<BTreeMap<NodeId, Incoming>>,
     /// This member leads, and a majority has responded within an election timeout, not counting pauses of this process.
@@ -54,6 +57,7 @@ impl ElectionState {
         Self {
             timer: Mutex::new(ElectionTimer::new(term, Instant::now())),
             led_term: AtomicU64::new(0),
+            new_leader: Notify::new(),
             incoming: Mutex::default(),
             is_answered: AtomicBool::new(false),
             lacks_quorum: AtomicBool::new(false),
@@ -82,6 +86,7 @@ impl ElectionState {
         self.timer.lock().renew(term, node, Instant::now());
         if term > self.led_term.load(Relaxed) {
             self.led_term.fetch_max(term, Relaxed);
+            self.new_leader.notify_one();
         }
     }
 
