@@ -11,7 +11,7 @@ use quorate_store::mvcc::hash::digest::Mark;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// Enough for two days of timestamp records, and for the digest samples (`marks`) of a full log.
@@ -109,7 +109,7 @@ impl ArchiveMonitor {
     pub(super) async fn run(&self) {
         loop {
             self.take_note();
-            sleep(NOTE_INTERVAL).await;
+            self.replica.consensus.ticker().tick(NOTE_INTERVAL).await;
         }
     }
 

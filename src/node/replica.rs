@@ -8,7 +8,9 @@ use quorate_base::env::{Clock, Randomness};
 use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
-use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode, RepairStatus};
+use quorate_raft::{
+    self as raft, Consensus, LeaderWatch, Member, MemberNode, RepairStatus, Ticker,
+};
 use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::history::History;
@@ -79,6 +81,10 @@ impl Replica {
 
     pub fn term(&self) -> u64 {
         self.consensus.term()
+    }
+
+    pub fn ticker(&self) -> Ticker {
+        self.consensus.ticker()
     }
 
     pub fn leader_watch(&self) -> LeaderWatch {

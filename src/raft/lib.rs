@@ -43,6 +43,7 @@ mod peer;
 mod repair;
 mod snapshot;
 mod stopwatch;
+mod ticker;
 mod type_config;
 mod wire;
 
@@ -102,5 +103,6 @@ pub use snapshot::state_copy::StateCopy;
 pub use snapshot::transfer_meter::TransferMeter;
 pub use snapshot::transfers::SnapshotTransfers;
 pub use stopwatch::Stopwatch;
+pub use ticker::Ticker;
 pub use type_config::{MemberNode, Membership};
 pub use wire::{position_from_proto, position_to_proto};

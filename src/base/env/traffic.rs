@@ -1,8 +1,9 @@
 //! Counts the bytes that cross connections.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, OnceLock};
+use tokio::sync::Notify;
 
 /// Bytes sent to one peer and received from it, over all connections.
 #[derive(Debug, Default)]
@@ -28,6 +29,9 @@ pub struct ConnectionTraffic {
     owner: OnceLock<Arc<Traffic>>,
     unowned: Traffic,
     received: AtomicU64,
+    /// `arrival` is notified once `received` has reached this.
+    awaited: AtomicU64,
+    arrival: Notify,
 }
 
 impl ConnectionTraffic {
@@ -58,7 +62,23 @@ impl ConnectionTraffic {
 
     pub fn received(&self, bytes: usize) {
         self.traffic().received.fetch_add(bytes as u64, Relaxed);
-        self.received.fetch_add(bytes as u64, Relaxed);
+        let total = self.received.fetch_add(bytes as u64, SeqCst) + bytes as u64;
+        if total >= self.awaited.load(SeqCst) {
+            self.awaited.store(u64::MAX, SeqCst);
+            self.arrival.notify_waiters();
+        }
+    }
+
+    /// Waits until this connection has received `total` bytes since it was opened.
+    pub async fn has_received(&self, total: u64) {
+        loop {
+            let arrival = self.arrival.notified();
+            self.awaited.fetch_min(total, SeqCst);
+            if self.received.load(SeqCst) >= total {
+                return;
+            }
+            arrival.await;
+        }
     }
 
     /// The bytes received on this connection only.
@@ -70,6 +90,25 @@ impl ConnectionTraffic {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn each_waiter_returns_once_its_own_total_has_arrived() {
+        let connection = Arc::new(ConnectionTraffic::default());
+        let waiters = [300, 100].map(|total| {
+            let connection = connection.clone();
+            tokio::spawn(async move { connection.has_received(total).await })
+        });
+        tokio::task::yield_now().await;
+        for (bytes, expected) in [
+            (99, [false, false]),
+            (1, [false, true]),
+            (200, [true, true]),
+        ] {
+            connection.received(bytes);
+            tokio::task::yield_now().await;
+            assert_eq!(waiters.each_ref().map(|it| it.is_finished()), expected);
+        }
+    }
 
     #[test]
     fn earlier_traffic_is_attributed_to_a_peer_once_it_is_identified() {

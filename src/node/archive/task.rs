@@ -9,6 +9,7 @@ use crate::{Node, NodeError, Running};
 use anyhow::Context;
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
+use quorate_raft::LeaderHint;
 use quorate_store::archive::BucketError;
 use std::future::pending;
 use std::sync::Arc;
@@ -79,13 +80,17 @@ impl ArchiveTask {
 
 /// Waits until this member leads, and returns the term.
 async fn leadership(node: &Node) -> u64 {
-    let replica = &node.replica;
+    let mut leaders = node.replica.leader_watch();
     loop {
-        let term = replica.term();
-        if replica.consensus.leads(term) {
+        let (leader, term) = leaders.hint_and_term();
+        if node.replica.consensus.leads(term) {
             return term;
         }
-        sleep(TICK).await;
+        // A majority's first answers don't wake this loop.
+        let is_elected = leader == LeaderHint::Me;
+        leaders
+            .changed(if is_elected { TICK } else { Duration::MAX })
+            .await;
     }
 }
 

@@ -339,7 +339,7 @@ impl AvailabilityWatch {
             false => DETOUR_GRACE,
         };
         while waited < limit() + grace() {
-            sleep(interval).await;
+            consensus.ticker().tick(interval).await;
             waited += stopwatch.lap();
             let before = std::mem::replace(&mut sightings, self.leader_sightings.load(Relaxed));
             if sightings != before || self.replica.has_leader() || self.detour().is_some() {

@@ -37,7 +37,7 @@ impl AvailabilityWatch {
                     break;
                 }
                 tokio::select! {
-                    () = sleep(interval) => {}
+                    () = self.replica.consensus.ticker().tick(interval) => {}
                     took = &mut probe, if state != Serving => {
                         if !(planted(Canary::StaysCutOff) && state == CutOff) {
                             health.probed(took, &self.observe(&health));

@@ -112,7 +112,10 @@ impl DiskWatch {
                     }
                 }
             }
-            sleep(interval).await;
+            match interval {
+                INTERVAL => consensus.ticker().tick(INTERVAL).await,
+                shorter => sleep(shorter).await,
+            }
         }
     }
 

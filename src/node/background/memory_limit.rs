@@ -8,7 +8,6 @@ use quorate_store::state_machine::StateOptions;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -38,7 +37,7 @@ pub(super) async fn follow(replica: &Replica, worker: Worker) -> io::Result<()> 
                 tracing::warn!(%error, "cannot save the new size of the memtables");
             }
         }
-        sleep(INTERVAL).await;
+        replica.consensus.ticker().tick(INTERVAL).await;
     }
 }
 

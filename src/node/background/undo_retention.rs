@@ -17,7 +17,7 @@ use quorate_base::types::Revision;
 use quorate_store::mvcc::UndoRetention;
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// Time between checks.
 const TICK: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
     let mut planner = Planner::new(wanted);
     let mut clock = CautiousClock::new(Instant::now(), replica.unix_ms());
     loop {
-        sleep(TICK).await;
+        replica.ticker().tick(TICK).await;
         let now = Instant::now();
         clock.read(now, replica.unix_ms());
         let store = replica.store();

@@ -8,7 +8,7 @@ use quorate_base::env::Worker;
 use quorate_store::mvcc::{AlarmKind, Cut, Shortage, UndoRetention};
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 const TICK: Duration = Duration::from_secs(1);
 /// A shorter alarm costs no history. Members also get this long to free the files of one cut before the next.
@@ -28,7 +28,7 @@ impl UndoSpace {
         let mut disk_due = None;
         let mut alarmed_since = None;
         loop {
-            sleep(TICK).await;
+            node.replica.ticker().tick(TICK).await;
             alarmed_since = has_alarm(node).then(|| alarmed_since.unwrap_or_else(Instant::now));
             if alarmed_since.is_some_and(|it| it.elapsed() > DISK_PATIENCE / 2) {
                 self.protect_history(node).await;

@@ -14,13 +14,16 @@ use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+/// The time between checks while the log is written to.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// A check takes about 50 system calls, and an idle member acknowledges nothing that it could lose.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A lost file counts if it is still lost this much later, because the member also removes files itself.
 const CONFIRM_AFTER: Duration = Duration::from_millis(100);
 /// Long enough that a member whose whole directory is being deleted stops before it builds a snapshot there.
-const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
+const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
@@ -78,18 +81,28 @@ impl DirWatch {
     async fn confirmed_loss(&self, worker: &Worker) -> Loss {
         let mut suspected = None;
         loop {
-            let this = self.clone();
+            let (this, written) = (self.clone(), self.consensus.log().stats().bytes_written);
             match worker.run(move || this.check().err()).await.unwrap_or(None) {
                 Some(loss @ Loss::Directory(_)) => return loss,
                 Some(loss) if suspected.as_ref() == Some(&loss) => return loss,
                 found => suspected = found,
             }
-            sleep(if suspected.is_some() {
-                CONFIRM_AFTER
-            } else {
-                INTERVAL
-            })
-            .await;
+            match suspected {
+                Some(_) => sleep(CONFIRM_AFTER).await,
+                None => self.next_check(written).await,
+            }
+        }
+    }
+
+    /// `written` is the log's count of bytes before the last check.
+    async fn next_check(&self, written: u64) {
+        let (ticker, log) = (self.consensus.ticker(), self.consensus.log());
+        let latest = ticker.next(IDLE_INTERVAL);
+        loop {
+            ticker.tick(INTERVAL).await;
+            if Instant::now() >= latest || log.stats().bytes_written != written {
+                return;
+            }
         }
     }
 
@@ -100,14 +113,15 @@ impl DirWatch {
                 .worker()
                 .run(move || current?.snapshot.check_files().err())
                 .await;
-            sleep(SNAPSHOT_INTERVAL).await;
             if let Ok(Some(lost)) = lost {
+                sleep(REPLACE_AFTER).await;
                 reached("snapshot-lost-a-file");
                 match snapshots.build(self.consensus.store().clone()).await {
                     Ok(_) => tracing::warn!(%lost, "replaced a snapshot that had lost a file"),
                     Err(error) => tracing::warn!(%lost, %error, "cannot replace the snapshot"),
                 }
             }
+            self.consensus.ticker().tick(IDLE_INTERVAL).await;
         }
     }
 

@@ -34,7 +34,7 @@ impl Scrubber {
         let (mut pause, mut due, mut may_have_copy) = (ALARM_CHECK_INTERVAL, Instant::now(), true);
         let mut state = self.state_name();
         loop {
-            sleep(ALARM_CHECK_INTERVAL).await;
+            self.consensus.ticker().tick(ALARM_CHECK_INTERVAL).await;
             let (alarms, me) = (self.consensus.store().load().alarms(), self.links.me().node);
             let is_named = alarms
                 .iter()

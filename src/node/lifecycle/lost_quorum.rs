@@ -18,7 +18,7 @@ pub(super) async fn log_when_lost(consensus: Consensus, links: Links, own: Targe
     let election = consensus.timers().election;
     let mut leader_heard = Instant::now();
     loop {
-        sleep(election).await;
+        consensus.ticker().tick(election).await;
         if consensus.status().leader.is_some() {
             leader_heard = Instant::now();
         }

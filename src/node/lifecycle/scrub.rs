@@ -76,7 +76,7 @@ impl Scrubber {
         };
         let mut failures = 0;
         loop {
-            sleep(DAMAGE_CHECK_INTERVAL).await;
+            self.consensus.ticker().tick(DAMAGE_CHECK_INTERVAL).await;
             let report = self.status.lock().clone();
             let (log, state) = (report.log_damage, report.state_damage);
             if !self.is_met() && self.progress.repair_pause().is_some() {

@@ -9,7 +9,7 @@ use quorate_raft::{ChangeFailure, Consensus, Member, MemberNode, MembershipChang
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// How often the leader checks whether an added voter has caught up.
 const TICK: Duration = Duration::from_millis(100);
@@ -159,12 +159,13 @@ impl Reconfigurer {
 
     /// Runs until it is dropped. While this member leads, it promotes added voters that are ready.
     pub(crate) async fn promote_when_ready(self) {
-        let mut ticks = interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut leaders = self.consensus.leader_watch();
         loop {
-            ticks.tick().await;
+            self.consensus.ticker().tick(TICK).await;
+            leaders.hint();
             let status = self.consensus.status();
-            if status.role != Role::Leader {
+            if status.role != Role::Leader || added_voters(&status).next().is_none() {
+                leaders.changed(Duration::MAX).await;
                 continue;
             }
             let Some(node) = self.ready_to_vote(&status) else {
@@ -199,12 +200,15 @@ impl Reconfigurer {
                 && !self.consensus.has_hung_disk(node)
                 && lacks.is_some_and(|entries| entries <= CAUGHT_UP_ENTRIES)
         };
-        let mut waiting = status
-            .membership
-            .nodes()
-            .filter(|(id, node)| node.votes && !status.voters.contains(id));
-        waiting.find(|(id, _)| is_ready(**id)).map(|(id, _)| *id)
+        added_voters(status).find(|node| is_ready(*node))
     }
+}
+
+/// The members that were added as voters, but are still learners in Raft.
+fn added_voters(status: &Status) -> impl Iterator<Item = NodeId> {
+    let members = status.membership.nodes();
+    let waiting = members.filter(|(id, node)| node.votes && !status.voters.contains(id));
+    waiting.map(|(id, _)| *id)
 }
 
 /// etcd's criterion: the member has at least 90% of the leader's log.

@@ -102,7 +102,7 @@ impl TimeKeeper {
                     Ok(Ok(())) => {}
                 }
             }
-            sleep(INTERVAL).await;
+            reads.replica.ticker().tick(INTERVAL).await;
         }
     }
 }

@@ -7,7 +7,6 @@ use crate::membership::hand_over_to_intact;
 use quorate_raft::{Consensus, FatalError, RepairStatus, Snapshots, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval};
 
 const TICK: Duration = Duration::from_millis(100);
 /// The store counts as slow once this many memtables are waiting to be flushed.
@@ -72,15 +71,13 @@ impl Housekeeping {
 
     /// Runs until it is dropped.
     pub(crate) async fn run(mut self) {
-        let mut ticks = interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            ticks.tick().await;
             if let Err(error) = self.tick().await {
                 // Consensus is stopping, which ends the process.
                 tracing::debug!(%error, "housekeeping stopped");
                 return;
             }
+            self.consensus.ticker().tick(TICK).await;
         }
     }
 

@@ -25,6 +25,7 @@ use crate::peer::links::Links;
 use crate::peer::meters::PeerTable;
 use crate::peer::network_factory::{PeerNetworks, StreamResets};
 use crate::snapshot::refresh::Refresher;
+use crate::ticker::Ticker;
 use crate::type_config::{
     Batch, MemberNode, OnComplete, TypeConfig, Vote, log_id_of, position_of, vote_of,
 };
@@ -251,6 +252,10 @@ impl Consensus {
 
     pub fn timers(&self) -> Timers {
         self.inner.timers
+    }
+
+    pub fn ticker(&self) -> Ticker {
+        self.inner.links.ticker()
     }
 
     /// Notifies the applier that the store is stalling, or has recovered.

@@ -17,7 +17,6 @@ use quorate_store::mvcc::Lineage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 use tonic::Status;
 
 const PAUSE: Duration = Duration::from_millis(500);
@@ -153,7 +152,7 @@ impl Links {
     /// Runs until it is dropped.
     pub(super) async fn watch_histories(self) {
         loop {
-            sleep(PAUSE).await;
+            self.ticker().tick(PAUSE).await;
             let members = self.member_ids();
             let asked = {
                 let mut known = self.histories().0.lock();

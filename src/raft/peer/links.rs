@@ -14,6 +14,7 @@ use super::meters::PeerTable;
 use super::reversal::Reversal;
 use super::watchdog::Watchdog;
 use crate::consensus::log_store::READ_BYTES_MAX;
+use crate::ticker::Ticker;
 use crate::type_config::{MemberNode, Membership};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -25,6 +26,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 
@@ -135,6 +137,9 @@ struct Inner {
     network: Arc<dyn Network>,
     addresses: AddressBook,
     times: LinkTimes,
+    ticker: Ticker,
+    /// Signaled when [`Links::to_keep_open`] may have changed, for these links or separate ones.
+    changes: watch::Sender<()>,
     peers: PeerTable,
     reversal: Reversal,
     histories: Histories,
@@ -162,6 +167,8 @@ impl Links {
                 network,
                 addresses,
                 times,
+                ticker: Ticker::start(),
+                changes: watch::Sender::new(()),
                 peers: PeerTable::new(times.keep_alive_interval),
                 reversal: Reversal::default(),
                 histories: Histories::default(),
@@ -176,6 +183,14 @@ impl Links {
     /// What this member knows about each peer. Connections made through [`Self::separate`] update the same table.
     pub fn peers(&self) -> &PeerTable {
         &self.inner.peers
+    }
+
+    pub fn ticker(&self) -> Ticker {
+        self.inner.ticker
+    }
+
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.inner.changes.subscribe()
     }
 
     pub fn reversal(&self) -> &Reversal {
@@ -212,6 +227,7 @@ impl Links {
                 .lock()
                 .retain(|node, _| members.contains_key(node));
         }
+        self.inner.changes.send_replace(());
     }
 
     pub fn pins(&self) -> &Pins {
@@ -273,6 +289,7 @@ impl Links {
             Some(member) if member.peer_urls != urls => moved.insert(node, urls),
             _ => moved.remove(&node),
         };
+        self.inner.changes.send_replace(());
     }
 
     /// An [`anonymous_client`] for each address behind these URLs.
@@ -310,6 +327,8 @@ impl Links {
                 network: inner.network.clone(),
                 addresses: inner.addresses.clone(),
                 times: inner.times,
+                ticker: inner.ticker,
+                changes: inner.changes.clone(),
                 peers: inner.peers.clone(),
                 reversal: inner.reversal.clone(),
                 histories: inner.histories.clone(),
@@ -345,6 +364,7 @@ impl Links {
         }
         let links = self.connect(node, addresses.clone(), self.inner.times);
         open.insert(node, (addresses, links.clone()));
+        self.inner.changes.send_replace(());
         Ok(links)
     }
 
@@ -366,7 +386,7 @@ impl Links {
         let health: [Arc<LinkHealth>; 3] = Default::default();
         let channel = |lane: Lane, windows| {
             let (meter, health) = (meter.clone(), health[lane as usize].clone());
-            let is_watched = self.is_main(lane);
+            let (is_watched, ticker) = (self.is_main(lane), inner.ticker);
             let carries_clients_writes = !inner.are_watched && lane != Lane::Control;
             let endpoint = endpoint(windows)
                 .http2_keep_alive_interval(times.keep_alive_interval)
@@ -384,6 +404,7 @@ impl Links {
                 Watchdog::new(
                     stream,
                     times,
+                    ticker,
                     meter.clone(),
                     health.clone(),
                     carries_clients_writes,

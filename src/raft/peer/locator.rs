@@ -408,7 +408,7 @@ impl Locator {
     /// Reversed connections hide a closed port, so keep trying it. Operators need to know before a second one closes.
     async fn watch_ports(&self) {
         loop {
-            sleep(SEARCH_INTERVAL).await;
+            self.links.ticker().tick(SEARCH_INTERVAL).await;
             join_all(self.others().into_iter().map(|node| self.check_port(node))).await;
         }
     }
@@ -446,7 +446,7 @@ impl Locator {
     /// Keeps looking for unresponsive members, as long as there are other addresses to try.
     async fn search(&self, listed: &[Urls]) {
         loop {
-            sleep(SEARCH_INTERVAL).await;
+            self.links.ticker().tick(SEARCH_INTERVAL).await;
             let (others, peers) = (self.others(), self.links.peers());
             self.peers.lock().retain(|node, _| others.contains(node));
             let (present, silent): (Vec<_>, Vec<_>) = others.into_iter().partition(|node| {

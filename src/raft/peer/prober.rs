@@ -13,7 +13,7 @@ use quorate_proto::peer;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::Instant;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a probe. It is long enough to tolerate the delays on a heavily loaded machine.
@@ -28,8 +28,7 @@ const SLOW_PROBES: u32 = 5;
 /// Runs until it is dropped.
 pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
     let mut reachability: HashMap<NodeId, Reachability> = HashMap::new();
-    let mut ticks = interval(PROBE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut ticks = links.ticker().interval(PROBE_INTERVAL);
     // A silent peer must not delay the probes of the others, whose reports show a way around it.
     let (mut probes, mut awaited) = (JoinSet::new(), HashSet::new());
     ticks.tick().await;

@@ -11,6 +11,7 @@ use super::dialler::Dialler;
 use super::links::{Lane, Links, PeerLinks};
 use super::meters::PeerMeter;
 use super::reversal::{GREETING, ORDERS_MAX, Reversal, Reversed};
+use crate::ticker::Ticker;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quorate_base::env::{ConnectionTraffic, Stream};
 use quorate_base::types::NodeId;
@@ -23,7 +24,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Status;
 
 const PULSE_INTERVAL: Duration = Duration::from_millis(250);
@@ -36,23 +37,21 @@ const REDIAL_INTERVAL: Duration = Duration::from_millis(250);
 const REJECTED_INTERVAL: Duration = Duration::from_secs(2);
 /// The connection that carries orders also carries a probe every second.
 const QUIET_MAX: Duration = Duration::from_millis(1200);
-/// The interval between checks for new members and addresses.
-const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 
 type Pulses = BoxStream<'static, Result<PulseResponse, Status>>;
 
 /// The receiver's side of the call: sends a message whenever more bytes have arrived on the connection.
-pub(super) fn pulses(connection: Arc<ConnectionTraffic>) -> Pulses {
+pub(super) fn pulses(connection: Arc<ConnectionTraffic>, ticker: Ticker) -> Pulses {
     let start = (connection.bytes_received(), connection);
-    Box::pin(stream::unfold(start, |(reported, connection)| async move {
-        loop {
-            sleep(PULSE_INTERVAL).await;
+    Box::pin(stream::unfold(
+        start,
+        move |(reported, connection)| async move {
+            connection.has_received(reported + PULSE_BYTES_MIN).await;
+            ticker.tick(PULSE_INTERVAL).await;
             let received = connection.bytes_received();
-            if received - reported >= PULSE_BYTES_MIN {
-                return Some((Ok(PulseResponse::default()), (received, connection)));
-            }
-        }
-    }))
+            Some((Ok(PulseResponse::default()), (received, connection)))
+        },
+    ))
 }
 
 /// The call ends with the orders, so that its caller makes a new offer.
@@ -63,13 +62,14 @@ pub(super) fn with_orders(
     pulses: Pulses,
     orders: mpsc::Receiver<PulseResponse>,
     connection: Arc<ConnectionTraffic>,
+    ticker: Ticker,
 ) -> Pulses {
     let start = (orders, connection.bytes_received(), Instant::now());
     let orders = stream::unfold(start, move |(mut orders, mut seen, mut since)| {
         let connection = connection.clone();
         async move {
             loop {
-                let order = timeout(PULSE_INTERVAL, orders.recv()).await;
+                let order = timeout_at(ticker.next(PULSE_INTERVAL), orders.recv()).await;
                 let received = connection.bytes_received();
                 if std::mem::replace(&mut seen, received) != received {
                     since = Instant::now();
@@ -92,6 +92,7 @@ impl Links {
     /// Keeps these connections to every member open, until it is dropped. Must run on the runtime that uses them.
     pub async fn keep_open(self, lanes: &'static [Lane]) {
         let mut kept: BTreeMap<NodeId, (PeerLinks, JoinSet<()>)> = BTreeMap::new();
+        let mut changes = self.changes();
         loop {
             let peers = self.to_keep_open();
             kept.retain(|node, (links, _)| peers.get(node).is_some_and(|now| now.is(links)));
@@ -106,7 +107,8 @@ impl Links {
                     (links, tasks)
                 });
             }
-            sleep(MEMBERS_INTERVAL).await;
+            // The sender lives as long as `self`.
+            changes.changed().await.ok();
         }
     }
 }

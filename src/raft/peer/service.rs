@@ -420,7 +420,8 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::PulseStream>, Status> {
         let caller = self.caller(&request).await?;
         let connection = connection_of(&request).cloned().unwrap_or_default();
-        let mut pulses = pulse::pulses(connection.clone());
+        let ticker = self.shared.locator.links().ticker();
+        let mut pulses = pulse::pulses(connection.clone(), ticker);
         if request.get_ref().offers_reversal {
             let process = Source::of(request.metadata()).process;
             let orders = self.shared.locator.accept_offer(
@@ -428,7 +429,7 @@ impl Peer for PeerService {
                 process,
                 request.extensions().get().copied(),
             )?;
-            pulses = pulse::with_orders(pulses, orders, connection);
+            pulses = pulse::with_orders(pulses, orders, connection, ticker);
         }
         Ok(Response::new(pulses))
     }

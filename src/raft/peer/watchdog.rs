@@ -8,6 +8,7 @@ use super::link_health::{LinkHealth, LinkState};
 use super::link_times::LinkTimes;
 use super::meters::PeerMeter;
 use crate::stopwatch::LATENESS_MAX;
+use crate::ticker::Ticker;
 use quorate_base::mark::reached;
 use std::io;
 use std::pin::Pin;
@@ -19,6 +20,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// The extra time that `waits_for_paused_peer` allows while the peer is silent on all connections: one request timeout.
 const PAUSE_GRACE: Duration = Duration::from_secs(5);
+/// The checks of healthy connections share ticks of this period.
+const TICK: Duration = Duration::from_millis(100);
 
 /// Whether these bytes are only an HTTP/2 ping that the peer sent by itself. It does that when it receives nothing, so
 /// the ping doesn't show that our calls arrive.
@@ -30,6 +33,7 @@ fn is_ping(bytes: &[u8]) -> bool {
 pub(super) struct Watchdog<S> {
     stream: S,
     times: LinkTimes,
+    ticker: Ticker,
     meter: Arc<PeerMeter>,
     health: Arc<LinkHealth>,
     /// Whether to wait longer for a peer that may be paused. Closing the connection would leave the outcome of clients'
@@ -48,6 +52,7 @@ impl<S> Watchdog<S> {
     pub(super) fn new(
         stream: S,
         times: LinkTimes,
+        ticker: Ticker,
         meter: Arc<PeerMeter>,
         health: Arc<LinkHealth>,
         waits_for_paused_peer: bool,
@@ -56,6 +61,7 @@ impl<S> Watchdog<S> {
         Self {
             stream,
             times,
+            ticker,
             meter,
             health,
             waits_for_paused_peer,
@@ -114,7 +120,13 @@ impl<S> Watchdog<S> {
             let next = next.unwrap_or(silence + self.times.keep_alive_interval / 2);
             // One slow round trip raises the limits only for a moment, so don't sleep all the way to them.
             let next = next.min(silence + self.times.keep_alive_interval * 2);
-            self.timer.as_mut().reset(self.last_read + next);
+            let due = self.last_read + next;
+            // An early check that finds no new data is repeated at the exact time.
+            let early = self.ticker.round_down(due, TICK);
+            let is_early = silence < suspect && early > now;
+            self.timer
+                .as_mut()
+                .reset(if is_early { early } else { due });
         }
     }
 }
@@ -211,7 +223,15 @@ mod tests {
         let times = LinkTimes::from_election_timeout(ms(300));
         let meter = PeerTable::default().of(2);
         (
-            Watchdog::new(near, times, meter, Arc::default(), false, false),
+            Watchdog::new(
+                near,
+                times,
+                Ticker::start(),
+                meter,
+                Arc::default(),
+                false,
+                false,
+            ),
             far,
         )
     }

@@ -27,7 +27,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 pub const TICK: Duration = Duration::from_secs(1);
 /// Limits the work that any number of clients can cause.
@@ -106,7 +106,7 @@ impl Monitor {
     /// Runs until it is dropped. `publish` gets the members, the new events, and one frame per tick.
     pub async fn run(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
         tokio::join!(
-            self.own.follow_pauses(),
+            self.own.follow_pauses(self.node.replica.ticker()),
             self.own.follow_certificates(&self.node.replica),
             log_elections(&self.node.replica),
             self.sample(publish),
@@ -118,8 +118,7 @@ impl Monitor {
         let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
         let mut pending = PendingInspections::default();
         let mut leaders = node.replica.leader_watch();
-        let mut ticks = interval(TICK);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticks = node.replica.ticker().interval(TICK);
         restored::log(node);
         loop {
             leaders.hint();

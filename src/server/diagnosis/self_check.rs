@@ -12,12 +12,13 @@ use quorate_node::Replica;
 use quorate_proto::peer::{
     Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
 };
+use quorate_raft::Ticker;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const EXPIRY_WARNING_MS: u64 = 30 * 86_400_000;
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -210,12 +211,12 @@ impl SelfCheck {
         }
     }
 
-    pub(super) async fn follow_pauses(&self) {
-        let mut before = Instant::now();
+    pub(super) async fn follow_pauses(&self, ticker: Ticker) {
         loop {
-            sleep(PAUSE_STEP).await;
+            let due = ticker.next(PAUSE_STEP);
+            sleep_until(due).await;
             let now = Instant::now();
-            let late = (now - std::mem::replace(&mut before, now)).saturating_sub(PAUSE_STEP);
+            let late = now - due;
             let mut pauses = self.pauses.lock();
             pauses.retain(|(at, _)| now - *at < PAUSES_KEPT);
             if late > PAUSE_STEP {

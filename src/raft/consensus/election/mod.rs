@@ -244,7 +244,7 @@ impl ElectionTask {
             Instant::now(),
         );
         let interval = (timeouts.configured / CHECKS).max(Duration::from_millis(1));
-        let next = now + interval;
+        let next = consensus.ticker().next(interval);
         self.note_answers(state, acked, interval, timeouts.network);
         if acked.is_some() {
             state.renew(&vote);
