@@ -130,6 +130,10 @@ impl Applier {
         self.audiences.clone()
     }
 
+    pub(crate) fn hub(&self) -> Arc<Hub> {
+        self.hub.clone()
+    }
+
     pub fn store(&self) -> SharedStore {
         self.store.clone()
     }

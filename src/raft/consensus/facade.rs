@@ -38,6 +38,7 @@ use quorate_base::env::{Randomness, Worker};
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{NodeId, Position};
 use quorate_store::state_machine::Reply;
+use quorate_store::watch::Hub;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -113,6 +114,7 @@ pub(super) struct Inner {
     applied: watch::Receiver<u64>,
     proposals: Arc<Proposals>,
     audiences: Arc<Audiences>,
+    pub(super) hub: Arc<Hub>,
     installs: Arc<AtomicU64>,
     store_is_slow: Arc<AtomicBool>,
     key_counter: KeyCounter,
@@ -144,7 +146,7 @@ impl Consensus {
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
         let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
         let (audiences, phase, failure) = (applier.audiences(), applier.phase(), applier.failure());
-        let stream_resets = StreamResets::default();
+        let (stream_resets, hub) = (StreamResets::default(), applier.hub());
         let vote = log.state().vote;
         let stored_term = vote.map_or(0, |vote| vote.term);
         let was_leader = vote.is_some_and(|it| it.committed && it.node == pins.me().node);
@@ -184,6 +186,7 @@ impl Consensus {
             applied,
             proposals,
             audiences,
+            hub,
             installs,
             store_is_slow,
             key_counter,

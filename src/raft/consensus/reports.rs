@@ -27,6 +27,7 @@ impl Consensus {
             applied: *self.applied().borrow(),
             has_leader: self.status().leader.is_some(),
             has_unusable_state: self.is_stuck(),
+            is_unwatched: !self.inner.hub.has_watchers(),
         }
     }
 

@@ -182,6 +182,10 @@ impl Hub {
         }
     }
 
+    pub fn has_watchers(&self) -> bool {
+        self.watchers.load(Ordering::Relaxed) > 0
+    }
+
     pub fn limits(&self) -> &Limits {
         &self.limits
     }

@@ -29,6 +29,9 @@ use tonic::metadata::MetadataValue;
 /// Without this header, commit 6fea425 sends one response per request, and falls behind on a slow disk.
 const MERGE_ANSWERS: &str = "quorate-merge-answers";
 
+/// After this long without a report, a follower is assumed to have watchers.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
+
 type Answer = RpcResult<AppendResult<TypeConfig>>;
 
 impl NetStreamAppend<TypeConfig> for PeerNetwork {
@@ -123,9 +126,15 @@ impl PeerNetwork {
             .read_ahead
             .clone()
             .of(stream::iter([first]).chain(input));
+        let meter = self.meter.clone();
+        let is_unwatched = move || {
+            meter
+                .report(REPORT_AGE_MAX)
+                .is_some_and(|it| it.is_unwatched)
+        };
         // HTTP/2 polls for more requests nine times per entry, mostly finding none, and each poll makes openraft check
         // four channels. `select_all` only polls a stream that has signaled a wakeup.
-        let requests = NoticeFilter::new(stream::select_all([all]))
+        let requests = NoticeFilter::new(stream::select_all([all]), is_unwatched)
             .map(move |request| wire::append_to_proto(&request, acknowledged.last(&request.vote)));
         let mut call = tonic::Request::new(requests);
         let yes = MetadataValue::from_static("1");

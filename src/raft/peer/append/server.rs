@@ -7,7 +7,7 @@ use crate::peer::service::stopped;
 use crate::type_config::{Entry, LogId, TypeConfig, position_of};
 use crate::wire;
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt, Stream, StreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, future, stream};
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use quorate_proto::peer;
@@ -199,11 +199,19 @@ impl ApplyLagLimit {
 }
 
 fn answers(
-    results: impl Stream<Item = Result<AppendResult<TypeConfig>, impl std::fmt::Display>>
+    results: impl Stream<Item = Result<AppendResult<TypeConfig>, impl std::fmt::Display + Send>>
     + Send
     + 'static,
     error: Arc<OnceLock<Status>>,
 ) -> BoxStream<'static, Result<peer::AppendResponse, Status>> {
+    // The response to a commit notice repeats the one before it, so the leader doesn't need it.
+    let mut matched = None;
+    let results = results.filter(move |result| {
+        future::ready(match result {
+            Ok(Ok(last)) => matched.replace(*last) != Some(*last),
+            Ok(Err(_)) | Err(_) => true,
+        })
+    });
     let results = results.map(|result| match result {
         Ok(answer) => Ok(wire::answer_to_proto(&answer)),
         Err(fatal) => Err(stopped(fatal)),
@@ -235,6 +243,15 @@ mod tests {
             };
             assert_eq!(new_entries(&request, |id| id.index <= 10).len(), expected);
         }
+    }
+
+    #[tokio::test]
+    async fn response_that_repeats_the_last_one_is_not_sent() {
+        let id = |index| Some(LogId::new(1.into(), index));
+        let results = [None, None, id(4), id(4), id(5)].map(|last| Ok::<_, String>(Ok(last)));
+        let sent = answers(stream::iter(results), Arc::default());
+        let sent = sent.map(|it| wire::answer_from_proto(&it.unwrap()).unwrap().unwrap());
+        assert_eq!(sent.collect::<Vec<_>>().await, [None, id(4), id(5)]);
     }
 
     #[test]
