@@ -2,8 +2,8 @@
 //!
 //! RocksDB can stall a writer, so the state machine runs on its own worker. A stalled store
 //! then delays responses, but never heartbeats or votes. The exception is a step of only a few
-//! puts, which runs inline on Raft's thread unless the store is reported as slow. On a lightly
-//! loaded cluster, all puts take that path.
+//! puts, or of transactions that need no reads. It runs inline on Raft's thread unless the store is
+//! reported as slow. On a lightly loaded cluster, all puts take that path.
 
 use super::audience::Audiences;
 use super::backlog::Backlog;
@@ -25,7 +25,7 @@ use arc_swap::ArcSwap;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::Counter;
@@ -171,7 +171,6 @@ impl Applier {
         let Some(last) = entries.last().map(|entry| entry.position) else {
             return Ok(());
         };
-        let light = is_light(&entries);
         let entries = Arc::new(entries);
         let step = entries.clone();
         let (machine, applied) = (self.machine.clone(), self.applied.clone());
@@ -182,8 +181,7 @@ impl Applier {
             let mut machine = tended.lock();
             machine.maintain().map_err(|error| failed(&machine, error))
         };
-        let job = move || -> io::Result<bool> {
-            let mut machine = machine.lock();
+        let job = move |machine: &mut StateMachine| -> io::Result<bool> {
             let own = Vec::from_iter(step.iter().map(|entry| proposals.awaited_in(entry)));
             let proposed = step.iter().zip(&responders);
             let proposed =
@@ -195,7 +193,7 @@ impl Applier {
                 None => Awaited::No,
             };
             let replies = machine.apply_for(&step, awaited, |events| hub.publish(events));
-            let replies = replies.map_err(|error| failed(&machine, error))?;
+            let replies = replies.map_err(|error| failed(machine, error))?;
             // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
             for (at, (responder, mut replies)) in responders.into_iter().zip(replies).enumerate() {
                 for (stamp, part) in own[at].iter().rev() {
@@ -219,14 +217,24 @@ impl Applier {
         };
         let begun = Instant::now();
         // Respond to all clients before the state machine runs its maintenance.
-        let done = if light && !self.store_is_slow.load(Ordering::Relaxed) {
-            match job() {
-                Ok(true) => self.workers.apply.run(maintain).await?,
-                done => done.map(drop),
+        let applied_inline = match self.lock_for_inline(&entries) {
+            Some(mut machine) => Ok(job(&mut machine)),
+            None => Err(job),
+        };
+        let done = match applied_inline {
+            Ok(Ok(true)) => self.workers.apply.run(maintain).await?,
+            Ok(done) => done.map(drop),
+            Err(job) => {
+                let all = move || {
+                    let needs_maintenance = job(&mut machine.lock())?;
+                    if needs_maintenance {
+                        maintain()
+                    } else {
+                        Ok(())
+                    }
+                };
+                self.workers.apply.run(all).await?
             }
-        } else {
-            let all = move || if job()? { maintain() } else { Ok(()) };
-            self.workers.apply.run(all).await?
         };
         let took = begun.elapsed();
         if took > self.slow_apply {
@@ -242,6 +250,27 @@ impl Applier {
         }
         done
     }
+
+    /// Returns the state machine if a step is quick, such as a few small puts. Such a step is applied inline, because
+    /// handing it to the worker costs two thread wake-ups on every member, which is more than the work itself.
+    fn lock_for_inline(&self, entries: &[StateEntry]) -> Option<MutexGuard<'_, StateMachine>> {
+        let mut batches = entries.iter().filter_map(|entry| match &entry.body {
+            EntryBody::Blank | EntryBody::Membership { .. } => None,
+            EntryBody::Commands(batch) => Some(batch),
+        });
+        if entries.len() > INLINE_ENTRIES_MAX
+            || batches.clone().any(|it| it.len() > INLINE_BYTES_MAX)
+            || self.store_is_slow.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        if batches.all(|it| is_puts_only(it)) {
+            return Some(self.machine.lock());
+        }
+        // The worker can hold the lock while it reads the disk.
+        let machine = self.machine.try_lock()?;
+        machine.applies_from_memory(entries).then_some(machine)
+    }
 }
 
 /// Also records damage that a write has met, or RocksDB's background work before it.
@@ -251,16 +280,6 @@ fn failed(machine: &StateMachine, error: impl Into<state_machine::Error>) -> io:
         machine.store().record_damage(error);
     }
     io::Error::other(error)
-}
-
-/// Whether a step is certain to be quick, such as a few small puts. Such a step is applied inline, because handing it
-/// to the worker costs two thread wake-ups on every member, which is more than the work itself.
-fn is_light(entries: &[StateEntry]) -> bool {
-    let few = entries.len() <= INLINE_ENTRIES_MAX;
-    few && entries.iter().all(|entry| match &entry.body {
-        EntryBody::Blank | EntryBody::Membership { .. } => true,
-        EntryBody::Commands(batch) => batch.len() <= INLINE_BYTES_MAX && is_puts_only(batch),
-    })
 }
 
 /// Converts an entry for the state machine. `members` caches the member IDs as of the previous

@@ -6,6 +6,7 @@
 //! * [`command`] and [`outcome`]: the commands in the log, and the replies to clients.
 //! * [`apply`]: the [`StateMachine`], which turns entries into replies.
 //! * [`Awaited`]: which replies this member builds.
+//! * `cached`: which transactions can be applied without a read from disk.
 //! * [`admission`]: which commands are rejected while an alarm is active.
 //! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
@@ -16,6 +17,7 @@
 pub mod admission;
 pub mod apply;
 mod awaited;
+mod cached;
 pub mod codec;
 pub mod command;
 pub mod footprint;

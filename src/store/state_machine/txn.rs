@@ -129,7 +129,7 @@ fn holds(state: &dyn Readable, compare: &Compare) -> Result<bool, Error> {
     Ok(if found { all } else { satisfies(compare, None) })
 }
 
-fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool {
+pub(super) fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool {
     let number = |number: fn(&Meta) -> i64| pair.map_or(0, |(meta, _)| number(meta));
     let ordering = match &compare.target {
         CompareTarget::Version(wanted) => number(|meta| meta.version).cmp(wanted),

@@ -10,6 +10,7 @@ use super::write_txn::WriteTxn;
 use crate::mvcc::auth;
 use crate::mvcc::cluster::{archived, downgrade};
 use crate::mvcc::count::index::CountIndex;
+use crate::mvcc::store::row::Meta;
 use crate::mvcc::store::{Floor, Published, read_head, read_membership};
 use crate::mvcc::{
     Alarms, Error, Head, KeyCensus, Lineage, Members, Membership, Restoration, Store, StoreOptions,
@@ -127,6 +128,20 @@ impl Writer {
     #[cfg(test)]
     pub(in crate::mvcc) fn may_have(&self, key: &[u8]) -> bool {
         self.filter.may_contain(key)
+    }
+
+    /// The metadata of the live version of `key`, if it has one. `None` if only the engine can tell.
+    pub(crate) fn cached_meta(&self, key: &[u8]) -> Option<Option<Meta>> {
+        match self.cache.get(key) {
+            Some(known) => Some(Some(known.meta())),
+            None => (!self.filter.may_contain(key)).then_some(None),
+        }
+    }
+
+    /// Whether a put can replace the live version of `key` without reading it. A compacted version may have to be copied.
+    pub(crate) fn replaces_from_memory(&self, key: &[u8]) -> bool {
+        self.cached_meta(key)
+            .is_some_and(|live| live.is_none_or(|it| it.modified > self.latest.head.compacted))
     }
 
     /// Loads the live versions of `keys` into the cache, if reads are slow. Has no other effect.
