@@ -101,14 +101,14 @@ pub(super) async fn move_leader(session: &Session, arguments: &[String]) -> Resu
 
 pub(super) async fn downgrade(
     session: &Session,
-    command: &DowngradeCommand,
+    command: Option<DowngradeCommand>,
 ) -> Result<Done, Failure> {
-    if !has_etcds_name() {
+    let Some(command) = command.as_ref().filter(|_| has_etcds_name()) else {
         return Err(Failure::error(
             "downgrade has no effect on Quorate. Members can return to the previous release until the feature level rises: \
              run `quorate upgrade status` to see whether it has",
         ));
-    }
+    };
     let (action, version) = match command {
         DowngradeCommand::Validate { arguments } => {
             (DowngradeAction::Validate, target_version(arguments)?)

@@ -119,7 +119,7 @@ async fn execute(
         Command::Alarm { command } => alarm::run(session, &command).await,
         Command::Defrag(options) => maintenance::defrag(session, &options).await,
         Command::Upgrade { command } => upgrade::run(session, command).await,
-        Command::Downgrade { command } => maintenance::downgrade(session, &command).await,
+        Command::Downgrade { command } => maintenance::downgrade(session, command).await,
         Command::MoveLeader { arguments } => maintenance::move_leader(session, &arguments).await,
         Command::Snapshot { command } => snapshot::run(session, &command).await,
         Command::History(options) => past::history(session, &options).await,

@@ -427,7 +427,9 @@ fn revision_filters_and_size_limits_take_effect() {
 #[test]
 fn downgrade_works_only_under_etcdctls_name() {
     let server = Server::started(&[]);
-    has(&err(&server, "downgrade enable 3.6", 1), "upgrade status");
+    for line in ["downgrade", "downgrade enable 3.6"] {
+        has(&err(&server, line, 1), "upgrade status");
+    }
     assert!(!out(&server, "help").contains("downgrade"));
     let link = server.place.data_dir.with_file_name("etcdctl");
     symlink(BINARY, &link).unwrap();

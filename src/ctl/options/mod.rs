@@ -140,10 +140,14 @@ pub(super) enum Command {
         command: UpgradeCommand,
     },
     /// Downgrade related commands
-    #[command(hide = !has_etcds_name(), after_help = "This has no effect on Quorate. See `quorate upgrade status`.")]
+    #[command(
+        hide = !has_etcds_name(),
+        arg_required_else_help = has_etcds_name(),
+        before_help = "This has no effect on Quorate. See `quorate upgrade status`."
+    )]
     Downgrade {
         #[command(subcommand)]
-        command: DowngradeCommand,
+        command: Option<DowngradeCommand>,
     },
     /// Transfers leadership to another etcd cluster member
     MoveLeader {

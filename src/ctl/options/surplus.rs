@@ -48,7 +48,7 @@ impl Command {
                 command: MemberCommand::List { arguments, .. },
             }
             | Self::Downgrade {
-                command: DowngradeCommand::Cancel { arguments },
+                command: Some(DowngradeCommand::Cancel { arguments }),
             }
             | Self::Check {
                 command:
