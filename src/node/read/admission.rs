@@ -4,12 +4,16 @@
 //! reservation, and passes without waiting.
 
 use super::api::Reads;
+use super::reply_size::reply_bytes;
 use super::turn::ReadLimits;
+use super::write_size::{deletion_time, may_be_too_large};
 use crate::NodeError;
 use crate::disk_budget::delete_space::SpaceClaim;
-use quorate_base::memory::{Budget, Reservation};
+use crate::replica::Replica;
+use quorate_base::memory::{Budget, Reservation, SMALL_BYTES};
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The resources that have been reserved for a write.
 #[derive(Default)]
@@ -20,6 +24,23 @@ pub struct Admission {
     pub reply_memory: Option<Reservation>,
     /// If set, the server's timeout restarts and is extended by this much. The client's deadline doesn't change.
     pub extra_time: Option<Duration>,
+}
+
+/// What a few short reads tell about a write.
+struct Preview {
+    may_be_too_large: bool,
+    reply_bytes: usize,
+    deletion_time: Option<Duration>,
+}
+
+impl Preview {
+    fn of(replica: &Replica, caller: &Caller, command: &Command, budget: Budget) -> Self {
+        Self {
+            may_be_too_large: may_be_too_large(replica, command, budget),
+            reply_bytes: reply_bytes(replica, caller, command),
+            deletion_time: deletion_time(replica, command),
+        }
+    }
 }
 
 impl Reads {
@@ -33,18 +54,53 @@ impl Reads {
         limits: ReadLimits<'_>,
     ) -> Result<Admission, NodeError> {
         let (mut admission, mut held_bytes) = (Admission::default(), 0);
-        let is_measured = self.may_be_too_large(command, budget);
+        let preview = self
+            .preview(caller, command, budget, limits.deadline)
+            .await?;
+        let is_measured = preview.may_be_too_large;
         if is_measured {
             let size = Box::pin(self.check_write_size(caller, command, budget, limits)).await?;
             (admission.disk_space, held_bytes) = (size.disk_space, size.held_bytes);
         }
-        if let Some(bytes) = self.large_reply_bytes(caller, command, held_bytes) {
+        let reply_max = self.replica.memory.budget().response_max().unwrap_or(0);
+        let bytes = preview.reply_bytes.max(held_bytes.min(reply_max));
+        if bytes > SMALL_BYTES {
             admission.reply_memory = Some(Box::pin(self.reserve_reply(bytes, limits)).await?);
         }
         let has_waited = is_measured || admission.reply_memory.is_some();
-        admission.extra_time = self
-            .deletion_time(command)
+        admission.extra_time = preview
+            .deletion_time
             .or(has_waited.then_some(Duration::ZERO));
         Ok(admission)
+    }
+
+    /// How much longer than the request timeout a huge delete may take.
+    pub async fn deletion_time(
+        &self,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Option<Duration>, NodeError> {
+        if let Some(time) = self.read_here(|| deletion_time(&self.replica, command)) {
+            return Ok(time);
+        }
+        let (replica, command) = (self.replica.clone(), command.clone());
+        let again = move || deletion_time(&replica, &command);
+        self.read_aside(deadline, again).await
+    }
+
+    async fn preview(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        budget: Budget,
+        deadline: Instant,
+    ) -> Result<Preview, NodeError> {
+        let replica = &self.replica;
+        if let Some(preview) = self.read_here(|| Preview::of(replica, caller, command, budget)) {
+            return Ok(preview);
+        }
+        let (replica, caller, command) = (replica.clone(), caller.clone(), command.clone());
+        let again = move || Preview::of(&replica, &caller, &command, budget);
+        Box::pin(self.read_aside(deadline, again)).await
     }
 }

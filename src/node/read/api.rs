@@ -13,6 +13,7 @@ use quorate_base::fair_queue::flow;
 use quorate_raft::Member;
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
+use quorate_store::storage::from_memory;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -23,6 +24,8 @@ pub struct Reads {
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
     pub(super) repeats: Mutex<Repeats>,
+    /// The thread for the short reads of Raft's loop that need the disk.
+    pub(super) short_reader: Worker,
     /// The thread that reads leases and tokens, which must not wait behind lists.
     pub(crate) own_reader: Worker,
     /// The thread that reads for watchers, so that they and lists don't wait for each other.
@@ -44,6 +47,7 @@ impl Reads {
                 availability.replica.pacing.clone(),
             ),
             repeats: Mutex::default(),
+            short_reader: threads.worker("short-reader")?,
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,
         })
@@ -78,6 +82,24 @@ impl Reads {
             return self.barrier(deadline).await;
         }
         timeout_at(deadline, self.availability.readable()).await?
+    }
+
+    /// Runs a short read on this thread. On Raft's loop, it returns `None` instead of waiting for the disk.
+    pub(super) fn read_here<T>(&self, read: impl FnOnce() -> T) -> Option<T> {
+        match self.replica.consensus.shares_callers_thread() {
+            true => from_memory(read),
+            false => Some(read()),
+        }
+    }
+
+    /// Runs the read that [`Self::read_here`] has given up.
+    pub(super) async fn read_aside<T: Send + 'static>(
+        &self,
+        deadline: Instant,
+        read: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, NodeError> {
+        let read = timeout_at(deadline, self.short_reader.run(read)).await?;
+        read.map_err(|_| NodeError::Stopped)
     }
 
     /// Reads one view on the readers' thread. `read` must check the caller's permissions.

@@ -5,12 +5,16 @@ use super::queue::{LIST_COST, REPEATED_LIST_COST};
 use super::read_cost::{estimate, is_short};
 use super::turn::ReadLimits;
 use crate::NodeError;
+use crate::replica::Replica;
 use quorate_base::memory::{Allowance, Pool, Reservation};
 use quorate_base::types::{RangeQuery, RangeResult, Revision};
 use quorate_store::mvcc::{RequestError, Store};
 use quorate_store::state_machine::command::{Operation, Txn};
 use quorate_store::state_machine::{Caller, Reply, read_only_txn, verdict};
 use tokio::time::Instant;
+
+/// The view's revision and the range, with the memory that it takes.
+type Found = ((Revision, RangeResult), Reservation);
 
 impl Reads {
     /// Reads a range, after a barrier unless it is `serializable`. The result, the returned revision and the
@@ -21,16 +25,18 @@ impl Reads {
         query: RangeQuery,
         serializable: bool,
         limits: ReadLimits<'_>,
-    ) -> Result<((Revision, RangeResult), Reservation), NodeError> {
+    ) -> Result<Found, NodeError> {
         self.current_enough(serializable, limits.deadline).await?;
         if is_short(&query, || self.replica.store().is_counted()) {
-            let mut reservation = self.replica.memory.reserve(Pool::Responses);
-            let allowance = &mut Allowance::new(&mut reservation, limits.copies);
-            match read_range(&self.replica.store(), caller, &query, allowance, true) {
-                // Even a short range is slow if it has to skip many deleted keys.
-                Err(RequestError::Failed(error)) if error.is_tombstone_limit() => {}
-                Ok(_) if allowance.shortfall().is_some() => {}
-                outcome => return Ok((outcome.map_err(read_error)?, reservation)),
+            let (replica, copies) = (&self.replica, limits.copies);
+            let mut read = self.read_here(|| read_short(replica, caller, &query, copies));
+            if read.is_none() {
+                let (replica, caller, query) = (replica.clone(), caller.clone(), query.clone());
+                let again = move || read_short(&replica, &caller, &query, copies);
+                read = Some(Box::pin(self.read_aside(limits.deadline, again)).await?);
+            }
+            if let Some(outcome) = read.flatten() {
+                return outcome.map_err(read_error);
             }
         }
         let caller = caller.clone();
@@ -74,6 +80,23 @@ impl Reads {
             }
             cost => cost,
         }
+    }
+}
+
+/// Returns `None` if the read has to wait for its turn after all.
+fn read_short(
+    replica: &Replica,
+    caller: &Caller,
+    query: &RangeQuery,
+    copies: usize,
+) -> Option<Result<Found, RequestError>> {
+    let mut reservation = replica.memory.reserve(Pool::Responses);
+    let allowance = &mut Allowance::new(&mut reservation, copies);
+    match read_range(&replica.store(), caller, query, allowance, true) {
+        // Even a short range is slow if it has to skip many deleted keys.
+        Err(RequestError::Failed(error)) if error.would_block() => None,
+        Ok(_) if allowance.shortfall().is_some() => None,
+        outcome => Some(outcome.map(|found| (found, reservation))),
     }
 }
 

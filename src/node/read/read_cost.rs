@@ -13,7 +13,7 @@ const PAGE_PAIRS_MAX: i64 = 500;
 /// keys, which `is_counted` reports.
 ///
 /// Short reads run inline. All others go to the readers' thread, because they would delay other requests, and also
-/// heartbeats if the API shares its thread with Raft.
+/// heartbeats on Raft's loop.
 pub(super) fn is_short(query: &RangeQuery, is_counted: impl FnOnce() -> bool) -> bool {
     if query.range.end == RangeEnd::Single {
         return true;

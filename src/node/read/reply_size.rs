@@ -6,7 +6,8 @@ use super::api::Reads;
 use super::read_cost::has_filter;
 use super::turn::ReadLimits;
 use crate::NodeError;
-use quorate_base::memory::{Pool, Reservation, SMALL_BYTES};
+use crate::replica::Replica;
+use quorate_base::memory::{Pool, Reservation};
 use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::command::{DeleteRange, Operation, Put, Txn};
@@ -18,33 +19,26 @@ use tokio::time::timeout_at;
 const SAMPLE_PAIRS: i64 = 4;
 const SAMPLE_RANGES: usize = 4;
 
-impl Reads {
-    /// The expected size of the pairs that `command` returns, or `None` if it needs no reservation. `measured` is exact
-    /// for a command with many pairs, and 0 for the others.
-    pub(super) fn large_reply_bytes(
-        &self,
-        caller: &Caller,
-        command: &Command,
-        measured: usize,
-    ) -> Option<usize> {
-        let budget = self.replica.memory.budget();
-        let bytes_max = budget.response_max()?;
-        let estimate = Estimate {
-            store: &self.replica.store(),
-            bytes_max,
-            caller,
-            sampled: Cell::default(),
-        };
-        let bytes = match command {
-            Command::Put(put) => estimate.put(put),
-            Command::DeleteRange(delete) => estimate.delete(delete),
-            Command::Txn(txn) => estimate.txn(txn),
-            _ => 0,
-        };
-        let bytes = bytes.max(measured.min(bytes_max));
-        (bytes > SMALL_BYTES).then_some(bytes)
+/// The expected size of the pairs that `command` returns. It is 0 without a memory limit.
+pub(super) fn reply_bytes(replica: &Replica, caller: &Caller, command: &Command) -> usize {
+    let Some(bytes_max) = replica.memory.budget().response_max() else {
+        return 0;
+    };
+    let estimate = Estimate {
+        store: &replica.store(),
+        bytes_max,
+        caller,
+        sampled: Cell::default(),
+    };
+    match command {
+        Command::Put(put) => estimate.put(put),
+        Command::DeleteRange(delete) => estimate.delete(delete),
+        Command::Txn(txn) => estimate.txn(txn),
+        _ => 0,
     }
+}
 
+impl Reads {
     pub(super) async fn reserve_reply(
         &self,
         bytes: usize,

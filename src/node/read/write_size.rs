@@ -5,6 +5,7 @@ use super::turn::ReadLimits;
 use crate::NodeError;
 use crate::disk_budget::delete_space::SpaceClaim;
 use crate::disk_budget::delete_space::{Shortage, wait_for_room};
+use crate::replica::Replica;
 use quorate_base::memory::Budget;
 use quorate_raft::DiskSpace;
 use quorate_store::state_machine::{Caller, Command, footprint, verdict};
@@ -25,39 +26,40 @@ pub(super) struct WriteSize {
     pub(super) held_bytes: usize,
 }
 
-impl Reads {
-    /// How much longer than the request timeout a huge delete may take.
-    pub fn deletion_time(&self, command: &Command) -> Option<Duration> {
-        if let Command::Put(_) = command {
-            return None;
-        }
-        let keys = footprint::many_deleted_keys(&self.replica.store(), command)?;
-        Some(Duration::from_micros(keys * MICROS_PER_KEY).min(DELETION_TIME_MAX))
+/// How much longer than the request timeout a huge delete may take.
+pub(super) fn deletion_time(replica: &Replica, command: &Command) -> Option<Duration> {
+    if let Command::Put(_) = command {
+        return None;
     }
+    let keys = footprint::many_deleted_keys(&replica.store(), command)?;
+    Some(Duration::from_micros(keys * MICROS_PER_KEY).min(DELETION_TIME_MAX))
+}
 
+/// Whether the command needs [`Reads::check_write_size`]. Small ones must not queue behind lists.
+pub(super) fn may_be_too_large(replica: &Replica, command: &Command, budget: Budget) -> bool {
+    if is_disk_low(replica) && footprint::may_delete(command) {
+        return true;
+    }
+    budget.limit.is_some()
+        && footprint::may_be_large(command)
+        && !replica
+            .store()
+            .view()
+            .is_ok_and(|view| footprint::is_clearly_small(&view.with_tombstone_limit(), command))
+}
+
+/// The reserve covers the largest delete, so the disk matters only below it.
+fn is_disk_low(replica: &Replica) -> bool {
+    replica.consensus.disk_space() == DiskSpace::LowButNeeded
+}
+
+impl Reads {
     /// How much longer than the request timeout any call may take, because it must wait for the delete that is being applied.
     pub fn time_behind_deletion(&self) -> Duration {
         match self.replica.consensus.store().load().in_hand() {
             HUGE_DELETE_BYTES.. => WAIT_BEHIND_DELETE,
             _ => Duration::ZERO,
         }
-    }
-
-    /// Whether the command needs [`Self::check_write_size`]. Small ones must not queue behind lists.
-    pub(super) fn may_be_too_large(&self, command: &Command, budget: Budget) -> bool {
-        if self.is_disk_low() && footprint::may_delete(command) {
-            return true;
-        }
-        budget.limit.is_some()
-            && footprint::may_be_large(command)
-            && !self.replica.store().view().is_ok_and(|view| {
-                footprint::is_clearly_small(&view.with_tombstone_limit(), command)
-            })
-    }
-
-    /// The reserve covers the largest delete, so the disk matters only below it.
-    fn is_disk_low(&self) -> bool {
-        self.replica.consensus.disk_space() == DiskSpace::LowButNeeded
     }
 
     pub(super) async fn check_write_size(
@@ -82,7 +84,7 @@ impl Reads {
         budget: Budget,
         limits: ReadLimits<'_>,
     ) -> Result<Result<WriteSize, Shortage>, NodeError> {
-        let space = self.is_disk_low().then(|| self.disk_budget.clone());
+        let space = is_disk_low(&self.replica).then(|| self.disk_budget.clone());
         let (store, caller, command) = (self.replica.store(), caller.clone(), command.clone());
         let measure = move || {
             let view = store.view()?;

@@ -2,8 +2,8 @@
 //!
 //! RocksDB can stall a writer, so the state machine runs on its own worker. A stalled store
 //! then delays responses, but never heartbeats or votes. The exception is a step of only a few
-//! puts, or of transactions that need no reads. It runs inline on Raft's thread unless the store is
-//! reported as slow. On a lightly loaded cluster, all puts take that path.
+//! puts or transactions that need no reads. It runs inline on Raft's thread unless the store is
+//! reported as slow. On a lightly loaded cluster, most writes take that path.
 
 use super::audience::Audiences;
 use super::backlog::Backlog;
@@ -30,7 +30,6 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::NodeId;
-use quorate_store::state_machine::codec::is_puts_only;
 use quorate_store::state_machine::{self, Awaited, Entry as StateEntry, EntryBody, StateMachine};
 use quorate_store::storage::Failure;
 use quorate_store::watch::Hub;
@@ -259,13 +258,10 @@ impl Applier {
             EntryBody::Commands(batch) => Some(batch),
         });
         if entries.len() > INLINE_ENTRIES_MAX
-            || batches.clone().any(|it| it.len() > INLINE_BYTES_MAX)
+            || batches.any(|it| it.len() > INLINE_BYTES_MAX)
             || self.store_is_slow.load(Ordering::Relaxed)
         {
             return None;
-        }
-        if batches.all(|it| is_puts_only(it)) {
-            return Some(self.machine.lock());
         }
         // The worker can hold the lock while it reads the disk.
         let machine = self.machine.try_lock()?;

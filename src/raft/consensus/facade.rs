@@ -257,6 +257,11 @@ impl Consensus {
         self.inner.timers
     }
 
+    /// Whether the caller runs on Raft's loop, where a wait for the disk would stop heartbeats.
+    pub fn shares_callers_thread(&self) -> bool {
+        self.inner.runtime.id() == Handle::current().id()
+    }
+
     pub fn ticker(&self) -> Ticker {
         self.inner.links.ticker()
     }

@@ -117,9 +117,9 @@ impl Error {
         }
     }
 
-    /// Whether a view exceeded its limit on skipped tombstones.
-    pub fn is_tombstone_limit(&self) -> bool {
-        matches!(self, Self::Storage(storage::Error::TooManyTombstones))
+    /// Whether a view exceeded its limit on skipped tombstones, or a read [from memory](storage::from_memory) needed the disk.
+    pub fn would_block(&self) -> bool {
+        matches!(self, Self::Storage(storage::Error::WouldBlock))
     }
 
     /// Whether the state was written by a newer version of this program: the operator chose the

@@ -1,4 +1,4 @@
-//! Recognizes the transactions that can be applied without reading the engine, and so can't wait for a read from disk.
+//! Recognizes the puts and transactions that can be applied without reading the engine, and so can't wait for a read from disk.
 //!
 //! Most of Kubernetes' writes are such transactions: they compare a key's revision, and put the key if it is unchanged.
 //! The answer only decides on which thread entries are applied, so it can differ between members.

@@ -164,7 +164,8 @@ impl Engine {
     /// Converts the error from a failed read, and records any corruption.
     pub(super) fn read_error(&self, action: &'static str, source: rocksdb::Error) -> Error {
         if source.kind() == ErrorKind::Incomplete {
-            return Error::TooManyTombstones;
+            super::memory_only::note_miss();
+            return Error::WouldBlock;
         }
         self.record(Failure::of_engine(&source), &source);
         Error::Engine { action, source }
@@ -479,6 +480,40 @@ mod tests {
     }
 
     #[test]
+    fn read_from_memory_gives_up_on_an_uncached_row_and_never_misreports_it() {
+        type Read = fn(&View<'_>) -> Option<Vec<u8>>;
+        let dir = tempfile::tempdir().unwrap();
+        let open = || Engine::open(dir.path(), &EngineOptions::small()).unwrap();
+        let engine = open();
+        let mut batch = engine.batch();
+        batch.put(Family::Current, b"key", b"row");
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        drop(engine);
+        let reads: [Read; 3] = [
+            |view| Some(view.get(Family::Current, b"key").ok()??.to_vec()),
+            |view| {
+                let mut rows = view.get_sorted(Family::Current, &[b"key"], true).ok()?;
+                Some(rows.pop()??.to_vec())
+            },
+            |view| {
+                let cursor = view.cursor(Family::Current, Bounds::default(), Scan::Short);
+                cursor.ok()?.key().map(|_| b"row".to_vec())
+            },
+        ];
+        for read in reads {
+            let (engine, row) = (open(), Some(b"row".to_vec()));
+            assert_eq!(crate::storage::from_memory(|| read(&engine.view())), None);
+            assert_eq!(read(&engine.view()), row);
+            assert_eq!(
+                crate::storage::from_memory(|| read(&engine.view())),
+                Some(row)
+            );
+            assert_eq!(engine.damage(), None);
+        }
+    }
+
+    #[test]
     fn scan_with_a_tombstone_limit_fails_until_a_flush_removes_the_tombstones() {
         let dir = tempfile::tempdir().unwrap();
         let options = EngineOptions {
@@ -501,7 +536,7 @@ mod tests {
         };
         assert!(!looks(engine.view()).unwrap());
         let given_up = looks(engine.view().with_tombstone_limit());
-        assert!(matches!(given_up, Err(Error::TooManyTombstones)));
+        assert!(matches!(given_up, Err(Error::WouldBlock)));
         assert_eq!(engine.damage(), None);
         engine.flush().unwrap();
         assert_eq!(engine.files(Family::Current).unwrap(), 0);

@@ -67,7 +67,7 @@ impl Error {
             Self::Engine { source, .. } => Some(Failure::of_engine(source)),
             Self::Io { source, .. } => Some(Failure::of_io(source)),
             Self::Compaction { .. } | Self::UnreadableFormat { .. } => Some(Failure::Unexplained),
-            Self::TooManyTombstones | Self::NewerFormat { .. } => None,
+            Self::WouldBlock | Self::NewerFormat { .. } => None,
         }
     }
 }

@@ -40,6 +40,7 @@ mod headroom;
 pub mod keys;
 mod layout;
 mod manifest;
+mod memory_only;
 pub mod options;
 mod rescue;
 mod resize;
@@ -58,6 +59,7 @@ pub use filters::Sieve;
 pub use format::is_flipped_version;
 pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
+pub use memory_only::from_memory;
 pub use options::EngineOptions;
 pub use salvage::Holes;
 pub use state_files::{StateFile, StateFileReader};
@@ -66,7 +68,7 @@ pub use view::{Bounds, Cursor, Frozen, Pinned, Scan, View};
 
 use std::path::PathBuf;
 
-/// A storage error. All except `TooManyTombstones` and `Compaction` are fatal to the member.
+/// A storage error. All except `WouldBlock` and `Compaction` are fatal to the member.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("state engine: cannot {action}")]
@@ -77,8 +79,8 @@ pub enum Error {
     },
     #[error("state engine: a compaction failed; see {}", .log.display())]
     Compaction { log: PathBuf },
-    #[error("too many deleted rows for a read that must not block")]
-    TooManyTombstones,
+    #[error("a read that must not block has met too many deleted rows, or needs the disk")]
+    WouldBlock,
     #[error("state directory {}: cannot {action}", .path.display())]
     Io {
         action: &'static str,

@@ -1,8 +1,9 @@
 //! Point reads and cursors, on a snapshot or on the latest data.
 
 use super::keys::Family;
+use super::memory_only;
 use super::{Engine, Error};
-use rocksdb::{DBPinnableSlice, DBRawIteratorWithThreadMode, ReadOptions, Snapshot};
+use rocksdb::{DBPinnableSlice, DBRawIteratorWithThreadMode, ReadOptions, ReadTier, Snapshot};
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -100,7 +101,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Adapts the view for a thread that must not block. Its cursors fail with [`Error::TooManyTombstones`] instead of
+    /// Adapts the view for a thread that must not block. Its cursors fail with [`Error::WouldBlock`] instead of
     /// skipping thousands of deleted rows.
     pub fn with_tombstone_limit(self) -> Self {
         let tombstones_max = TOMBSTONES_MAX;
@@ -118,12 +119,23 @@ impl<'a> View<'a> {
         }
     }
 
+    fn options(&self) -> ReadOptions {
+        let mut options = ReadOptions::default();
+        if let Some(snapshot) = self.snapshot() {
+            options.set_snapshot(snapshot);
+        }
+        if memory_only::is_on() {
+            options.set_read_tier(ReadTier::BlockCache);
+        }
+        options
+    }
+
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, Error> {
         let handle = self.engine.family(family);
-        let found = match self.snapshot() {
-            Some(snapshot) => snapshot.get_pinned_cf(&handle, key),
-            None => self.engine.db.get_pinned_cf(&handle, key),
-        };
+        let found = self
+            .engine
+            .db
+            .get_pinned_cf_opt(&handle, key, &self.options());
         let found = found.map_err(|error| self.engine.read_error("read a row", error));
         Ok(found?.map(Pinned))
     }
@@ -135,11 +147,15 @@ impl<'a> View<'a> {
         keys: &[impl AsRef<[u8]>],
         fills_cache: bool,
     ) -> Result<Vec<Option<Pinned<'_>>>, Error> {
-        let mut options = ReadOptions::default();
-        options.fill_cache(fills_cache);
-        if let Some(snapshot) = self.snapshot() {
-            options.set_snapshot(snapshot);
+        if memory_only::is_on() {
+            // RocksDB's multi-get would report an uncached row as an empty one.
+            return keys
+                .iter()
+                .map(|it| self.get(family, it.as_ref()))
+                .collect();
         }
+        let mut options = self.options();
+        options.fill_cache(fills_cache);
         let rows = self.engine.db.batched_multi_get_cf_opt(
             self.engine.family(family),
             keys,
@@ -152,7 +168,7 @@ impl<'a> View<'a> {
 
     /// Returns a cursor positioned at the first row within `bounds`.
     pub fn cursor(&self, family: Family, bounds: Bounds, scan: Scan) -> Result<Cursor<'_>, Error> {
-        let mut options = ReadOptions::default();
+        let mut options = self.options();
         options.fill_cache(scan != Scan::Bulk);
         // Each file gets a buffer of this size, which the large blocks of long keys don't need.
         if self.engine.layouts.is_usual(family) {
@@ -167,10 +183,7 @@ impl<'a> View<'a> {
             options.set_iterate_upper_bound(upper);
         }
         let handle = self.engine.family(family);
-        let inner = match self.snapshot() {
-            Some(snapshot) => snapshot.raw_iterator_cf_opt(&handle, options),
-            None => self.engine.db.raw_iterator_cf_opt(&handle, options),
-        };
+        let inner = self.engine.db.raw_iterator_cf_opt(&handle, options);
         let mut cursor = Cursor {
             engine: self.engine,
             inner,

@@ -1,9 +1,11 @@
 //! File systems that lack a feature, or hold files that aren't the member's.
 
+use crate::harness::eventually;
 use crate::harness::process::{BINARY, Place, Server, command, on_small_disk, serve};
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// A member for which these system calls fail.
 fn without(calls: &str, error: &str) -> Command {
@@ -86,4 +88,63 @@ fn stray_files_neither_stop_a_start_nor_are_removed() {
     member.becomes_ready();
     assert_eq!(member.text(&["get", "k"]), "k\n11\n");
     assert_eq!(strays.map(|name| dir.join(name).exists()), [true; 5]);
+}
+
+/// Waits until a thread of the traced member is stuck in a read.
+async fn hangs(trace: &Path, thread: &str) {
+    let line = format!("<{thread}> pread64(");
+    let is_traced = async || {
+        fs::read_to_string(trace)
+            .ok()?
+            .contains(&line)
+            .then_some(())
+    };
+    eventually(&line, is_traced).await;
+}
+
+#[tokio::test]
+#[ignore = "needs strace"]
+async fn hung_reads_hold_up_only_the_calls_that_need_them() {
+    for cores in ["2", "8"] {
+        let program = || {
+            // Its own user namespace lets strace attach without privileges.
+            let mut program = command(Path::new("/usr/bin/unshare"));
+            program.args(["--map-root-user", BINARY, "serve"]);
+            program.env("GOMAXPROCS", cores);
+            program
+        };
+        let mut member = Server::start(program(), &[]);
+        member.text(&["put", "cold", "old"]);
+        member.restart_with(program(), &[]);
+        member.becomes_ready();
+        let trace = member.place.data_dir.with_extension("trace");
+        let mut strace = Command::new("/usr/bin/strace");
+        strace.args([
+            "-f",
+            "-Y",
+            "--trace=pread64",
+            "--inject=pread64:delay_enter=600s",
+        ]);
+        strace.args(["-p", &member.child.id().to_string(), "-o"]);
+        let mut strace = strace.arg(&trace).stderr(Stdio::piped()).spawn().unwrap();
+        let mut said = BufReader::new(strace.stderr.take().unwrap()).lines();
+        assert!(said.next().unwrap().unwrap().contains("attached"));
+        let start = |line: &str| {
+            let mut client = member.client();
+            client.args(line.split(' ')).arg("--command-timeout=60s");
+            client.stdout(Stdio::piped()).spawn().unwrap()
+        };
+
+        let get = start("get cold");
+        hangs(&trace, "short-reader").await;
+        assert!(member.text(&["member", "list"]).contains("started"));
+        let put = start("put cold new --prev-kv");
+        hangs(&trace, "apply").await;
+        assert!(member.text(&["endpoint", "status"]).contains("true"));
+
+        strace.kill().unwrap();
+        strace.wait().unwrap();
+        let printed = [get, put].map(|it| it.wait_with_output().unwrap().stdout);
+        assert_eq!(printed, [&b"cold\nold\n"[..], b"OK\ncold\nold\n"]);
+    }
 }

@@ -14,6 +14,7 @@ import (
 
 // A disk delays the system calls that make data durable, through seccomp notifications, as
 // cluster-tests/src/supervisor/ does. etcd calls fdatasync. Quorate also writes to files opened with O_DSYNC.
+// A hung disk holds up reads too, except those of etcd, which maps its file.
 type disk struct {
 	listener   uintptr
 	delay      atomic.Int64
@@ -45,7 +46,7 @@ type response struct {
 func interceptSyncs() *disk {
 	// The call's number is at offset 0.
 	filter := []unix.SockFilter{{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}}
-	for _, call := range []uint32{unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_PWRITE64, unix.SYS_PWRITEV, unix.SYS_PWRITEV2} {
+	for _, call := range []uint32{unix.SYS_FSYNC, unix.SYS_FDATASYNC, unix.SYS_PWRITE64, unix.SYS_PWRITEV, unix.SYS_PWRITEV2, unix.SYS_PREAD64} {
 		filter = append(filter,
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: call, Jf: 1},
 			unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_USER_NOTIF})
@@ -72,7 +73,7 @@ func (d *disk) serve() {
 		proceed := func() {
 			d.ioctl(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&response{id: call.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}))
 		}
-		if delay := time.Duration(d.delay.Load()); delay > 0 && call.isSync() {
+		if delay := time.Duration(d.delay.Load()); delay > 0 && call.waitsFor(delay) {
 			d.hasDelayed.Store(true)
 			time.AfterFunc(delay, proceed)
 		} else {
@@ -94,6 +95,14 @@ func (d *disk) ioctl(request uintptr, argument unsafe.Pointer) bool {
 			check(errno, "handle an intercepted system call")
 		}
 	}
+}
+
+// waitsFor reports whether a disk with this delay holds up the call. A slow disk's reads come from the page cache.
+func (n notification) waitsFor(delay time.Duration) bool {
+	if n.call == unix.SYS_PREAD64 {
+		return delay == forever
+	}
+	return n.isSync()
 }
 
 func (n notification) isSync() bool {

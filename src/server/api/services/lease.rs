@@ -55,10 +55,16 @@ pub(in crate::api) async fn revoke(
     mut call: Call,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
-    if let Some(extra) = call.node().reads.deletion_time(&Command::LeaseRevoke {
+    let command = Command::LeaseRevoke {
         id: request.id,
         fence: None,
-    }) {
+    };
+    let extra = call
+        .node()
+        .reads
+        .deletion_time(&command, call.deadline.at)
+        .await;
+    if let Some(extra) = extra.map_err(|error| status::failed(error, call.deadline))? {
         call.deadline = call.extended_deadline(extra);
     }
     let revoked = call

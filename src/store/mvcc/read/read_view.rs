@@ -48,7 +48,7 @@ impl<'a> ReadView<'a> {
     }
 
     /// Adapts the view for a thread that must not block: a read that would step over too many deleted rows fails with
-    /// [`Error::is_tombstone_limit`].
+    /// [`Error::would_block`].
     pub fn with_tombstone_limit(self) -> Self {
         let view = self.view.with_tombstone_limit();
         Self { view, ..self }

@@ -2,7 +2,7 @@
 
 use super::CodecError;
 use super::auth::{Wanted, put_caller, read_caller};
-use super::command::{PUT, STAMP, needs_level, put_command, read_command};
+use super::command::{STAMP, needs_level, put_command, read_command};
 use super::stamp::{Stamp, Stamped, put_stamp, read_stamp};
 use super::words::Reader;
 use crate::state_machine::command::{Caller, Command};
@@ -205,15 +205,4 @@ pub fn retain_commands(batch: &Bytes, keep: impl Fn(usize) -> bool) -> Bytes {
     } else {
         batch.clone()
     }
-}
-
-/// Whether a batch contains only puts, which take only microseconds each, however large the store is. This checks only
-/// the commands' tags, and leaves it to [`decode_batch`] to report a malformed batch.
-pub fn is_puts_only(batch: &[u8]) -> bool {
-    let mut puts = true;
-    let looked = each_record(batch, |body| {
-        puts &= body.first() == Some(&PUT);
-        Ok(())
-    });
-    looked.is_ok() && puts
 }

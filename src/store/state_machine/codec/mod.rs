@@ -33,7 +33,7 @@ mod tests;
 pub use auth::Wanted;
 pub use batch::{
     BatchBuilder, COMMAND_FORMAT_VERSION, LEVELED_FORMAT_VERSION, decode_batch, decode_stamped,
-    is_known, is_puts_only, retain_commands, stamps,
+    is_known, retain_commands, stamps,
 };
 pub use reply::{decode_replies, encode_replies};
 pub use stamp::{Stamp, Stamped};
