@@ -46,7 +46,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts the API's side of a member on the current runtime.
+    /// Starts the API's side of a member on the current runtime, which should be Raft's.
     pub fn start(running: &Running, config: &Config, env: &Env) -> io::Result<Arc<Self>> {
         let (consensus, peers) = (&running.consensus, &running.peers);
         // Build the components that a request passes through, starting with the lowest layer.

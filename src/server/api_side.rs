@@ -5,6 +5,7 @@ use super::report::Vitals;
 use crate::api::{EtcdService, Limits};
 use crate::diagnosis::{Certificates, Monitor};
 use crate::http::Site;
+use crate::loops::raft_loop::RaftLoop;
 use crate::start::{first_user, peer_url, stateful_set};
 use anyhow::Context;
 use futures_util::future::OptionFuture;
@@ -19,6 +20,7 @@ use quorate_store::state_machine::command::{Caller, Command, MemberAttributes};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -38,6 +40,7 @@ pub(super) struct ApiSide<'a> {
     config: &'a Config,
     env: &'a Env,
     vitals: &'a Vitals,
+    raft_loop: &'a RaftLoop,
     node: Arc<Node>,
     service: EtcdService,
     site: Site,
@@ -52,7 +55,10 @@ impl<'a> ApiSide<'a> {
         config: &'a Config,
         env: &'a Env,
         vitals: &'a Vitals,
+        raft_loop: &'a RaftLoop,
     ) -> anyhow::Result<Self> {
+        let main = Handle::current();
+        let _on_rafts_loop = raft_loop.runtime.enter();
         let node = Node::start(&running, config, env).context("cannot start the API tasks")?;
         let archive = ArchiveTask::start(&node, &running, config, env)?;
         let audit = config.audit_log.as_ref();
@@ -65,7 +71,8 @@ impl<'a> ApiSide<'a> {
         );
         let Running { peers, .. } = running;
         let mut tasks = JoinSet::new();
-        tasks.spawn(service.clone().answer_relayed(peers.relayed_calls()));
+        // These can be all of another member's calls.
+        tasks.spawn_on(service.clone().answer_relayed(peers.relayed_calls()), &main);
         let monitor = Monitor::new(
             node.clone(),
             certificates,
@@ -80,6 +87,7 @@ impl<'a> ApiSide<'a> {
             config,
             env,
             vitals,
+            raft_loop,
             site,
             node,
             service,
@@ -101,7 +109,7 @@ impl<'a> ApiSide<'a> {
         let mut tasks = JoinSet::new();
         let background = BackgroundTasks::new(node.clone(), config, env)
             .context("cannot start the background tasks")?;
-        tasks.spawn(background.run());
+        tasks.spawn_on(background.run(), &self.raft_loop.runtime);
         let set = Deployment::of(config).stateful_set();
         if set.is_some() {
             tasks.spawn(follow_set(config.clone(), node.clone(), env.clone()));
@@ -129,7 +137,7 @@ impl<'a> ApiSide<'a> {
         self.vitals.progress.set_stage("stopping");
         self.vitals.node.send_replace(None);
         let next = match *over.borrow() && !*stop.borrow() {
-            true => Some(front.successor(config, env, self.vitals)),
+            true => Some(front.successor(config, env, self.vitals, self.raft_loop)),
             false => None,
         };
         let next = OptionFuture::from(next).await.transpose();

@@ -4,6 +4,7 @@ use super::ports::ClientPorts;
 use super::report::Vitals;
 use crate::api::{self, Admission, EtcdService, Gate, Port, ServingThreads};
 use crate::http::{Site, Starting};
+use crate::loops::raft_loop::RaftLoop;
 use quorate_base::config::Config;
 use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::env::{Env, Listener};
@@ -16,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// The cores reserved for work that all clients depend on: consensus and the API's own tasks.
+/// The cores reserved for work that all clients depend on: Raft's loop, and applying.
 const COMMON_CORES: usize = 2;
 /// When a member stops, its streams get this long to deliver the events of writes in flight.
 const LAST_EVENTS: Duration = Duration::from_millis(200);
@@ -40,14 +41,11 @@ impl Front {
         config: &Config,
         env: &Env,
         vitals: &Vitals,
+        raft_loop: &RaftLoop,
     ) -> anyhow::Result<Self> {
         let (progress, connections) = (&vitals.progress, &vitals.process.connections);
         connections.set_limit(ports.connections_max());
-        let threads = match env.threads.cores().saturating_sub(COMMON_CORES) {
-            // A single extra thread would only add a wake-up to each request.
-            0 | 1 => 0,
-            left => left,
-        };
+        let threads = env.threads.cores().saturating_sub(COMMON_CORES);
         let mut front = Self {
             gates: [(); 3].map(|()| {
                 Gate::closed(starting(progress, None), config.max_concurrent_streams)
@@ -59,7 +57,7 @@ impl Front {
             addresses: Vec::new(),
             ports: ports.clone(),
             progress: progress.clone(),
-            threads: ServingThreads::start(threads, env.threads.as_ref()).await?,
+            threads: ServingThreads::start(threads, env.threads.as_ref(), raft_loop).await?,
             closing: watch::Sender::new(false),
             tasks: JoinSet::new(),
         };
@@ -161,8 +159,9 @@ impl Front {
         config: &Config,
         env: &Env,
         vitals: &Vitals,
+        raft_loop: &RaftLoop,
     ) -> anyhow::Result<Self> {
-        Self::start(self.ports.clone(), config, env, vitals).await
+        Self::start(self.ports.clone(), config, env, vitals, raft_loop).await
     }
 
     /// Stops accepting calls, and lets the running ones finish.

@@ -39,6 +39,7 @@ pub mod undo;
 
 mod api_side;
 mod front;
+mod loops;
 mod next_step;
 mod open_files;
 mod ports;

@@ -1,14 +1,11 @@
 //! Raft's side of a member: consensus, the peer port and housekeeping, on a single-threaded runtime.
 
+use crate::loops::raft_loop::RaftLoop;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener};
 use quorate_node::{self as node, Ended, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
-
-/// With this few processors, consensus shares the API's thread. That saves two thread wake-ups per put, which gains
-/// more than a separate thread would without a free processor.
-const SHARED_CORES_MAX: usize = 2;
 
 pub(super) struct RaftSide {
     halt: watch::Sender<bool>,
@@ -23,7 +20,8 @@ impl RaftSide {
         startup: Startup,
         peers: Vec<Box<dyn Listener>>,
         progress: Progress,
-    ) -> anyhow::Result<Self> {
+        raft_loop: &RaftLoop,
+    ) -> Self {
         let (running, started) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         let (halt, halted) = watch::channel(false);
@@ -41,19 +39,13 @@ impl RaftSide {
             // The receiver may be gone, if the API side has stopped waiting for consensus to end.
             end.send(life.await).ok();
         };
-        if env.threads.cores() <= SHARED_CORES_MAX {
-            // The task's handle isn't needed, because the `ended` channel reports when the task ends.
-            drop(tokio::spawn(life));
-        } else {
-            env.threads
-                .runtime("raft", Box::pin(life))
-                .context("cannot start the Raft thread")?;
-        }
-        Ok(Self {
+        // The task's handle isn't needed, because the `ended` channel reports when the task ends.
+        drop(raft_loop.runtime.spawn(life));
+        Self {
             halt,
             started,
             ended,
-        })
+        }
     }
 
     /// Waits until consensus is running. Returns `None` if consensus ends first, on its own or because of `stop`.

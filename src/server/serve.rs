@@ -6,6 +6,7 @@ use super::ports::{Ports, SharedPorts};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
 use crate::diagnosis::runs;
+use crate::loops::raft_loop::RaftLoop;
 use crate::start::from_archive::repair;
 use crate::start::{DirectoryId, Start, decide, prepare_to_join, stateful_set};
 use quorate_base::config::{Archive, Config};
@@ -69,7 +70,8 @@ pub(super) async fn member(
     }
     let (ports, clients) = Ports::open(&config, &env).await?;
     let peers = ports.open_for_peers(&config, &env).await?;
-    let front = Front::start(clients, &config, &env, &vitals).await?;
+    let raft_loop = RaftLoop::start(env.threads.as_ref()).await?;
+    let front = Front::start(clients, &config, &env, &vitals, &raft_loop).await?;
     let mut member = Member {
         start: Start {
             config: &config,
@@ -82,6 +84,7 @@ pub(super) async fn member(
         },
         vitals: &vitals,
         ports: &ports,
+        raft_loop: &raft_loop,
         peers: Some(peers),
         front: Some(front),
         progress_log: JoinSet::new(),
@@ -113,6 +116,7 @@ struct Member<'a> {
     start: Start<'a>,
     vitals: &'a Vitals,
     ports: &'a Ports,
+    raft_loop: &'a RaftLoop,
     /// `None` once consensus has them, so that they close with it.
     peers: Option<SharedPorts>,
     /// `None` once the member was asked to stop.
@@ -169,7 +173,8 @@ impl Member<'_> {
             startup,
             peers.listeners(),
             progress,
-        )?;
+            self.raft_loop,
+        );
         let Some(running) = raft.running(&mut start.stop.clone()).await else {
             self.peers = Some(peers);
             return Ok(Phase::Close(raft));
@@ -182,7 +187,14 @@ impl Member<'_> {
         let (mut over, consensus) = (running.over.clone(), running.consensus.clone());
         let directory = DirectoryId::of(env.disk.as_ref(), &config.data_dir);
         let certificates = self.ports.certificates.clone();
-        let api = ApiSide::start(running, certificates, config, env, self.vitals)?;
+        let api = ApiSide::start(
+            running,
+            certificates,
+            config,
+            env,
+            self.vitals,
+            self.raft_loop,
+        )?;
         if let Some(front) = self.front.take() {
             let (progress_log, stop) = (
                 std::mem::take(&mut self.progress_log),

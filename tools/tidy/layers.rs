@@ -17,7 +17,11 @@ const LAYERS: &[(&str, &[&[&str]])] = &[
     ),
     (
         "server",
-        &[&["api", "undo", "diagnosis"], &["http", "start"]],
+        &[
+            &["loops"],
+            &["api", "undo", "diagnosis"],
+            &["http", "start"],
+        ],
     ),
     ("kubectl", &[&["kubernetes"]]),
 ];

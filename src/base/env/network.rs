@@ -13,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::TcpStream;
+use tokio::runtime::{self, Handle};
 use tokio::time::timeout;
 
 pub use futures_util::future::BoxFuture;
@@ -123,7 +124,26 @@ enum Detached {
     Other(Box<dyn ReadWrite>),
 }
 
+impl Detached {
+    fn attach(self) -> io::Result<Carrier> {
+        Ok(match self {
+            Self::Socket(socket) => Carrier::Socket(TcpStream::from_std(socket)?),
+            Self::Other(other) => Carrier::Other(other),
+        })
+    }
+}
+
 impl Carrier {
+    /// Leaves an empty transport behind.
+    fn detach(&mut self) -> io::Result<Detached> {
+        Ok(
+            match std::mem::replace(self, Self::Other(Box::new(tokio::io::empty()))) {
+                Self::Socket(socket) => Detached::Socket(socket.into_std()?),
+                Self::Other(other) => Detached::Other(other),
+            },
+        )
+    }
+
     fn wire(&mut self) -> Wire<'_> {
         match self {
             Self::Socket(socket) => Pin::new(socket),
@@ -142,6 +162,8 @@ pub struct Stream {
     peer: String,
     /// The counters for this stream's bytes, if any.
     traffic: Option<Arc<ConnectionTraffic>>,
+    /// The runtime that waits for the socket, if that changes with the reader's.
+    runtime: Option<runtime::Id>,
 }
 
 impl Stream {
@@ -160,6 +182,7 @@ impl Stream {
             unread: Bytes::new(),
             peer,
             traffic: None,
+            runtime: None,
         }
     }
 
@@ -210,31 +233,29 @@ impl Stream {
     }
 
     /// Detaches the stream from its runtime. Returns a closure that attaches it to the runtime that calls the closure.
-    pub fn detach(self) -> io::Result<impl FnOnce() -> io::Result<Self> + Send> {
-        let Self {
-            carrier,
-            session,
-            unread,
-            peer,
-            traffic,
-        } = self;
-        let carrier = match carrier {
-            Carrier::Socket(socket) => Detached::Socket(socket.into_std()?),
-            Carrier::Other(other) => Detached::Other(other),
-        };
+    pub fn detach(mut self) -> io::Result<impl FnOnce() -> io::Result<Self> + Send> {
+        let carrier = self.carrier.detach()?;
         Ok(move || {
-            let carrier = match carrier {
-                Detached::Socket(socket) => Carrier::Socket(TcpStream::from_std(socket)?),
-                Detached::Other(other) => Carrier::Other(other),
-            };
-            Ok(Self {
-                carrier,
-                session,
-                unread,
-                peer,
-                traffic,
-            })
+            self.carrier = carrier.attach()?;
+            Ok(self)
         })
+    }
+
+    /// Makes the stream move to whichever runtime reads it. One task must do all its reading and writing.
+    pub fn following_its_task(mut self) -> Self {
+        self.runtime = Some(Handle::current().id());
+        self
+    }
+
+    fn follow_task(&mut self, context: &Context<'_>) -> io::Result<()> {
+        if let Some(runtime) = &mut self.runtime
+            && std::mem::replace(runtime, Handle::current().id()) != *runtime
+        {
+            self.carrier = self.carrier.detach()?.attach()?;
+            // A write that was waiting has lost its waker.
+            context.waker().wake_by_ref();
+        }
+        Ok(())
     }
 
     /// Pushes back bytes that were read to detect the protocol, so that they are read again.
@@ -304,6 +325,7 @@ impl AsyncRead for Stream {
             buffer.put_slice(&self.unread.split_to(count));
             return Poll::Ready(Ok(()));
         }
+        self.follow_task(context)?;
         let before = buffer.filled().len();
         let this = &mut *self;
         let wire = this.carrier.wire();

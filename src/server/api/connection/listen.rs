@@ -13,12 +13,13 @@ use crate::api::connection::window_writer::WindowWriter;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
 use crate::api::grpc::upload::WINDOW;
 use crate::api::messages::status::{Library, Unserved};
+use crate::loops::seat;
 use http::Request;
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_base::connections::{Connection, Connections};
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
@@ -235,6 +236,7 @@ async fn serve_http2(
             let port = entrance.port(&request).await;
             let response = match port.grpc {
                 Some(service) if http_fallback::is_call(&request) => {
+                    seat::note_call();
                     let response = service.answer(request).await;
                     if let Some(&Unserved(library)) = response.extensions().get() {
                         entrance.refused.notify_one();
@@ -245,14 +247,21 @@ async fn serve_http2(
                     response.map(Either::Left)
                 }
                 // Boxed, like the infrequent gRPC calls, to keep this future small.
-                _ => Box::pin(port.http.answer(request)).await.map(Either::Right),
+                _ => {
+                    seat::leave_rafts_loop().await;
+                    Box::pin(port.http.answer(request)).await.map(Either::Right)
+                }
             };
             Ok(response.map(Coalesced::new))
         })
     });
     let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
+    let turns = poll_fn(|context| {
+        seat::note_turn();
+        buffer.turn(connection.as_mut(), context)
+    });
     tokio::select! {
-        ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => return ended,
+        ended = turns => return ended,
         () = stopped(stop) => {}
         // The member has found a leader, but catching up can take a long time. Close the connection, so that the client
         // reconnects and waits at the gate.
@@ -266,12 +275,12 @@ async fn serve_http2(
     ended
 }
 
-fn http2_settings(gate: &Gate, has_own_windows: bool) -> http2::Builder<TokioExecutor> {
+fn http2_settings(gate: &Gate, has_own_windows: bool) -> http2::Builder<seat::Executor> {
     let stream_window = match has_own_windows {
         true => LIBRARY_WINDOW_BYTES,
         false => STREAM_WINDOW_BYTES,
     };
-    let mut builder = http2::Builder::new(TokioExecutor::new());
+    let mut builder = http2::Builder::new(seat::Executor);
     builder
         .timer(TokioTimer::new())
         .auto_date_header(false)

@@ -1,24 +1,26 @@
 //! The threads that serve clients: one for each core that the member's other threads leave free.
 //!
-//! Each thread has its own runtime, and a connection stays on the thread it was assigned to. That halves the cost of a
-//! request compared with a work-stealing runtime. On a machine with so few cores that Raft shares a thread with the
-//! API, there are no such threads, and connections stay on the thread that accepted them.
+//! Each thread has its own runtime, and each connection belongs to one thread. That halves the cost of a request
+//! compared with a work-stealing runtime. On a machine with so few cores that Raft shares the main thread, there are no
+//! such threads, and connections stay on the thread that accepted them.
 
+use crate::loops::raft_loop::{RaftLoop, start_thread};
+use crate::loops::seat::{Seat, SharedLoop};
 use anyhow::Context as _;
 use quorate_base::env::{Stream, Threads};
 use std::future::Future;
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// Cheap to clone. The threads exit when the last clone is dropped. The default value has no threads.
+/// Cheap to clone. The threads exit when the last clone and the last connection are dropped. The default value has no
+/// threads.
 #[derive(Clone, Default)]
 pub struct ServingThreads {
     threads: Arc<[ServingThread]>,
-    _running: Option<watch::Sender<()>>,
+    shared_loop: Option<Arc<SharedLoop>>,
 }
 
 struct ServingThread {
@@ -43,63 +45,54 @@ impl Drop for Open {
 }
 
 impl ServingThreads {
-    pub async fn start(count: usize, threads: &dyn Threads) -> anyhow::Result<Self> {
-        let (running, _) = watch::channel(());
+    pub(crate) async fn start(
+        count: usize,
+        threads: &dyn Threads,
+        raft_loop: &RaftLoop,
+    ) -> anyhow::Result<Self> {
+        let running = watch::Sender::new(());
         let mut serving = Vec::with_capacity(count);
         for number in 0..count {
-            let (begun, runtime) = oneshot::channel();
-            let mut end = running.subscribe();
-            let body = async move {
-                // This fails only if `start` was cancelled.
-                begun.send(Handle::current()).ok();
-                while end.changed().await.is_ok() {}
-            };
-            threads
-                .runtime(&format!("clients-{number}"), Box::pin(body))
-                .context("cannot start a client thread")?;
+            let runtime = start_thread(&format!("clients-{number}"), threads, &running).await;
             serving.push(ServingThread {
-                runtime: runtime.await.context("a client thread has exited")?,
+                runtime: runtime.context("cannot start a client thread")?,
                 connections: Arc::default(),
             });
         }
+        let runtimes = serving.iter().map(|it| it.runtime.clone()).collect();
+        let shared_loop = SharedLoop::new(raft_loop.clone(), runtimes, running);
         Ok(Self {
             threads: serving.into(),
-            _running: Some(running),
+            shared_loop: Some(Arc::new(shared_loop)),
         })
     }
 
-    /// Serves a connection on the thread with the fewest connections, or on the current thread if there are no others.
+    /// Gives a connection to the thread with the fewest connections, or to the current thread if there are no others.
     pub(super) fn spawn<F>(
         &self,
         connections: &mut JoinSet<()>,
         stream: Stream,
-        serve: impl FnOnce(Stream) -> F + Send + 'static,
+        serve: impl FnOnce(Stream) -> F,
     ) where
         F: Future<Output = ()> + Send + 'static,
     {
         let open = |thread: &&ServingThread| thread.connections.load(Ordering::Relaxed);
-        let Some(thread) = self.threads.iter().min_by_key(open) else {
+        let thread = self.threads.iter().min_by_key(open);
+        let Some((thread, shared_loop)) = thread.zip(self.shared_loop.clone()) else {
             connections.spawn(serve(stream));
             return;
         };
-        let arrive = match stream.detach() {
-            Ok(arrive) => arrive,
-            Err(error) => return lost(&error),
-        };
-        let open = Open::on(thread);
+        let (open, seat) = (
+            Open::on(thread),
+            Seat::new(thread.runtime.clone(), shared_loop),
+        );
+        let served = seat.carry(Box::pin(serve(stream.following_its_task())));
         let served = async move {
-            match arrive() {
-                Ok(stream) => serve(stream).await,
-                Err(error) => lost(&error),
-            }
+            served.await;
             drop(open);
         };
         connections.spawn_on(served, &thread.runtime);
     }
-}
-
-fn lost(error: &io::Error) {
-    tracing::warn!(%error, "cannot move client connection to another thread");
 }
 
 #[cfg(test)]
@@ -108,11 +101,14 @@ mod tests {
     use quorate_base::env::threads::RealThreads;
     use std::collections::BTreeMap;
     use std::thread;
-    use tokio::sync::mpsc;
+    use tokio::sync::{mpsc, oneshot};
 
     #[tokio::test]
     async fn open_connections_are_balanced_across_threads() {
-        let threads = ServingThreads::start(3, &RealThreads).await.unwrap();
+        let raft_loop = RaftLoop::start(&RealThreads).await.unwrap();
+        let threads = ServingThreads::start(3, &RealThreads, &raft_loop)
+            .await
+            .unwrap();
         let mut connections = JoinSet::new();
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let (hold, held) = watch::channel(());

@@ -11,6 +11,7 @@ use crate::api::grpc::framing::{self, GRPC_ENCODING};
 use crate::api::grpc::meters::InboundMeter;
 use crate::api::grpc::prefix::PREFIX_BYTES;
 use crate::api::grpc::reply_queue::{QUEUE_BYTES_MAX, ReplyReceiver, permits_for};
+use crate::loops::seat::with_connection;
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::header::{HeaderMap, HeaderValue};
@@ -160,12 +161,12 @@ where
         queue: queue.clone(),
         free_bytes: free_bytes.clone(),
     });
-    let task = tokio::spawn(async move {
+    let task = tokio::spawn(with_connection(async move {
         if let Err(status) = serving.await {
             // This fails only if the client is gone.
             queue.send(Err(status)).await.ok();
         }
-    });
+    }));
     ReplyReceiver::new(answers, free_bytes, task.abort_handle())
 }
 
