@@ -12,7 +12,7 @@ use super::{NodeError, NodeMeters};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
 use quorate_base::types::{NodeId, Position};
-use quorate_raft::{Consensus, LeaderHint, Links, MemberNode, position_from_proto};
+use quorate_raft::{Consensus, Lane, LeaderHint, Links, MemberNode, position_from_proto};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -109,9 +109,9 @@ impl ReadIndex {
     }
 
     async fn ask_leader(&self, leader: NodeId, member: &MemberNode) -> Option<Position> {
-        let mut client = self.links.to(leader, member).ok()?.control;
+        let links = self.links.to(leader, member).ok()?;
         let time_limit = request_timeout(self.consensus.timers().election);
-        let call = client.read_index(self.consensus.read_index_request());
+        let call = links.call(Lane::Control, self.consensus.read_index_request());
         let answer = timeout(time_limit, call).await.ok()?.ok()?.into_inner();
         // Accept a position only from the leader that was asked.
         let at = answer.position?;

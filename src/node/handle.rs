@@ -2,7 +2,7 @@
 
 use super::archive_monitor::ArchiveMonitor;
 use super::auth::Authenticator;
-use super::availability::{AvailabilityWatch, LeaderLinks};
+use super::availability::AvailabilityWatch;
 use super::barrier::Barrier;
 use super::inspection::Inspector;
 use super::leases::Leases;
@@ -17,7 +17,7 @@ use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_raft::{Lane, PeerTable};
+use quorate_raft::PeerTable;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -62,29 +62,22 @@ impl Node {
             randomness: env.randomness.clone(),
             restoration: parking_lot::Mutex::default(),
         });
-        // Batches, read rounds and all other calls to peers each get their own connections.
-        let [batch_links, round_links, links] = [(); 3].map(|()| running.links.separate());
-        let meters = replica.meters.clone();
-        let (barrier, rounds) = Barrier::new(consensus.clone(), round_links.clone(), meters);
-        let to_leader = LeaderLinks {
-            batches: batch_links.clone(),
-            rounds: round_links.clone(),
-            relays: links.clone(),
-        };
-        let (availability, recovery) =
-            AvailabilityWatch::new(replica.clone(), barrier, to_leader, running.relayed.clone());
-        let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
+        let (links, meters) = (running.links.clone(), replica.meters.clone());
+        let (barrier, rounds) = Barrier::new(consensus.clone(), links.clone(), meters);
+        let (availability, recovery) = AvailabilityWatch::new(
+            replica.clone(),
+            barrier,
+            links.clone(),
+            running.relayed.clone(),
+        );
+        let (proposer, batcher) = Proposer::new(availability.clone(), links.clone(), peers);
         let space = running.compactor.disk_budget.clone();
         let reads = Arc::new(Reads::new(&availability, &*env.threads, space)?);
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
         // Start the background tasks of those components.
         let mut tasks = JoinSet::new();
-        tasks.spawn(batch_links.keep_open(&[Lane::Entries]));
-        tasks.spawn(round_links.clone().keep_open(&[Lane::Control]));
-        tasks.spawn(links.clone().keep_open(&[Lane::Control, Lane::Relay]));
-        // Leases use the read rounds' connections, so that renewals don't wait behind a large write batch.
-        let leases = Leases::start(writes.clone(), round_links, peers, &mut tasks);
+        let leases = Leases::start(writes.clone(), links.clone(), peers, &mut tasks);
         let leases = Arc::new(leases);
         let leader_changes = replica.meters.leader_changes.clone();
         tasks.spawn(consensus.leader_watch().count_changes(leader_changes));

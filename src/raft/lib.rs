@@ -68,6 +68,7 @@ pub use failure::{Stopped, failure_behind};
 pub use fatal::FatalError;
 pub use formats::check_formats;
 pub use peer::address_book::AddressBook;
+pub use peer::calls::Frequent;
 pub use peer::dialler::GREETING_TIMEOUT;
 pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
 pub use peer::hashes::{HashUnknown, Marks};

@@ -43,13 +43,6 @@ const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
 /// The extra wait while a peer has a leader. Finding a detour can take a probe longer than etcd's three periods.
 const DETOUR_GRACE: Duration = Duration::from_secs(2);
 
-/// The connections over which this member's clients reach the leader.
-pub(super) struct LeaderLinks {
-    pub(super) batches: Links,
-    pub(super) rounds: Links,
-    pub(super) relays: Links,
-}
-
 /// Counts the responses that this member relayed from the leader. They can reflect a newer revision than its own state.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Relayed {
@@ -63,7 +56,7 @@ pub struct AvailabilityWatch {
     pub(super) barrier: Barrier,
     verdict: watch::Sender<Verdict>,
     relayed: watch::Sender<Relayed>,
-    to_leader: LeaderLinks,
+    links: Links,
     detours: Detours,
     /// How many checks have found a leader. A stream checks less often, and would miss leaders that come and go.
     leader_sightings: AtomicU64,
@@ -76,7 +69,7 @@ impl AvailabilityWatch {
     pub(super) fn new(
         replica: Arc<Replica>,
         barrier: Barrier,
-        to_leader: LeaderLinks,
+        links: Links,
         relayed: watch::Sender<Relayed>,
     ) -> (Arc<Self>, impl Future<Output = ()>) {
         let (report, recovered) = watch::channel(false);
@@ -84,13 +77,13 @@ impl AvailabilityWatch {
         let recovery = async move {
             report.send_replace(consensus.recovered().await);
         };
-        let detours = Detours::new(replica.consensus.clone(), to_leader.relays.clone());
+        let detours = Detours::new(replica.consensus.clone(), links.clone());
         let availability = Self {
             replica,
             barrier,
             verdict: watch::Sender::default(),
             relayed,
-            to_leader,
+            links,
             detours,
             leader_sightings: AtomicU64::default(),
             reconnected: Mutex::default(),
@@ -154,7 +147,7 @@ impl AvailabilityWatch {
     /// Returns once this member no longer sends calls to `peer`, and that peer has stopped responding. Calls that are still
     /// waiting there would otherwise wait for as long as it is paused.
     pub async fn abandons(&self, peer: NodeId) {
-        let meter = self.to_leader.relays.peers().of(peer);
+        let meter = self.links.peers().of(peer);
         loop {
             sleep(self.replica.consensus.timers().election / 2).await;
             let leader = self.replica.raft_status().leader;
@@ -248,7 +241,7 @@ impl AvailabilityWatch {
             _ if self.replica.has_diverged() => return true,
             Serving => return false,
             // Its clients would see another history than those of its peers.
-            _ if self.to_leader.relays.conflict().is_some() => return true,
+            _ if self.links.conflict().is_some() => return true,
             // Planted bug, here and below: a member that lags trusts its own state.
             Relaying => return !planted(Canary::StaleAfterRelay),
             CutOff => {

@@ -9,7 +9,7 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
 use quorate_base::mark::reached;
 use quorate_base::types::{NodeId, Position};
-use quorate_raft::{DiskSpace, Lane, LeaderHint, Links, Stopwatch};
+use quorate_raft::{DiskSpace, Lane, LeaderHint, Stopwatch};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -56,7 +56,7 @@ impl AvailabilityWatch {
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let report_age = health.report_age_max(self.election());
         let led = consensus.peers_with_leader(report_age);
-        let meters = self.to_leader.batches.peers();
+        let meters = self.links.peers();
         let voters = status.voters.iter().copied();
         let candidates = voters.filter(|node| *node != me && health.seeks_detour());
         self.detours.set_candidates(candidates.collect());
@@ -87,7 +87,7 @@ impl AvailabilityWatch {
             detour: usable
                 .max_by_key(|(_, report)| report.applied)
                 .map(|(node, _)| *node),
-            can_relay: self.reaches_leader(&self.to_leader.relays, Lane::Relay),
+            can_relay: self.reaches_leader(Lane::Relay),
             is_in_membership: status.membership.get_node(&me).is_some(),
             disk: DiskState {
                 is_low: consensus.disk_space() != DiskSpace::Enough,
@@ -142,15 +142,16 @@ impl AvailabilityWatch {
     }
 
     fn can_call_leader(&self) -> bool {
-        self.reaches_leader(&self.to_leader.batches, Lane::Entries)
-            && self.reaches_leader(&self.to_leader.rounds, Lane::Control)
+        self.reaches_leader(Lane::Entries) && self.reaches_leader(Lane::Control)
     }
 
-    fn reaches_leader(&self, links: &Links, lane: Lane) -> bool {
+    fn reaches_leader(&self, lane: Lane) -> bool {
         let LeaderHint::Other(leader, member) = self.replica.leader_watch().hint() else {
             return true;
         };
-        links.to(leader, &member).is_ok_and(|it| it.works(lane))
+        self.links
+            .to(leader, &member)
+            .is_ok_and(|it| it.works(lane))
     }
 
     /// Returns how long it took to catch up.

@@ -10,7 +10,8 @@ use quorate_base::types::{LeaseMark, NodeId, Position};
 use quorate_proto::peer;
 use quorate_proto::peer::lease_answer::State;
 use quorate_raft::{
-    LeaderHint, LeaseCall, Links, MemberNode, PeerService, position_from_proto, position_to_proto,
+    Lane, LeaderHint, LeaseCall, Links, MemberNode, PeerService, position_from_proto,
+    position_to_proto,
 };
 use quorate_store::lease::{Left, Renewal};
 use std::sync::Arc;
@@ -24,6 +25,9 @@ use tokio::time::{Instant, timeout};
 const QUESTIONS_MAX: usize = 16_384;
 /// Maximum number of other members' batches that can be queued, and that are answered concurrently.
 const PEER_BATCHES_MAX: usize = 64;
+/// A larger round may not fit in one packet, and could hold up votes and reads on a faulty link. It avoids the batches'
+/// connection too, so that renewals don't wait behind a large write.
+const SMALL_ROUND_MAX: usize = 48;
 /// Pause before asking again about a lease that is being revoked.
 const ENDING_PAUSE: Duration = Duration::from_millis(20);
 
@@ -96,11 +100,15 @@ impl LeaseRound {
         member: &MemberNode,
         questions: &[Question],
     ) -> Option<(Vec<LeaseStatus>, Position)> {
-        let mut client = self.links.to(leader, member).ok()?.control;
+        let links = self.links.to(leader, member).ok()?;
         let request = peer::LeaseRequest {
             questions: questions.iter().map(to_wire).collect(),
         };
-        let response = client.lease(request).await.ok()?.into_inner();
+        let lane = match questions.len() <= SMALL_ROUND_MAX {
+            true => Lane::Control,
+            false => Lane::Relay,
+        };
+        let response = links.call(lane, request).await.ok()?.into_inner();
         let at = response.at?;
         let answers: Vec<_> = response.answers.iter().map(from_wire).collect();
         (answers.len() == questions.len()).then_some((answers, position_from_proto(at)))

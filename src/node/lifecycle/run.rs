@@ -32,8 +32,8 @@ use quorate_base::shell::Target;
 use quorate_base::types::Position;
 use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
-    Applier, Consensus, FatalError, Lane, Links, Locator, Parts, PeerService, SelfIdentity,
-    Snapshots, Timers, Workers, last_membership, members_of, probe, supported_level,
+    Applier, Consensus, FatalError, Links, Locator, Parts, PeerService, SelfIdentity, Snapshots,
+    Timers, Workers, last_membership, members_of, probe, supported_level,
 };
 use quorate_store::state_machine::StateMachine;
 use quorate_store::storage::Failure;
@@ -698,8 +698,7 @@ impl OpenMember {
             own,
             is_pod,
         ));
-        let lanes = &[Lane::Control, Lane::Entries];
-        tasks.spawn(self.peers.links.clone().keep_open(lanes));
+        tasks.spawn(self.peers.links.clone().keep_open());
         tasks.spawn(consensus.clone().sign_terms());
         let worker = self.env.threads.worker("compactor")?;
         let disk_budget = Arc::new(DiskBudget::new(

@@ -15,8 +15,8 @@ use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{
-    AppliedBatch, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode, ProposeFailure,
-    Receipt, position_from_proto,
+    AppliedBatch, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode, PeerLinks,
+    ProposeFailure, Receipt, position_from_proto,
 };
 use quorate_store::state_machine::Reply;
 use quorate_store::state_machine::codec::decode_replies;
@@ -276,7 +276,7 @@ impl Router {
         };
         let pacing = self.availability.replica.pacing.clone();
         let bytes = encoded.len();
-        let mut call = Box::pin(send(links.entries, encoded, batch, pacing));
+        let mut call = Box::pin(send(links, encoded, batch, pacing));
         let attempt = tokio::select! {
             biased;
             sent = timeout_at(batch.deadline, &mut call) => {
@@ -340,7 +340,7 @@ enum Attempt {
 
 /// Sends a batch to the leader, once.
 fn send(
-    client: Client,
+    links: PeerLinks,
     encoded: Bytes,
     batch: &Batch,
     pacing: Arc<Pacing>,
@@ -353,18 +353,18 @@ fn send(
         busy_cost: batch.busy_cost.try_into().unwrap_or(u32::MAX),
         has_delayed_client: pacing.has_delayed_client(),
     };
-    call_leader(client, request, batch.commands(), pacing)
+    call_leader(links, request, batch.commands(), pacing)
 }
 
 async fn call_leader(
-    mut client: Client,
+    links: PeerLinks,
     request: peer::ForwardRequest,
     commands: usize,
     pacing: Arc<Pacing>,
 ) -> Attempt {
     use peer::forward_response::Answer;
     use peer::refused::Reason;
-    let answer = match client.forward(request).await {
+    let answer = match links.forward(request).await {
         Ok(answer) => answer.into_inner(),
         Err(status) if quorate_raft::was_never_sent(&status) => return Attempt::NotTaken,
         // The peer rejected the call before reading the batch: it is starting, or does not accept this member's
@@ -431,7 +431,7 @@ mod tests {
         (batch, client)
     }
 
-    fn client(network: &MemoryNetwork) -> Client {
+    fn client(network: &MemoryNetwork) -> PeerLinks {
         let me = SelfIdentity {
             cluster: 7,
             node: 1,
@@ -447,7 +447,7 @@ mod tests {
             peer_urls: vec!["http://leader:2380".to_owned()],
             votes: true,
         };
-        links.to(LEADER, &member).unwrap().entries
+        links.to(LEADER, &member).unwrap()
     }
 
     #[tokio::test]

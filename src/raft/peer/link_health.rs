@@ -1,5 +1,6 @@
 //! Whether one of the connections to a peer works.
 
+use quorate_base::telemetry::metrics::Gauge;
 use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,11 +14,15 @@ pub(super) enum LinkState {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct LinkHealth(AtomicU8);
+pub(super) struct LinkHealth {
+    state: AtomicU8,
+    /// The forwarded batches whose outcome would be unknown if the connection were closed now.
+    pub(super) batches: Gauge,
+}
 
 impl LinkHealth {
     pub(super) fn get(&self) -> LinkState {
-        match self.0.load(Relaxed) {
+        match self.state.load(Relaxed) {
             0 => LinkState::Working,
             1 => LinkState::Silent,
             _ => LinkState::Down,
@@ -25,7 +30,7 @@ impl LinkHealth {
     }
 
     pub(super) fn set(&self, state: LinkState) {
-        self.0.store(state as u8, Relaxed);
+        self.state.store(state as u8, Relaxed);
     }
 
     /// Marks a silent connection as down when it is closed. Otherwise it would keep calls from dialing a new one.

@@ -5,6 +5,7 @@
 //! separate connection](crate::snapshot::channel).
 
 use super::address_book::AddressBook;
+use super::calls::{self, CallStream, Frequent};
 use super::dialler::{Attempts, Dialler};
 use super::histories::Histories;
 use super::identity::{IdentityHeaders, Pins, SelfIdentity};
@@ -21,14 +22,17 @@ use parking_lot::Mutex;
 use quorate_base::env::{Network, Stream};
 use quorate_base::types::NodeId;
 use quorate_proto::peer::peer_client::PeerClient;
+use quorate_proto::peer::{ForwardRequest, ForwardResponse};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::{Response, Status};
 
 /// The size limit for a peer message. A read of the log returns at most [`crate::consensus::log_store::READ_BYTES_MAX`]
 /// or a single entry, and an entry is no larger than a full batch plus one request.
@@ -55,7 +59,7 @@ pub enum Lane {
     Control,
     /// Log entries and forwarded batches.
     Entries,
-    /// Clients' calls that this member passes to the leader.
+    /// Clients' calls that this member passes to the leader, and large rounds of lease renewals.
     Relay,
 }
 
@@ -74,6 +78,8 @@ struct SharedLinks {
     relay: RelayChannel,
     /// Indexed by [`Lane`].
     health: [Arc<LinkHealth>; 3],
+    streams: [CallStream; 3],
+    identity: IdentityHeaders,
 }
 
 impl PeerLinks {
@@ -103,6 +109,33 @@ impl PeerLinks {
         }
     }
 
+    /// Makes one of the frequent calls, on the lane's [stream](calls) if it can.
+    pub async fn call<R: Frequent>(
+        &self,
+        lane: Lane,
+        request: R,
+    ) -> Result<Response<R::Response>, Status> {
+        match self.shared.streams[lane as usize].call(&request).await {
+            Some(outcome) => outcome,
+            // Boxed, because it is large and rare.
+            None => Box::pin(request.send_alone(self.client(lane))).await,
+        }
+    }
+
+    pub async fn forward(
+        &self,
+        batch: ForwardRequest,
+    ) -> Result<Response<ForwardResponse>, Status> {
+        let _in_flight = self.health(Lane::Entries).batches.raised();
+        self.call(Lane::Entries, batch).await
+    }
+
+    /// Opens the lane's stream of calls, and returns when it has ended or the peer has refused it.
+    pub(super) async fn carry_calls(&self, lane: Lane) {
+        let (stream, identity) = (&self.shared.streams[lane as usize], &self.shared.identity);
+        calls::carry(stream, self.client(lane), identity.clone()).await;
+    }
+
     /// Whether both handles refer to the same connections.
     pub(super) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
@@ -115,7 +148,7 @@ impl PeerLinks {
 pub(super) struct NotConnected(#[source] io::Error);
 
 /// Whether a failed call was definitely not sent.
-pub fn was_never_sent(status: &tonic::Status) -> bool {
+pub fn was_never_sent(status: &Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if error.is::<NotConnected>() {
@@ -138,6 +171,8 @@ struct Inner {
     addresses: AddressBook,
     times: LinkTimes,
     ticker: Ticker,
+    /// Raft's loop, which runs all connections, whichever thread asks for one first.
+    runtime: Handle,
     /// Signaled when [`Links::to_keep_open`] may have changed, for these links or separate ones.
     changes: watch::Sender<()>,
     peers: PeerTable,
@@ -168,6 +203,7 @@ impl Links {
                 addresses,
                 times,
                 ticker: Ticker::start(),
+                runtime: Handle::current(),
                 changes: watch::Sender::new(()),
                 peers: PeerTable::new(times.keep_alive_interval),
                 reversal: Reversal::default(),
@@ -317,8 +353,7 @@ impl Links {
         ))
     }
 
-    /// Links to the same peers with separate connections, for calls from another runtime. A connection runs on the
-    /// runtime that opened it.
+    /// Links to the same peers with separate connections, for calls that a faulty link may hold up.
     pub fn separate(&self) -> Self {
         let inner = &self.inner;
         Self {
@@ -328,6 +363,7 @@ impl Links {
                 addresses: inner.addresses.clone(),
                 times: inner.times,
                 ticker: inner.ticker,
+                runtime: inner.runtime.clone(),
                 changes: inner.changes.clone(),
                 peers: inner.peers.clone(),
                 reversal: inner.reversal.clone(),
@@ -379,15 +415,17 @@ impl Links {
 
     fn connect(&self, node: NodeId, addresses: Vec<String>, times: LinkTimes) -> PeerLinks {
         let inner = &self.inner;
+        let _on_rafts_loop = inner.runtime.enter();
         let meter = inner.peers.of(node);
         let network = inner.network.clone();
         let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic)
             .or_reversed(self.reversed_network(node));
         let health: [Arc<LinkHealth>; 3] = Default::default();
+        let identity = IdentityHeaders::new(inner.pins.clone(), node);
         let channel = |lane: Lane, windows| {
             let (meter, health) = (meter.clone(), health[lane as usize].clone());
             let (is_watched, ticker) = (self.is_main(lane), inner.ticker);
-            let carries_clients_writes = !inner.are_watched && lane != Lane::Control;
+            let carries_clients_writes = lane == Lane::Relay;
             let endpoint = endpoint(windows)
                 .http2_keep_alive_interval(times.keep_alive_interval)
                 .keep_alive_timeout(LinkTimes::PING_TIMEOUT);
@@ -411,7 +449,7 @@ impl Links {
                     is_watched,
                 )
             });
-            InterceptedService::new(channel, IdentityHeaders::new(inner.pins.clone(), node))
+            InterceptedService::new(channel, identity.clone())
         };
         let client = |lane| {
             PeerClient::new(channel(lane, WINDOWS))
@@ -424,7 +462,12 @@ impl Links {
             entries,
             control,
             dialler,
-            shared: Arc::new(SharedLinks { relay, health }),
+            shared: Arc::new(SharedLinks {
+                relay,
+                health,
+                streams: Default::default(),
+                identity,
+            }),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Start with [`links`], which holds the connections to each peer, and [`service`], which handles incoming calls.
 //! [`identity`] checks every caller before anything else happens, and [`histories`] rejects those with another history.
-//! [`survey`] asks several peers one question.
+//! [`survey`] asks several peers one question. The frequent [`calls`] share one stream.
 //!
 //! | calls | client | server |
 //! |---|---|---|
@@ -24,6 +24,7 @@
 
 pub(super) mod address_book;
 pub(super) mod append;
+pub(super) mod calls;
 pub(super) mod dialler;
 pub(super) mod forward;
 pub(super) mod hashes;

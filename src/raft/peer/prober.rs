@@ -1,7 +1,7 @@
 //! Periodically calls every other member, on leaders and followers alike. The probes measure the round trip, update
 //! [`super::state`], and log when a member stops or resumes responding.
 
-use super::links::Links;
+use super::links::{Lane, Links};
 use super::locator::Locator;
 use super::survey::{Rejection, Seen, ask};
 use crate::consensus::facade::Consensus;
@@ -45,8 +45,9 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             let (consensus, locator) = (consensus.clone(), locator.clone());
             probes.spawn(async move {
                 let answer = async {
-                    let mut client = peer.map_err(|error| error.to_string())?.control;
-                    let seen = ask(PROBE_TIMEOUT, client.hello(peer::HelloRequest {})).await;
+                    let peer = peer.map_err(|error| error.to_string())?;
+                    let call = peer.call(Lane::Control, peer::HelloRequest {});
+                    let seen = ask(PROBE_TIMEOUT, call).await;
                     match &seen {
                         Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
                             consensus.membership_doubts().notify_one();

@@ -22,7 +22,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Status;
@@ -89,8 +89,8 @@ pub(super) fn with_orders(
 }
 
 impl Links {
-    /// Keeps these connections to every member open, until it is dropped. Must run on the runtime that uses them.
-    pub async fn keep_open(self, lanes: &'static [Lane]) {
+    /// Keeps the connections to every member open, until it is dropped.
+    pub async fn keep_open(self) {
         let mut kept: BTreeMap<NodeId, (PeerLinks, JoinSet<()>)> = BTreeMap::new();
         let mut changes = self.changes();
         loop {
@@ -99,11 +99,15 @@ impl Links {
             for (node, links) in peers {
                 kept.entry(node).or_insert_with(|| {
                     let meter = self.peers().of(node);
-                    let keep = |lane: &Lane| {
-                        let reversal = self.is_main(*lane).then(|| self.reversal().clone());
-                        keep_open(links.clone(), *lane, meter.clone(), reversal)
-                    };
-                    let tasks = lanes.iter().map(keep).collect();
+                    let mut tasks = JoinSet::new();
+                    for lane in [Lane::Control, Lane::Entries, Lane::Relay] {
+                        let reversal = self.is_main(lane).then(|| self.reversal().clone());
+                        let (links, opened) = (links.clone(), Arc::new(Notify::new()));
+                        if lane != Lane::Relay {
+                            tasks.spawn(keep_calling(links.clone(), lane, opened.clone()));
+                        }
+                        tasks.spawn(keep_open(links, lane, meter.clone(), reversal, opened));
+                    }
                     (links, tasks)
                 });
             }
@@ -113,11 +117,20 @@ impl Links {
     }
 }
 
+/// Offers a stream of calls on each new connection, because the peer may have restarted with another release.
+async fn keep_calling(links: PeerLinks, lane: Lane, opened: Arc<Notify>) {
+    loop {
+        opened.notified().await;
+        links.carry_calls(lane).await;
+    }
+}
+
 async fn keep_open(
     links: PeerLinks,
     lane: Lane,
     meter: Arc<PeerMeter>,
     reversal: Option<Reversal>,
+    opened: Arc<Notify>,
 ) {
     let offers_reversal = reversal.is_some();
     meter.state.lock().include(links.health(lane));
@@ -126,6 +139,7 @@ async fn keep_open(
         let (begun, received) = (Instant::now(), meter.traffic.received());
         match client.pulse(PulseRequest { offers_reversal }).await {
             Ok(pulses) => {
+                opened.notify_one();
                 let mut pulses = pulses.into_inner();
                 let mut orders = JoinSet::new();
                 while let Ok(Some(order)) = pulses.message().await {

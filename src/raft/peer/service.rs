@@ -4,6 +4,7 @@
 //! checked against openraft's assumptions: a member sends only its own vote, entries are consecutive, and formats are
 //! known. openraft's responses are returned as values, never as transport errors.
 
+use super::calls;
 use super::forward::{self, ForwardCall};
 use super::hashes;
 use super::identity::{CallingPeer, Pins, Source};
@@ -353,6 +354,7 @@ pub(crate) fn stopped(error: impl std::fmt::Display) -> Status {
 impl Peer for PeerService {
     type AppendStream = BoxStream<'static, Result<peer::AppendResponse, Status>>;
     type PulseStream = BoxStream<'static, Result<peer::PulseResponse, Status>>;
+    type CallsStream = BoxStream<'static, Result<peer::CallResult, Status>>;
     type FetchStateStream = BoxStream<'static, Result<peer::StatePiece, Status>>;
 
     async fn append(
@@ -432,6 +434,15 @@ impl Peer for PeerService {
             pulses = pulse::with_orders(pulses, orders, connection, ticker);
         }
         Ok(Response::new(pulses))
+    }
+
+    async fn calls(
+        &self,
+        request: Request<Streaming<peer::Call>>,
+    ) -> Result<Response<Self::CallsStream>, Status> {
+        self.caller(&request).await?;
+        let (headers, _, calls) = request.into_parts();
+        Ok(Response::new(calls::results(self.clone(), headers, calls)))
     }
 
     async fn vote(

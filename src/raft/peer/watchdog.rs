@@ -36,8 +36,8 @@ pub(super) struct Watchdog<S> {
     ticker: Ticker,
     meter: Arc<PeerMeter>,
     health: Arc<LinkHealth>,
-    /// Whether to wait longer for a peer that may be paused. Closing the connection would leave the outcome of clients'
-    /// writes unknown, whereas the peer can still respond to them when it resumes.
+    /// Whether to wait longer for a peer that may be paused, even without a batch in flight. Closing the connection would
+    /// leave the outcome of clients' writes unknown, whereas the peer can still respond to them when it resumes.
     waits_for_paused_peer: bool,
     /// The bytes from the peer on all connections at the last check, and for how many checks in a row they have grown.
     peer_traffic: (u64, u32),
@@ -103,7 +103,7 @@ impl<S> Watchdog<S> {
             self.peer_traffic = (received, if has_grown { checks + 1 } else { 0 });
             // When a paused peer resumes, all its connections receive data at about the same time. A single check could
             // see data on another connection just before this one gets any, so two checks must see traffic.
-            let may_wake = self.waits_for_paused_peer
+            let may_wake = (self.waits_for_paused_peer || self.health.batches.value() > 0)
                 && self.peer_traffic.1 < 2
                 && silence < dead + PAUSE_GRACE;
             if silence >= dead && !may_wake {

@@ -20,6 +20,7 @@ use rand::rngs::StdRng;
 const PEER_CALLS: &[&str] = &[
     "/quorate.peer.v1.Peer/Append",
     "/quorate.peer.v1.Peer/Heartbeat",
+    "/quorate.peer.v1.Peer/Calls",
     "/quorate.peer.v1.Peer/Vote",
     "/quorate.peer.v1.Peer/TransferLeader",
     "/quorate.peer.v1.Peer/OfferSnapshot",

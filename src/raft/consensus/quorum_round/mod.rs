@@ -6,7 +6,7 @@
 //! Here, every response belongs to exactly one request. The request carries the leader's vote, and a voter that has
 //! granted a higher vote rejects it.
 
-use crate::peer::links::Links;
+use crate::peer::links::{Lane, Links};
 use crate::type_config::{Membership, Vote};
 use crate::wire;
 use futures_util::StreamExt;
@@ -128,7 +128,7 @@ impl QuorumRound {
         node: NodeId,
     ) -> impl Future<Output = Option<NodeId>> + Send + use<> {
         let member = self.membership.get_node(&node);
-        let client = member.and_then(|member| Some(links.to(node, member).ok()?.control));
+        let links = member.and_then(|member| links.to(node, member).ok());
         let permit = order.permit_for(node);
         let question = peer::AppendRequest {
             vote: Some(wire::vote_to_proto(&self.vote)),
@@ -138,8 +138,8 @@ impl QuorumRound {
         };
         let deadline = self.deadline;
         async move {
-            let (_permit, mut client) = (permit?, client?);
-            let answer = timeout(deadline, client.heartbeat(question)).await;
+            let (_permit, links) = (permit?, links?);
+            let answer = timeout(deadline, links.call(Lane::Control, question)).await;
             let answer = wire::answer_from_proto(&answer.ok()?.ok()?.into_inner()).ok()?;
             answer.is_ok().then_some(node)
         }

@@ -7,6 +7,7 @@
 use super::acknowledged::Acknowledged;
 use super::commit_notices::NoticeFilter;
 use crate::peer::identity::OpensEntries;
+use crate::peer::links::Lane;
 use crate::peer::meters::PeerMeter;
 use crate::peer::network::{CALL_TIMEOUT, PeerNetwork, RpcResult, unreachable};
 use crate::stopwatch::timed;
@@ -73,7 +74,7 @@ impl PeerNetwork {
     }
 
     async fn send_heartbeat(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Answer {
-        let mut client = self.links()?.control;
+        let links = self.links()?;
         let (vote, is_first) = (request.vote, request.prev_log_id.is_none());
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let report = peer::LeaderReport {
@@ -86,7 +87,8 @@ impl PeerNetwork {
             report: Some(report),
             ..wire::append_to_proto(&request, self.acknowledged.last(&vote))
         };
-        let (response, round_trip) = timed(timeout(CALL_TIMEOUT, client.heartbeat(request))).await;
+        let call = links.call(Lane::Control, request);
+        let (response, round_trip) = timed(timeout(CALL_TIMEOUT, call)).await;
         let response = response.map_err(unreachable)?.map_err(unreachable)?;
         let mut response = response.into_inner();
         self.round_trip = Some(round_trip);

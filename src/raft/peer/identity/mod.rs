@@ -33,6 +33,7 @@ use attempt::{RestoreAttempt, latecomer};
 use parking_lot::Mutex;
 use quorate_base::env::{Disk, Worker, mirrored_file};
 use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_proto::peer::ChangingHeaders;
 use quorate_store::history::{Account, History};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,6 +100,23 @@ impl IdentityHeaders {
             pins,
         }
     }
+
+    /// What a call would send now.
+    pub(super) fn changing(&self) -> ChangingHeaders {
+        self.with_history(self.pins.history().brief())
+    }
+
+    fn with_history(&self, history: Option<History>) -> ChangingHeaders {
+        let (attempt, moved_to) = (self.pins.attempt_id(), self.pins.moved_to());
+        // The attempt's ID stands in for a latecomer's incarnation.
+        let stand_in = attempt.filter(|_| self.pins.awaits(self.to));
+        ChangingHeaders {
+            attempt,
+            to_incarnation: self.pins.known(self.to).or(stand_in),
+            moved_to: (!moved_to.is_empty()).then(|| moved_to.join(",").into()),
+            history: history.map(|it| it.encode().into()),
+        }
+    }
 }
 
 /// Marks the call that opens a stream of entries. It describes more of the history, because a follower that must ask for the
@@ -116,24 +134,27 @@ impl tonic::service::Interceptor for IdentityHeaders {
         for (key, value) in self.headers.iter() {
             metadata.insert(*key, value.clone());
         }
-        let attempt = self.pins.attempt_id();
-        if let Some(attempt) = attempt {
-            metadata.insert(ATTEMPT, MetadataValue::from(attempt));
-        }
-        // The attempt's ID stands in for a latecomer's incarnation.
-        let stand_in = attempt.filter(|_| self.pins.awaits(self.to));
-        if let Some(incarnation) = self.pins.known(self.to).or(stand_in) {
-            metadata.insert(TO_INCARNATION, MetadataValue::from(incarnation));
-        }
-        let moved_to = self.pins.moved_to();
-        if !moved_to.is_empty() {
-            let urls = MetadataValue::from_bytes(moved_to.join(",").as_bytes());
-            metadata.insert_bin(MOVED_TO, urls);
-        }
-        if let Some(history) = history {
-            metadata.insert_bin(HISTORY, MetadataValue::from_bytes(&history.encode()));
-        }
+        set_headers(metadata, &self.with_history(history));
         Ok(request)
+    }
+}
+
+/// Replaces the headers that can change.
+pub(super) fn set_headers(metadata: &mut MetadataMap, headers: &ChangingHeaders) {
+    for (key, number) in [
+        (ATTEMPT, headers.attempt),
+        (TO_INCARNATION, headers.to_incarnation),
+    ] {
+        match number {
+            Some(number) => metadata.insert(key, MetadataValue::from(number)),
+            None => metadata.remove(key),
+        };
+    }
+    for (key, bytes) in [(MOVED_TO, &headers.moved_to), (HISTORY, &headers.history)] {
+        match bytes {
+            Some(bytes) => metadata.insert_bin(key, MetadataValue::from_bytes(bytes)),
+            None => metadata.remove_bin(key),
+        };
     }
 }
 

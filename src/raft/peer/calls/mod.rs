@@ -1,0 +1,76 @@
+//! Sends the frequent calls as numbered messages on one long-lived stream for each connection.
+//!
+//! A gRPC call of its own costs several times as much: headers, trailers, a task at each end, and two or three writes. The
+//! stream changes nothing else. Its messages go to the same handlers, which check the caller's identity for each of them,
+//! and they don't wait for each other. Every result belongs to one call, so a read's confirmation needs no clock.
+//!
+//! While no stream is open, a call is made on its own. That is also how the last release is served.
+
+mod client;
+mod server;
+
+pub(super) use client::{CallStream, carry};
+pub(super) use server::results;
+
+use super::links::Client;
+use super::service::PeerService;
+use quorate_proto::peer::peer_server::Peer;
+use quorate_proto::peer::{self, call, call_result};
+use tonic::metadata::MetadataMap;
+use tonic::{Extensions, Request, Response, Status};
+
+/// A request that can use the stream.
+pub trait Frequent: prost::Message + Clone {
+    type Response;
+    fn into_call(self) -> call::Request;
+    /// `None` for a response of another kind.
+    fn response(response: call_result::Response) -> Option<Self::Response>;
+    fn send_alone(
+        self,
+        client: Client,
+    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
+}
+
+macro_rules! frequent {
+    ($($method:ident $kind:ident($request:ident) -> $response:ident;)*) => {
+        $(impl Frequent for peer::$request {
+            type Response = peer::$response;
+
+            fn into_call(self) -> call::Request {
+                call::Request::$kind(self)
+            }
+
+            fn response(response: call_result::Response) -> Option<Self::Response> {
+                match response {
+                    call_result::Response::$kind(response) => Some(response),
+                    _ => None,
+                }
+            }
+
+            async fn send_alone(self, mut client: Client) -> Result<Response<Self::Response>, Status> {
+                client.$method(self).await
+            }
+        })*
+
+        async fn handle(
+            service: &PeerService,
+            headers: MetadataMap,
+            request: call::Request,
+        ) -> Result<call_result::Response, Status> {
+            match request {
+                $(call::Request::$kind(request) => {
+                    let request = Request::from_parts(headers, Extensions::default(), request);
+                    Ok(call_result::Response::$kind(service.$method(request).await?.into_inner()))
+                })*
+            }
+        }
+    };
+}
+
+frequent! {
+    heartbeat Heartbeat(AppendRequest) -> AppendResponse;
+    read_index ReadIndex(ReadIndexRequest) -> ReadIndexResponse;
+    forward Forward(ForwardRequest) -> ForwardResponse;
+    lease Lease(LeaseRequest) -> LeaseResponse;
+    hello Hello(HelloRequest) -> HelloResponse;
+}

@@ -1,0 +1,77 @@
+//! The receiver's side: runs a stream's calls at the same time, and returns each result as soon as it is ready.
+
+use crate::peer::identity::set_headers;
+use crate::peer::service::PeerService;
+use futures_util::future::{AbortHandle, Aborted, BoxFuture, abortable};
+use futures_util::stream::{self, BoxStream, FuturesUnordered};
+use futures_util::{FutureExt, Stream, StreamExt};
+use quorate_proto::peer::{Call, CallError, CallResult, call, call_result};
+use std::collections::BTreeMap;
+use std::task::{Poll, ready};
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+type Outcome = Result<call_result::Response, Status>;
+
+pub(in crate::peer) fn results(
+    service: PeerService,
+    headers: MetadataMap,
+    calls: tonic::Streaming<Call>,
+) -> BoxStream<'static, Result<CallResult, Status>> {
+    let results = run(headers, calls, move |headers, request| {
+        let service = service.clone();
+        async move { super::handle(&service, headers, request).await }.boxed()
+    });
+    results.map(Ok).boxed()
+}
+
+/// Ends with `calls`, and then cancels the calls that still run.
+pub(super) fn run(
+    headers: MetadataMap,
+    calls: impl Stream<Item = Result<Call, Status>> + Unpin,
+    handle: impl Fn(MetadataMap, call::Request) -> BoxFuture<'static, Outcome>,
+) -> impl Stream<Item = CallResult> {
+    let (mut headers, mut calls) = (headers, calls);
+    let mut running = FuturesUnordered::new();
+    let mut aborts: BTreeMap<u64, AbortHandle> = BTreeMap::new();
+    stream::poll_fn(move |context| {
+        loop {
+            if let Poll::Ready(Some((number, outcome))) = running.poll_next_unpin(context) {
+                aborts.remove(&number);
+                match outcome {
+                    Ok(outcome) => return Poll::Ready(Some(result(number, outcome))),
+                    Err(Aborted) => continue,
+                }
+            }
+            let Some(Ok(call)) = ready!(calls.poll_next_unpin(context)) else {
+                return Poll::Ready(None);
+            };
+            let cancelled = call.cancelled.iter().filter_map(|it| aborts.get(it));
+            cancelled.for_each(AbortHandle::abort);
+            if let Some(changed) = &call.headers {
+                set_headers(&mut headers, changed);
+            }
+            let Some(request) = call.request else {
+                let unknown = Status::unimplemented("unknown call");
+                return Poll::Ready(Some(result(call.number, Err(unknown))));
+            };
+            let ((outcome, abort), number) =
+                (abortable(handle(headers.clone(), request)), call.number);
+            aborts.insert(number, abort);
+            running.push(outcome.map(move |outcome| (number, outcome)));
+        }
+    })
+}
+
+fn result(number: u64, outcome: Outcome) -> CallResult {
+    let response = outcome.unwrap_or_else(|status| {
+        call_result::Response::Error(CallError {
+            code: status.code().into(),
+            message: status.message().to_owned(),
+        })
+    });
+    CallResult {
+        number,
+        response: Some(response),
+    }
+}
