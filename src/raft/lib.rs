@@ -59,7 +59,7 @@ pub use consensus::membership::{
     ChangeFailure, EffectiveMembership, Member, MembershipChange, bootstrap_entry, members_of,
     voters_of,
 };
-pub use consensus::read_index::ReadFailure;
+pub use consensus::read_index::{Asker, ReadFailure};
 pub use consensus::reports::HUNG_AFTER;
 pub use consensus::single_member::{last_membership, make_single_member};
 pub use consensus::status::{Role, Status};

@@ -168,7 +168,7 @@ impl Expiry {
                 shared.keeper.lost_quorum(term);
                 sleep(pause).await;
             }
-            _ = shared.answer(&[], shared.time_limit) => {}
+            _ = shared.answer(&[], None) => {}
         }
     }
 

@@ -225,11 +225,13 @@ impl Keeper {
         })
     }
 
-    /// Builds the answers. Call this only after a quorum has confirmed a round that began after `receive`.
+    /// Builds the answers. Call this only after a quorum has confirmed the term since the questions were asked. The lease
+    /// time advances only if the round `is_fresh`: all its votes are from after `receive`.
     pub(super) fn answers(
         &self,
         questions: &[Question],
         received: &Received,
+        is_fresh: bool,
     ) -> Result<Vec<LeaseStatus>, NotLeading> {
         debug_assert_eq!(
             questions.len(),
@@ -238,7 +240,9 @@ impl Keeper {
         );
         let answers = self.in_term(Some(received.term), |term, _| {
             let real = self.real();
-            term.confirm(received.at, real);
+            if is_fresh {
+                term.confirm(received.at, real);
+            }
             let now = term.time.at(real);
             let answer =
                 |(question, renewal): (&Question, &Option<Renewal>)| match (question, renewal) {

@@ -10,7 +10,7 @@ use quorate_base::types::{LeaseMark, NodeId, Position};
 use quorate_proto::peer;
 use quorate_proto::peer::lease_answer::State;
 use quorate_raft::{
-    Lane, LeaderHint, LeaseCall, Links, MemberNode, PeerService, position_from_proto,
+    Asker, Lane, LeaderHint, LeaseCall, Links, MemberNode, PeerService, position_from_proto,
     position_to_proto,
 };
 use quorate_store::lease::{Left, Renewal};
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum number of questions that can be queued, and that go into one message. Further ones are rejected with "too
 /// many requests". This many answers stay well below the size limit of a peer message.
@@ -82,7 +82,7 @@ impl Round for LeaseRound {
     async fn ask(&self, leader: &LeaderHint, questions: &[Question]) -> Option<Vec<StatusAt>> {
         let time_limit = self.shared.time_limit;
         let (answers, at) = match leader {
-            LeaderHint::Me => self.shared.answer(questions, time_limit).await?,
+            LeaderHint::Me => self.shared.answer(questions, None).await?,
             LeaderHint::Other(leader, member) => {
                 let forwarded = self.forward(*leader, member, questions);
                 timeout(time_limit, forwarded).await.ok()??
@@ -103,6 +103,7 @@ impl LeaseRound {
         let links = self.links.to(leader, member).ok()?;
         let request = peer::LeaseRequest {
             questions: questions.iter().map(to_wire).collect(),
+            vote: self.shared.consensus.read_index_request().vote,
         };
         let lane = match questions.len() <= SMALL_ROUND_MAX {
             true => Lane::Control,
@@ -120,7 +121,7 @@ impl Shared {
     pub(super) async fn answer(
         &self,
         questions: &[Question],
-        time_limit: Duration,
+        asker: Option<Asker>,
     ) -> Option<(Vec<LeaseStatus>, Position)> {
         let Ok(received) = self.keeper.receive(questions) else {
             return Box::pin(self.answer_before_clock(questions)).await;
@@ -129,17 +130,33 @@ impl Shared {
         if !marked.is_empty() {
             self.checkpoint(received.term, marked).await.ok()?;
         }
-        // The round must begin after the renewals were recorded, and must confirm the term that recorded them.
         tokio::select! {
             biased;
-            at = self.barrier.wait(Instant::now() + time_limit) => {
-                let at = at.ok().filter(|at| at.term == received.term)?;
-                Some((self.keeper.answers(questions, &received).ok()?, at))
+            at = self.confirm(asker) => {
+                // The quorum must confirm the term that recorded the renewals.
+                let at = at.filter(|at| at.term == received.term)?;
+                let is_fresh = asker.is_none();
+                Some((self.keeper.answers(questions, &received, is_fresh).ok()?, at))
             }
             Some(at) = self.confirm_beside_delete(), if !questions.is_empty() => {
                 (at.term == received.term).then(|| (self.keeper.early_answers(&received), at))
             }
         }
+    }
+
+    /// Returns a position that a quorum has confirmed since the questions were asked, and that this member has applied.
+    ///
+    /// The asker counts toward that quorum, as for a read. Any later leader was then elected after the client had sent
+    /// its renewal, and starts the lease's timer later still.
+    async fn confirm(&self, asker: Option<Asker>) -> Option<Position> {
+        let deadline = Instant::now() + self.time_limit;
+        if asker.is_none() {
+            return self.barrier.wait(deadline).await.ok();
+        }
+        let at = self.consensus.read_index_for(asker).await.ok()?;
+        let mut applied = self.consensus.applied();
+        let reached = applied.wait_for(|applied| *applied >= at.index);
+        timeout_at(deadline, reached).await.ok()?.ok().map(|_| at)
     }
 
     /// Asks the quorum once a huge delete holds up the barrier. Clients would give up their leases before it ends.
@@ -190,8 +207,8 @@ impl PeerQuestions {
             while answering.try_join_next().is_some() {}
             let shared = self.shared.clone();
             answering.spawn(async move {
-                let questions: Vec<_> = call.request.questions.iter().map(question).collect();
-                let answered = shared.answer(&questions, shared.time_limit).await;
+                let questions: Vec<_> = call.questions.iter().map(question).collect();
+                let answered = shared.answer(&questions, call.asker).await;
                 let response =
                     answered.map_or_else(peer::LeaseResponse::default, |(answers, at)| {
                         peer::LeaseResponse {

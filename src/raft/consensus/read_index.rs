@@ -37,6 +37,16 @@ pub enum ReadFailure {
     Stopped,
 }
 
+/// A member, and the last vote that it had when it sent a request.
+#[derive(Clone, Copy, Debug)]
+pub struct Asker(NodeId, Vote);
+
+impl Asker {
+    pub(crate) fn of(node: NodeId, vote: Option<peer::Vote>) -> Option<Self> {
+        Some(Self(node, wire::vote_from_proto(vote).ok()?))
+    }
+}
+
 impl Consensus {
     /// Confirms leadership with a quorum, and returns the position that a read must wait for.
     pub async fn read_index(&self) -> Result<Position, ReadFailure> {
@@ -44,10 +54,7 @@ impl Consensus {
     }
 
     /// Like `read_index`, but on behalf of the member `asker`, which sent its last vote after its read began.
-    pub(crate) async fn read_index_for(
-        &self,
-        asker: Option<(NodeId, Vote)>,
-    ) -> Result<Position, ReadFailure> {
+    pub async fn read_index_for(&self, asker: Option<Asker>) -> Result<Position, ReadFailure> {
         // Run on Raft's runtime, with openraft and the connections, so that there is only one thread hop each way.
         let this = self.clone();
         let confirmed = self.inner.runtime.spawn(async move {
@@ -115,10 +122,7 @@ impl Consensus {
     }
 
     /// Waits until an entry of this leader's own term is committed, then prepares the quorum round.
-    async fn quorum_round(
-        &self,
-        asker: Option<(NodeId, Vote)>,
-    ) -> Result<QuorumRound, ReadFailure> {
+    async fn quorum_round(&self, asker: Option<Asker>) -> Result<QuorumRound, ReadFailure> {
         let mut watched = self.inner.raft.metrics();
         loop {
             {
@@ -135,7 +139,7 @@ impl Consensus {
                     return Ok(QuorumRound {
                         vote,
                         membership: metrics.membership_config.membership().clone(),
-                        asker: asker.filter(|(_, its)| *its == vote).map(|(node, _)| node),
+                        asker: asker.filter(|it| it.1 == vote).map(|it| it.0),
                         head_start: HEAD_START,
                         deadline: self.election_timeout(),
                     });

@@ -17,7 +17,7 @@ use super::meters::PeerTable;
 use super::pulse;
 use crate::Member;
 use crate::consensus::facade::Consensus;
-use crate::consensus::read_index::ReadFailure;
+use crate::consensus::read_index::{Asker, ReadFailure};
 use crate::fatal::FatalError;
 use crate::peer::append::heartbeat::{self, Purpose};
 use crate::peer::append::server;
@@ -43,9 +43,10 @@ use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-/// A lease request from another member. It is handled on the API's runtime, which keeps the lease timers.
+/// A lease request from another member. It is for the task that keeps the lease timers.
 pub struct LeaseCall {
-    pub request: peer::LeaseRequest,
+    pub questions: Vec<peer::LeaseQuestion>,
+    pub asker: Option<Asker>,
     pub answer: oneshot::Sender<peer::LeaseResponse>,
 }
 
@@ -564,8 +565,7 @@ impl Peer for PeerService {
         request: Request<peer::ReadIndexRequest>,
     ) -> Result<Response<peer::ReadIndexResponse>, Status> {
         let caller = self.caller(&request).await?;
-        let vote = wire::vote_from_proto(request.into_inner().vote).ok();
-        let asker = vote.map(|vote| (caller.node, vote));
+        let asker = Asker::of(caller.node, request.into_inner().vote);
         let answer = self.consensus()?.read_index_for(asker).await;
         let position = answer.map_err(|failure| match failure {
             ReadFailure::NotLeader => Status::failed_precondition("not leader"),
@@ -597,12 +597,16 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::LeaseRequest>,
     ) -> Result<Response<peer::LeaseResponse>, Status> {
-        self.caller(&request).await?;
+        let caller = self.caller(&request).await?;
         let queue = self.shared.lease_calls.get();
         let queue = queue.ok_or_else(|| Status::unavailable("this member is starting"))?;
         let (answer, answered) = oneshot::channel();
         let request = request.into_inner();
-        let call = LeaseCall { request, answer };
+        let call = LeaseCall {
+            questions: request.questions,
+            asker: Asker::of(caller.node, request.vote),
+            answer,
+        };
         let queued = queue.try_send(call);
         queued.map_err(|_| Status::resource_exhausted("too many lease requests"))?;
         // The caller has its own deadline.
