@@ -248,7 +248,10 @@ impl Inspector {
             if let Ok(links) = self.links.to(member, &address)
                 && pending.members.insert(member)
             {
-                let is_padded = self.mtu_checks.lock().entry(member).or_default().pads();
+                let mut checks = self.mtu_checks.lock();
+                let check = checks.entry(member).or_default();
+                check.note_applied(*self.replica.consensus.applied().borrow());
+                let is_padded = check.pads();
                 pending.calls.spawn(poll(member, links.control, is_padded));
             }
         }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 /// The number of small polls between two padded ones on a healthy link.
 const SMALL_POLLS: u32 = 4;
+/// The same while nothing is written. Padding would otherwise be most of an idle cluster's traffic.
+const SMALL_POLLS_IDLE: u32 = 120;
 /// Random packet loss can explain fewer failures than this.
 const LOSSES_MIN: u32 = 3;
 /// A faster failure is a rejection, for example by a proxy.
@@ -17,13 +19,26 @@ pub(super) struct MtuCheck {
     small: u32,
     /// The padded polls that were lost in a row.
     losses: u32,
+    /// The member's applied index at the last padded poll, and now.
+    applied: (Option<u64>, Option<u64>),
 }
 
 impl MtuCheck {
     /// Whether to pad the next poll.
     pub(super) fn pads(&self) -> bool {
         let is_suspect = (1..LOSSES_MIN).contains(&self.losses);
-        self.small >= if is_suspect { 1 } else { SMALL_POLLS }
+        let is_idle = self.losses == 0 && self.applied.0 == self.applied.1;
+        self.small
+            >= match (is_suspect, is_idle) {
+                (true, _) => 1,
+                (false, false) => SMALL_POLLS,
+                (false, true) => SMALL_POLLS_IDLE,
+            }
+    }
+
+    /// Call this before a poll, and not while one is under way.
+    pub(super) fn note_applied(&mut self, index: u64) {
+        self.applied.1 = Some(index);
     }
 
     /// Records the outcome of a poll, and returns whether it was padded and lost.
@@ -38,7 +53,7 @@ impl MtuCheck {
         } else {
             0
         };
-        self.small = 0;
+        (self.small, self.applied.0) = (0, self.applied.1);
         is_lost
     }
 
@@ -55,6 +70,7 @@ mod tests {
     fn reported(took: Duration, answers: impl Fn(u32, bool) -> bool) -> Vec<u32> {
         let mut check = MtuCheck::default();
         Vec::from_iter((0..40).filter(|poll| {
+            check.note_applied((*poll).into());
             check.record(answers(*poll, check.pads()), took);
             check.loses_large_packets()
         }))
@@ -66,6 +82,19 @@ mod tests {
             reported(LOST_AFTER, |poll, is_padded| !is_padded || poll > 20),
             Vec::from_iter(8..23)
         );
+    }
+
+    #[test]
+    fn idle_cluster_pads_rarely_but_confirms_a_loss_quickly() {
+        let mut check = MtuCheck::default();
+        let padded = (0..131).filter(|poll| {
+            check.note_applied(7);
+            let pads = check.pads();
+            check.record(!pads || *poll < 10, LOST_AFTER);
+            pads
+        });
+        assert_eq!(Vec::from_iter(padded), [4, 125, 127, 129]);
+        assert!(check.loses_large_packets());
     }
 
     #[test]
