@@ -167,8 +167,9 @@ impl AvailabilityWatch {
     /// Returns once a linearizable read has succeeded, which proves that the member can serve.
     async fn caught_up(&self) {
         let (election, replica) = (self.replica.consensus.timers().election, &self.replica);
-        let mut leaders = replica.leader_watch();
+        let (mut leaders, mut applied) = (replica.leader_watch(), replica.consensus.applied());
         loop {
+            applied.mark_unchanged();
             let deadline = Instant::now() + request_timeout(election);
             if !replica.is_on_standby()
                 && self.has_leader()
@@ -177,7 +178,12 @@ impl AvailabilityWatch {
             {
                 return;
             }
-            leaders.changed(election / 10).await;
+            tokio::select! {
+                biased;
+                () = leaders.changed(election / 10) => {}
+                // A new leader counts as one only once a majority has answered, which also commits its first entry.
+                Ok(()) = applied.changed() => {}
+            }
         }
     }
 
