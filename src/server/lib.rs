@@ -9,8 +9,8 @@
 //! **Shutdown** follows etcd's order. The member stops accepting connections and calls, lets running calls finish, and
 //! ends streams after a short delay. Then it transfers leadership and stops consensus.
 //!
-//! **Threads.** Raft's side and the API's own tasks each have a single-threaded runtime, or share one if there are only
-//! two processors. Clients are served on the remaining processors.
+//! **Threads.** Raft's side and the API's own tasks share one single-threaded runtime. Clients are served there too,
+//! or on the remaining processors while it is busy.
 //!
 //! | file | what |
 //! |---|---|
@@ -22,6 +22,7 @@
 //! | [`open_files`] | adapts the connection limit to the files that the member needs |
 //! | [`mod@serve`] | the member, step by step |
 //! | [`raft_side`] [`api_side`] | its two halves: consensus, and serving clients |
+//! | [`loops`] | its event loops |
 //! | [`ports`] | its ports and their TLS settings |
 //! | [`front`] | which handlers serve the client ports at each stage |
 //! | [`api`] | etcd's gRPC API |

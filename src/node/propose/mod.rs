@@ -6,8 +6,8 @@
 //!                                 └──one message of replies──> callers, other members
 //! ```
 //!
-//! There is no batching timer: the next batch fills while one is in flight. A batch wakes Raft's thread once and the
-//! API's thread once, however many commands it holds. The leader merges the batches of all members into one entry,
+//! There is no batching timer: the next batch fills while one is in flight. The
+//! leader merges the batches of all members into one entry,
 //! because each entry costs every member an append, an fsync and a message. Followers send a batch before the previous
 //! one is answered ([`in_flight`]), so that it has reached the leader when the next entry is formed. Commands are
 //! therefore ordered only if the client waits for each reply before it sends the next.
