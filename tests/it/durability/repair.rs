@@ -258,6 +258,12 @@ fn rescue_is_partial_if_the_seal_is_missing_or_behind() {
 #[tokio::test]
 async fn rescue_of_removed_members_is_partial_without_one_that_stayed() {
     let (mut members, _) = Server::three(serve);
+    // A history begins with the first write after the level has risen. A member that leaves sooner can't prove where it belongs.
+    members.iter().for_each(Server::gets_all_features);
+    members[0].text(&["put", "first", "write"]);
+    for member in &members {
+        member.text(&["get", "first"]);
+    }
     let remove = |members: &[Server], name: &str| {
         let list = members[0].text(&["member", "list"]);
         let line = list.lines().find(|it| it.contains(name)).unwrap();
