@@ -2,7 +2,7 @@
 
 use crate::harness::http::{get, get_on};
 use crate::harness::{Cluster, eventually};
-use quorate::proto::etcdserverpb::LeaseGrantRequest;
+use quorate::proto::etcdserverpb::{LeaseGrantRequest, MemberAddRequest};
 use quorate::proto::health::HealthCheckRequest;
 use std::collections::BTreeMap;
 
@@ -370,6 +370,22 @@ async fn metrics_show_a_lost_quorum() {
         let alone = page.value("etcd_server_has_leader") == 0.0
             && page.value("etcd_network_active_peers") == 0.0;
         (alone && page.value("etcd_network_peer_sent_failures_total") > 0.0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn sole_member_starts_its_heartbeats_when_a_member_is_added() {
+    let cluster = Cluster::with_initial_members(1, 2);
+    cluster.put(0, "k", "v").await;
+    let absent = MemberAddRequest {
+        peer_ur_ls: vec![cluster.peer_url(1)],
+        is_learner: true,
+    };
+    cluster.cluster_api(0).member_add(absent).await.unwrap();
+    eventually("several heartbeats", async || {
+        let page = page(&cluster, 0).await;
+        (page.value("etcd_server_heartbeat_send_failures_total") >= 3.0).then_some(())
     })
     .await;
 }

@@ -44,6 +44,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// How many times the election timer is checked per election timeout.
 const CHECKS: u32 = 6;
+/// A sole member can't lose its leadership, so its checks only follow the speed of its disk.
+const SOLE_INTERVAL: Duration = Duration::from_secs(1);
 /// An election waits for two disk writes in a row: the candidate's vote, and the voters'.
 const WRITES_PER_ELECTION: u32 = 2;
 
@@ -199,6 +201,8 @@ pub(super) struct ElectionTask {
     answered: Option<(Option<Acked>, Duration)>,
     /// The last leadership that this member has tried to end after a failed handover.
     given_up: Option<Vote>,
+    /// Whether this member leads a cluster without other members.
+    is_sole: bool,
 }
 
 impl ElectionTask {
@@ -210,9 +214,14 @@ impl ElectionTask {
             drawn_for: None,
             answered: None,
             given_up: None,
+            is_sole: false,
+        };
+        let Some(mut leaders) = consensus.upgrade().map(|it| it.leader_watch()) else {
+            return;
         };
         let mut due = Instant::now();
         while let Some(running) = consensus.upgrade() {
+            leaders.hint();
             let now = Instant::now();
             if now - due > LATENESS_MAX {
                 running.election().timer.lock().discount(now - due, now);
@@ -223,28 +232,41 @@ impl ElectionTask {
             *running.election().next_check.lock() = next;
             drop(running);
             due = next;
-            sleep_until(due).await;
+            match task.is_sole {
+                true => leaders.changed(due - Instant::now()).await,
+                false => sleep_until(due).await,
+            }
         }
     }
 
     /// Returns the time of the next check, or `None` if consensus has stopped.
     async fn check(&mut self, consensus: &Consensus) -> Option<Instant> {
-        let (vote, voters, acked) = {
+        let (vote, voters, acked, is_sole) = {
             let metrics = consensus.raft().metrics();
             let metrics = metrics.borrow_watched();
             metrics.running_state.as_ref().ok()?;
-            let voters = Vec::from_iter(metrics.membership_config.membership().voter_ids());
+            let membership = metrics.membership_config.membership();
+            let voters = Vec::from_iter(membership.voter_ids());
             let leads = metrics.state == ServerState::Leader;
+            let is_sole = leads && membership.nodes().all(|(node, _)| *node == metrics.id);
             let acked = metrics.last_quorum_acked.map(SerdeInstant::into_inner);
-            (metrics.vote, voters, leads.then_some(acked))
+            (metrics.vote, voters, leads.then_some(acked), is_sole)
         };
+        if std::mem::replace(&mut self.is_sole, is_sole) != is_sole {
+            consensus.raft().runtime_config().heartbeat(!is_sole);
+        }
         let (state, timeouts, now) = (
             consensus.election(),
             consensus.stretch(&voters),
             Instant::now(),
         );
         let interval = (timeouts.configured / CHECKS).max(Duration::from_millis(1));
-        let next = consensus.ticker().next(interval);
+        let next = consensus.ticker().next(match acked {
+            _ if is_sole => SOLE_INTERVAL,
+            // Even if the leader exits now, no campaign is due before the check after the next.
+            None if state.timer.lock().follows(2 * interval, now) => 2 * interval,
+            _ => interval,
+        });
         self.note_answers(state, acked, interval, timeouts.network);
         if acked.is_some() {
             state.renew(&vote);
