@@ -28,6 +28,7 @@ impl Traffic {
 pub struct ConnectionTraffic {
     owner: OnceLock<Arc<Traffic>>,
     unowned: Traffic,
+    sent: AtomicU64,
     received: AtomicU64,
     /// `arrival` is notified once `received` has reached this.
     awaited: AtomicU64,
@@ -58,6 +59,7 @@ impl ConnectionTraffic {
 
     pub fn sent(&self, bytes: usize) {
         self.traffic().sent.fetch_add(bytes as u64, Relaxed);
+        self.sent.fetch_add(bytes as u64, Relaxed);
     }
 
     pub fn received(&self, bytes: usize) {
@@ -79,6 +81,11 @@ impl ConnectionTraffic {
             }
             arrival.await;
         }
+    }
+
+    /// The bytes sent on this connection only.
+    pub fn bytes_sent(&self) -> u64 {
+        self.sent.load(Relaxed)
     }
 
     /// The bytes received on this connection only.

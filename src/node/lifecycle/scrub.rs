@@ -30,7 +30,7 @@ const PIECE_BYTES: usize = 128 << 10;
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
-const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// A donor can die, and then the quorum needs this member all the more. After this many failures in a row, the repair takes
 /// over, because it has more patience with a slow link.
 const COPY_FAILURES_MAX: u32 = 3;

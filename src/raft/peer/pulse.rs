@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Status;
 
-const PULSE_INTERVAL: Duration = Duration::from_millis(250);
+const PULSE_INTERVAL: Duration = Duration::from_millis(200);
 /// Fewer new bytes than this are assumed to be pings. They need no pulse message, because pings get their own
 /// responses.
 const PULSE_BYTES_MIN: u64 = 256;
@@ -40,16 +40,21 @@ const QUIET_MAX: Duration = Duration::from_millis(1200);
 
 type Pulses = BoxStream<'static, Result<PulseResponse, Status>>;
 
-/// The receiver's side of the call: sends a message whenever more bytes have arrived on the connection.
+/// The receiver's side of the call: sends a message if more bytes have arrived on the connection, and nothing has gone back.
 pub(super) fn pulses(connection: Arc<ConnectionTraffic>, ticker: Ticker) -> Pulses {
     let start = (connection.bytes_received(), connection);
     Box::pin(stream::unfold(
         start,
-        move |(reported, connection)| async move {
-            connection.has_received(reported + PULSE_BYTES_MIN).await;
-            ticker.tick(PULSE_INTERVAL).await;
-            let received = connection.bytes_received();
-            Some((Ok(PulseResponse::default()), (received, connection)))
+        move |(mut reported, connection)| async move {
+            loop {
+                connection.has_received(reported + PULSE_BYTES_MIN).await;
+                let sent = connection.bytes_sent();
+                ticker.tick(PULSE_INTERVAL).await;
+                reported = connection.bytes_received();
+                if connection.bytes_sent() == sent {
+                    return Some((Ok(PulseResponse::default()), (reported, connection)));
+                }
+            }
         },
     ))
 }
@@ -184,4 +189,29 @@ async fn fill(order: PulseResponse, dialler: Dialler, reversal: Reversal) -> io:
         is_secure: order.is_secure,
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::poll;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn arriving_bytes_get_a_pulse_only_if_nothing_else_goes_back() {
+        let connection = Arc::new(ConnectionTraffic::default());
+        let mut pulses = pulses(connection.clone(), Ticker::start());
+        for (received, sent, has_pulse) in [
+            (1000, 20, false),
+            (1000, 0, true),
+            (17, 0, false),
+            (1000, 0, true),
+        ] {
+            connection.received(received);
+            assert!(poll!(pulses.next()).is_pending());
+            connection.sent(sent);
+            advance(PULSE_INTERVAL).await;
+            assert_eq!(poll!(pulses.next()).is_ready(), has_pulse);
+        }
+    }
 }
