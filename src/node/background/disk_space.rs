@@ -22,11 +22,13 @@ use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Role};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Time between checks. It shrinks near the reserve, so that even the fastest load can't get far into it unnoticed.
 const INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
+/// The time between checks while nothing is written and the reserve is far away.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 /// The alarm isn't raised for offline members until they have been offline this long, however little space is left.
 /// This is needed because all other members appear to be offline just after a start.
@@ -62,7 +64,8 @@ impl DiskWatch {
             let (reserve, store) = (self.reserve.clone(), node.replica.store());
             let queued = node.writes.queued_bytes() as u64;
             let consensus = &node.replica.consensus;
-            let applied = *consensus.applied().borrow();
+            let mut progress = consensus.applied();
+            let applied = *progress.borrow_and_update();
             let unapplied = match consensus.disk_space() {
                 // A deposed leader's last entries are never applied, and are removed only after standby has ended.
                 DiskSpace::Standby => 0,
@@ -96,7 +99,7 @@ impl DiskWatch {
                     before = Some(space);
                     if let Some(spare) = space.free.checked_sub(space.wanted) {
                         interval = (Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
-                            .clamp(INTERVAL_MIN, INTERVAL);
+                            .clamp(INTERVAL_MIN, IDLE_INTERVAL);
                     }
                     if space.free != u64::MAX {
                         node.replica.meters.free_bytes.set(space.free);
@@ -112,10 +115,18 @@ impl DiskWatch {
                     }
                 }
             }
-            match interval {
-                INTERVAL => consensus.ticker().tick(INTERVAL).await,
-                shorter => sleep(shorter).await,
+            if interval < INTERVAL {
+                sleep(interval).await;
+                continue;
             }
+            let ticker = consensus.ticker();
+            if interval == IDLE_INTERVAL && consensus.disk_space() == DiskSpace::Enough {
+                let latest = ticker.next(IDLE_INTERVAL);
+                if timeout_at(latest, progress.changed()).await.is_err() {
+                    continue;
+                }
+            }
+            ticker.tick(INTERVAL).await;
         }
     }
 
