@@ -137,10 +137,13 @@ impl Housekeeping {
     async fn snapshot_if_due(&mut self, status: &Status) -> std::io::Result<()> {
         let applied = status.applied.map_or(0, |at| at.index);
         let bytes = self.consensus.log().stats().bytes_written;
-        let entries_due = applied.saturating_sub(self.last_snapshot.index) >= self.snapshot_entries;
+        let nodes = status.membership.nodes();
+        let rank = nodes.filter(|(node, _)| **node < status.id).count();
+        let entries = applied.saturating_sub(self.last_snapshot.index);
+        let entries_due = entries >= staggered(self.snapshot_entries, rank);
         let logged = bytes.saturating_sub(self.last_snapshot.log_bytes);
         let limits = self.log_limits.within(self.consensus.usable_disk_bytes());
-        let bytes_due = logged >= limits.until_snapshot;
+        let bytes_due = logged >= staggered(limits.until_snapshot, rank);
         let surplus = self.consensus.log().surplus_until();
         let files_due = surplus.is_some_and(|it| self.last_snapshot.index < it && it <= applied);
         if applied > 0 && (entries_due || bytes_due || files_due) && self.snapshots.has_room() {
@@ -152,6 +155,12 @@ impl Housekeeping {
         }
         Ok(())
     }
+}
+
+/// The limit for the member that has `rank` members with lower IDs. All members log the same entries, so with equal limits
+/// they would always take their snapshots together, and no quorum could avoid the busy disks.
+fn staggered(limit: u64, rank: usize) -> u64 {
+    limit - limit / 16 * (rank % 5) as u64
 }
 
 /// Decides when a member has caught up. It counts the ticks with cluster contact since the state was opened or
@@ -181,6 +190,24 @@ impl CatchUp {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn members_rarely_take_snapshots_together_and_never_late() {
+        let limits = [0, 1, 2].map(|rank| staggered(10_000, rank));
+        assert_eq!(limits.iter().max(), Some(&10_000));
+        let at = |index: u64| {
+            limits
+                .iter()
+                .filter(|it| index.is_multiple_of(**it))
+                .count()
+        };
+        let (alone, together): (Vec<_>, Vec<_>) = (1..=1_000_000)
+            .map(at)
+            .filter(|count| *count > 0)
+            .partition(|count| *count == 1);
+        assert!(together.len() * 8 < alone.len(), "{together:?}");
+        assert_eq!(staggered(1, 4), 1);
+    }
 
     #[test]
     fn member_counts_as_caught_up_after_consecutive_ticks_with_little_lag() {
