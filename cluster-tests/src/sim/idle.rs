@@ -19,10 +19,10 @@ const SECONDS: u64 = 60;
 
 /// The most that three members may use together in a second.
 const BUDGET: [(&str, u64); 4] = [
-    ("messages", 200),
-    ("bytes", 8500),
-    ("wake-ups", 235),
-    ("task polls", 1550),
+    ("messages", 190),
+    ("bytes", 8200),
+    ("wake-ups", 212),
+    ("task polls", 1480),
 ];
 
 /// Runs in this thread, with the members' files under `root`. Returns the counts as text.
