@@ -254,16 +254,16 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &["lost-packets-follower"],
     )
     .first_seed(12),
-    repair_hunt("repair-forgets-vote").first_seed(4),
+    repair_hunt("repair-forgets-vote").first_seed(7),
     repair_hunt("repair-ends-early").first_seed(11),
-    repair_hunt("repair-never-resumes").first_seed(24),
+    repair_hunt("repair-never-resumes").first_seed(38),
     simulated_hunt("held-call-never-released", &["isolate-follower"]),
     light_hunt(
         "stays-cut-off",
         &[Workload::Register],
         &["isolate-follower"],
     ),
-    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(55),
+    simulated_hunt("reply-waits-for-leader", &["follower-deaf"]).first_seed(201),
     // Only some seeds ask `doctor`.
     simulated_hunt("doctor-counts-everyone", &["kill-one"]).first_seed(16),
     light_hunt("cleanup-hits-retry", &[Workload::Lock], &["pause-leader"]),
