@@ -6,7 +6,7 @@
 //!
 //! The range is scanned instead if that is cheaper than reading those events, or if the index isn't built yet
 //! ([`KeyCensus`](super::key_census::KeyCensus)). Counts at old revisions are mostly requested by paginated lists,
-//! which usually need neither method ([`NextPages`]).
+//! which need to scan at most the keys since an earlier page ([`NextPages`]).
 
 use super::index::CountIndex;
 use super::next_page::NextPages;
@@ -30,6 +30,8 @@ pub struct CountedSource<'a> {
 
 /// Scanning one key at an old revision costs about as much as reading this many events.
 const EVENTS_PER_KEY_WALKED: i64 = 4;
+/// An event costs that much again for each piece of this size.
+const EVENT_BYTES: usize = 256;
 
 fn signed(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
@@ -37,35 +39,58 @@ fn signed(count: u64) -> i64 {
 
 impl CountedSource<'_> {
     pub fn count(&self, range: &KeyRange, at: At) -> Result<i64, Error> {
-        let end = match &range.end {
-            RangeEnd::Single => return self.walk(range, at),
-            RangeEnd::Before(end) => Some(end.as_ref()),
-            RangeEnd::Unbounded => None,
-        };
-        if let (At::Revision(revision), Some(pages)) = (at, self.pages)
-            && let Some(left) = pages.keys_in(revision, range)
-        {
-            return Ok(left);
-        }
-        let Some(index) = self.index else {
+        if range.end == RangeEnd::Single {
             return self.walk(range, at);
-        };
-        let written = index.count(self.source.view, &range.start, end)?;
-        let overlay = self.source.overlay;
-        let latest = signed(written) + overlay.map_or(0, |overlay| overlay.keys_added(range));
+        }
         let At::Revision(revision) = at else {
-            return Ok(latest);
+            return self
+                .indexed(range)?
+                .map_or_else(|| self.walk(range, at), Ok);
         };
-        let revisions_since = self.revision - revision;
-        if revisions_since / EVENTS_PER_KEY_WALKED > latest {
-            return self.walk(range, at);
+        let (walked, around) = match self.pages.and_then(|it| it.around(revision, range)) {
+            Some((start, keys)) if start == range.start => return Ok(keys),
+            Some((start, keys)) => {
+                let end = RangeEnd::Before(range.start.clone());
+                (KeyRange { start, end }, Some(keys))
+            }
+            None => (range.clone(), None),
+        };
+        if let Some(keys) = self.indexed(&walked)?
+            && let events_max = (keys + 1).saturating_mul(EVENTS_PER_KEY_WALKED)
+            && let Some(added) = self.added_since(range, revision, events_max)?
+            && let Some(latest) = self.indexed(range)?
+        {
+            return Ok(latest - added);
         }
-        Ok(latest - self.added_since(range, revision)?)
+        let keys = self.walk(&walked, at)?;
+        Ok(around.map_or(keys, |all| all - keys))
     }
 
-    /// Keys created minus keys deleted in `range` after `revision`.
-    fn added_since(&self, range: &KeyRange, revision: Revision) -> Result<i64, Error> {
-        let mut added = 0;
+    /// The count at the latest revision, if the index has been built.
+    fn indexed(&self, range: &KeyRange) -> Result<Option<i64>, Error> {
+        let Some(index) = self.index else {
+            return Ok(None);
+        };
+        let end = match &range.end {
+            RangeEnd::Before(end) => Some(end.as_ref()),
+            RangeEnd::Single | RangeEnd::Unbounded => None,
+        };
+        let written = index.count(self.source.view, &range.start, end)?;
+        let pending = self.source.overlay.map_or(0, |it| it.keys_added(range));
+        Ok(Some(signed(written) + pending))
+    }
+
+    /// Keys created minus keys deleted in `range` after `revision`. `None` if that costs more than `events_max` small events.
+    fn added_since(
+        &self,
+        range: &KeyRange,
+        revision: Revision,
+        events_max: i64,
+    ) -> Result<Option<i64>, Error> {
+        if self.revision - revision > events_max {
+            return Ok(None);
+        }
+        let (mut added, mut cost) = (0, 0);
         let lower = keys::event(revision.saturating_add(1), 0).to_vec();
         let bounds = Bounds { lower, upper: None };
         let mut events = self
@@ -73,6 +98,10 @@ impl CountedSource<'_> {
             .view
             .cursor(Family::Events, bounds, Scan::List)?;
         while let Some((_, row)) = events.row() {
+            cost += 1 + (row.len() / EVENT_BYTES) as u64;
+            if signed(cost) > events_max {
+                return Ok(None);
+            }
             let (event, _) = read_event(row)?;
             if range.contains(event.key) {
                 added += event.keys_added();
@@ -88,7 +117,7 @@ impl CountedSource<'_> {
                 added += pending.event.keys_added();
             }
         }
-        Ok(added)
+        Ok(Some(added))
     }
 
     fn walk(&self, range: &KeyRange, at: At) -> Result<i64, Error> {

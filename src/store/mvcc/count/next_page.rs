@@ -3,7 +3,8 @@
 //! A client reads all pages at the revision of the first, and each page includes the count of its remaining range.
 //! Counting at an old revision means reading every event since that revision. But each page already knows how many keys
 //! follow it, and old revisions never change. So we cache that number for the next request, which starts right after
-//! the page's last key.
+//! the page's last key. A client that spreads its pages over all members starts a few pages later, and only the keys in
+//! between have to be counted.
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -49,12 +50,14 @@ impl NextPages {
         });
     }
 
-    /// The cached number of keys in `range` at `revision`, if `range` starts right after the last key of a recent page.
-    pub fn keys_in(&self, revision: Revision, range: &KeyRange) -> Option<i64> {
+    /// The start and the count of the smallest cached range that contains `range`, and has the same end.
+    pub fn around(&self, revision: Revision, range: &KeyRange) -> Option<(Bytes, i64)> {
         let pages = self.0.lock();
-        let mut newest_first = pages.iter().rev();
-        let found = newest_first.find(|next| next.revision == revision && next.range == *range);
-        found.map(|next| next.keys)
+        let fitting = pages.iter().filter(|it| {
+            it.revision == revision && it.range.end == range.end && it.range.contains(&range.start)
+        });
+        let nearest = fitting.max_by_key(|it| &it.range.start)?;
+        Some((nearest.range.start.clone(), nearest.keys))
     }
 }
 
@@ -68,6 +71,41 @@ mod tests {
         KeyRange {
             start: [last, &[0]].concat().into(),
             end: RangeEnd::Before(Bytes::from_static(b"z")),
+        }
+    }
+
+    fn keys(pages: &NextPages, revision: Revision, last: &[u8]) -> Option<i64> {
+        pages.around(revision, &behind(last)).map(|(_, keys)| keys)
+    }
+
+    #[test]
+    fn page_is_counted_correctly_after_pages_that_other_members_served() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::open(dir.path(), &StoreOptions::default()).unwrap();
+        let key = |number: u64| Bytes::from(format!("k{number:03}"));
+        // All even keys exist at revision 2. Later, every fourth key is deleted and the odd ones are created.
+        for index in 1..=2 {
+            let mut txn = writer.begin();
+            txn.begin_entry(Position { term: 1, index }).unwrap();
+            for number in (index - 1..200).step_by(2) {
+                txn.put(key(number), "v".into(), 0, false).unwrap();
+                if number % 4 == 1 {
+                    let deleted = KeyRange::single(key(number - 1));
+                    txn.delete_range(&deleted, false, None).unwrap();
+                }
+            }
+            txn.finish_command();
+            txn.commit().unwrap();
+        }
+        let view = writer.store().view().unwrap();
+        for last in [0, 10, 40, 41, 170, 20] {
+            let query = RangeQuery {
+                limit: 5,
+                revision: 2,
+                ..RangeQuery::latest(behind(&key(last)))
+            };
+            let count = view.range(&query).unwrap().count;
+            assert_eq!(count.cast_unsigned(), 99 - last / 2, "after {last}");
         }
     }
 
@@ -96,7 +134,7 @@ mod tests {
         };
         let page = view.range(&query).unwrap();
         assert!(page.more && page.kvs[1].key == "c");
-        assert_eq!(view.pages().keys_in(revision, &behind(b"c")), None);
+        assert_eq!(keys(view.pages(), revision, b"c"), None);
         let sort_target = SortTarget::Key;
         let page = view
             .range(&RangeQuery {
@@ -105,25 +143,26 @@ mod tests {
             })
             .unwrap();
         assert!(page.more && page.kvs[1].key == "b");
-        assert_eq!(view.pages().keys_in(revision, &behind(b"b")), Some(2));
+        assert_eq!(keys(view.pages(), revision, b"b"), Some(2));
     }
 
     #[test]
-    fn cached_count_is_used_only_for_the_same_revision_and_range() {
+    fn cached_count_is_used_only_for_the_same_revision_and_end() {
         let pages = NextPages::default();
         let end = behind(b"").end;
         pages.remember(7, b"k", &end, 30);
         pages.remember(8, b"k", &end, 31);
         pages.remember(8, b"k", &RangeEnd::Unbounded, 32);
-        assert_eq!(pages.keys_in(7, &behind(b"k")), Some(30));
-        assert_eq!(pages.keys_in(8, &behind(b"k")), Some(31));
-        assert_eq!(pages.keys_in(9, &behind(b"k")), None);
-        assert_eq!(pages.keys_in(8, &behind(b"j")), None);
+        assert_eq!(keys(&pages, 7, b"k"), Some(30));
+        assert_eq!(keys(&pages, 8, b"k"), Some(31));
+        assert_eq!(keys(&pages, 9, b"k"), None);
+        assert_eq!(keys(&pages, 8, b"j"), None);
+        assert_eq!(keys(&pages, 8, b"z"), None, "the range is empty");
         // Memory is bounded: long keys are skipped, and old entries are evicted.
         let long = [b'k'; KEY_BYTES_MAX + 1];
         pages.remember(8, &long, &end, 33);
-        assert_eq!(pages.keys_in(8, &behind(&long)), None);
+        assert_eq!(keys(&pages, 8, &long), Some(31));
         (0..PAGES_MAX).for_each(|_| pages.remember(10, b"k", &end, 1));
-        assert_eq!(pages.keys_in(8, &behind(b"k")), None);
+        assert_eq!(keys(&pages, 8, b"k"), None);
     }
 }
