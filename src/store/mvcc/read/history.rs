@@ -136,11 +136,7 @@ pub(super) fn visit_keys(
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), Error> {
     let mut cursor = HistoryCursor::on_first_row(view, range, 0)?;
-    while let Some(encoded) = cursor.rows.key() {
-        keys::split_history(encoded, &mut cursor.key).ok_or(MALFORMED)?;
-        if !visit(&cursor.key) {
-            break;
-        }
+    while cursor.enter_key()? && visit(&cursor.key) {
         cursor.leave_key()?;
     }
     Ok(())
@@ -155,8 +151,8 @@ pub(super) fn deleted_at(
 ) -> Result<Option<Revision>, Error> {
     let mut cursor = HistoryCursor::on_first_row(view, &KeyRange::single(key.clone()), revision)?;
     cursor.rows.seek(&keys::history(key, revision))?;
-    let row = cursor.row_of(&keys::history_prefix(key))?;
-    Ok(row.map(|(ended, _)| ended))
+    cursor.prefix = keys::history_prefix(key);
+    Ok(cursor.row()?.map(|(ended, _)| ended))
 }
 
 fn value_of<'r>(stored: &Stored<&'r [u8]>) -> Value<'r> {
@@ -181,6 +177,8 @@ pub(super) struct HistoryCursor<'a> {
     revision: Revision,
     /// The user key that `standing` describes.
     key: Vec<u8>,
+    /// What the keys of its rows begin with.
+    prefix: Vec<u8>,
     standing: Option<Standing>,
 }
 
@@ -215,6 +213,7 @@ impl<'a> HistoryCursor<'a> {
             rows,
             revision,
             key: Vec::new(),
+            prefix: Vec::new(),
             standing: None,
         })
     }
@@ -233,36 +232,34 @@ impl<'a> HistoryCursor<'a> {
         self.settle()
     }
 
+    /// Reads the user key of the current row. Returns false at the end.
+    fn enter_key(&mut self) -> Result<bool, Error> {
+        let Some(encoded) = self.rows.key() else {
+            return Ok(false);
+        };
+        let (length, _) = keys::split_history(encoded, &mut self.key).ok_or(MALFORMED)?;
+        encoded[..length].clone_into(&mut self.prefix);
+        Ok(true)
+    }
+
     fn leave_key(&mut self) -> Result<(), Error> {
-        let prefix = keys::history_prefix(&self.key);
         for _ in 0..STEPS_BEFORE_SEEK {
-            if !self.rows.key().is_some_and(|row| row.starts_with(&prefix)) {
+            if self.written_at()?.is_none() {
                 return Ok(());
             }
             self.rows.advance()?;
         }
-        Ok(self.rows.seek(&after_prefix(&prefix))?)
+        match self.written_at()? {
+            Some(_) => Ok(self.rows.seek(&after_prefix(&self.prefix))?),
+            None => Ok(()),
+        }
     }
 
     /// Advances to the next key that was live at the revision, according to its history rows.
     fn settle(&mut self) -> Result<(), Error> {
         self.standing = None;
-        while let Some((encoded, _)) = self.rows.row() {
-            let split = keys::split_history(encoded, &mut self.key);
-            let (prefix, _) = split.ok_or(MALFORMED)?;
-            let prefix = encoded[..prefix].to_vec();
-            let newer = self.pass_newer(&prefix)?;
-            let row = self.row_of(&prefix)?;
-            // The newest row at or before the revision is the live version, unless it had ended by then. In that
-            // case the live version may have no row, and is found from a newer version if the key already existed
-            // at the revision.
-            self.standing = match (row, newer) {
-                (Some((ended, meta)), _) if ended > self.revision => {
-                    Some(Standing::Here(meta.modified))
-                }
-                (_, Some(newer)) if newer.create <= self.revision => Some(Standing::Before(newer)),
-                (_, _) => None,
-            };
+        while self.enter_key()? {
+            self.standing = self.find_standing()?;
             if self.standing.is_some() {
                 return Ok(());
             }
@@ -271,34 +268,57 @@ impl<'a> HistoryCursor<'a> {
         Ok(())
     }
 
-    /// Skips the key's rows that are newer than the revision, and returns the oldest of them.
-    fn pass_newer(&mut self, prefix: &[u8]) -> Result<Option<Meta>, Error> {
-        let newer = |row: Option<(Revision, Meta)>| {
-            row.map(|(_, meta)| meta)
-                .filter(|meta| meta.modified > self.revision)
-        };
-        let Some(first) = newer(self.row_of(prefix)?) else {
-            return Ok(None);
-        };
-        self.rows.advance()?;
-        if newer(self.row_of(prefix)?).is_none() {
-            return Ok(Some(first));
+    /// Moves past the key's rows that are newer than the revision. The next one is the live version, unless it had ended
+    /// by then. In that case the live version may have no row, and is found from the oldest newer one, if the key
+    /// already existed at the revision.
+    fn find_standing(&mut self) -> Result<Option<Standing>, Error> {
+        let (mut newer, mut steps) = (None, 0);
+        while self.is_newer()? && steps < STEPS_BEFORE_SEEK {
+            (newer, steps) = (self.row()?, steps + 1);
+            self.rows.advance()?;
         }
-        let mut oldest = prefix.to_vec();
-        keys::push_revision(&mut oldest, self.revision.saturating_add(1));
-        self.rows.seek_back(&oldest)?;
-        let oldest = newer(self.row_of(prefix)?);
-        self.rows.advance()?;
-        Ok(oldest)
+        let is_far = self.is_newer()?;
+        if is_far {
+            self.rows.seek(&self.row_key(self.revision))?;
+        }
+        if let Some((ended, meta)) = self.row()?
+            && ended > self.revision
+        {
+            return Ok(Some(Standing::Here(meta.modified)));
+        }
+        if is_far {
+            // Changing the direction costs several seeks, so this comes last.
+            self.rows.seek_back(&self.row_key(self.revision + 1))?;
+            newer = self.row()?;
+            self.rows.advance()?;
+        }
+        let newer = newer.map(|(_, meta)| meta);
+        let lived = newer.filter(|it| it.create <= self.revision);
+        Ok(lived.map(Standing::Before))
     }
 
-    /// The current row's end revision and metadata, if the row belongs to the key with this prefix.
-    fn row_of(&self, prefix: &[u8]) -> Result<Option<(Revision, Meta)>, Error> {
-        let own = |(key, _): &(&[u8], &[u8])| key.starts_with(prefix);
-        let Some((encoded, row)) = self.rows.row().filter(own) else {
+    fn row_key(&self, modified: Revision) -> Vec<u8> {
+        let mut key = self.prefix.clone();
+        keys::push_revision(&mut key, modified);
+        key
+    }
+
+    fn is_newer(&self) -> Result<bool, Error> {
+        Ok(self.written_at()?.is_some_and(|it| it > self.revision))
+    }
+
+    /// When the current row's version was written, if the row belongs to the key.
+    fn written_at(&self) -> Result<Option<Revision>, Error> {
+        let own = self.rows.key().filter(|it| it.starts_with(&self.prefix));
+        own.map(|it| keys::history_revision(it).ok_or(MALFORMED))
+            .transpose()
+    }
+
+    /// The current row's end revision and metadata, if the row belongs to the key.
+    fn row(&self) -> Result<Option<(Revision, Meta)>, Error> {
+        let Some((modified, (_, row))) = self.written_at()?.zip(self.rows.row()) else {
             return Ok(None);
         };
-        let modified = keys::history_revision(encoded).ok_or(MALFORMED)?;
         let (ended, meta, _) = read_history(modified, row)?;
         Ok(Some((ended, meta)))
     }
