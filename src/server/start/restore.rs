@@ -242,7 +242,8 @@ impl Sink for Files<'_> {
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let Some((file, written)) = &mut self.open {
-            file.write_all_at(bytes, *written)?;
+            // Filling the page cache would cost more than all the rest of a restore.
+            file.write_uncached_at(bytes, *written)?;
             *written += bytes.len() as u64;
         }
         self.done += bytes.len() as u64;

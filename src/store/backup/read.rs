@@ -5,13 +5,14 @@ use super::{
     begins_as_ours,
 };
 use crc_fast::{CrcAlgorithm, Digest};
-use quorate_base::env::{Disk, DiskFile};
+use quorate_base::env::threads::both;
+use quorate_base::env::{AlignedBuffer, Disk, DiskFile};
 use quorate_base::sha256::Sha256;
 use std::io;
 use std::path::Path;
 
 /// Bytes read at a time.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 4 << 20;
 
 /// Why a file isn't a usable backup. Each message is a single sentence.
 #[derive(Debug, thiserror::Error)]
@@ -150,6 +151,17 @@ struct Reader<'f> {
 impl Reader<'_> {
     /// Reads the next bytes, and adds them to the whole-file checksums.
     fn take(&mut self, buffer: &mut [u8]) -> Result<(), BackupError> {
+        self.read(buffer)?;
+        self.hash(buffer);
+        Ok(())
+    }
+
+    fn hash(&mut self, bytes: &[u8]) {
+        self.sha.update(bytes);
+        self.crc.update(bytes);
+    }
+
+    fn read(&mut self, buffer: &mut [u8]) -> Result<(), BackupError> {
         let expected = self.offset + buffer.len() as u64;
         if expected > self.bytes {
             return Err(BackupError::Truncated {
@@ -159,8 +171,6 @@ impl Reader<'_> {
         }
         self.file.read_exact_at(buffer, self.offset)?;
         self.offset = expected;
-        self.sha.update(&*buffer);
-        self.crc.update(buffer);
         Ok(())
     }
 
@@ -222,14 +232,17 @@ impl Reader<'_> {
 
     fn file(&mut self, name: &str, bytes: u64, sink: &mut dyn Sink) -> Result<(), BackupError> {
         let mut crc = Digest::new(CrcAlgorithm::Crc32Iscsi);
-        let mut buffer = vec![0; READ_BYTES];
+        let mut buffer = AlignedBuffer::zeros(READ_BYTES);
         let mut left = bytes;
         while left > 0 {
             let take = usize::try_from(left).unwrap_or(READ_BYTES).min(READ_BYTES);
             let piece = &mut buffer[..take];
-            self.take(piece)?;
-            crc.update(piece);
-            sink.write(piece)?;
+            self.read(piece)?;
+            let write = || {
+                crc.update(piece);
+                sink.write(piece)
+            };
+            both(|| self.hash(piece), write).1?;
             left -= take as u64;
         }
         let crc = u32::try_from(crc.finalize()).map_err(io::Error::other)?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Sample files: one smaller than a streamed piece, one empty, and one larger than the read buffer.
 fn files() -> Vec<(&'static str, Vec<u8>)> {
-    let long = (0..3_000_000u32).map(|n| (n * 7 % 251) as u8).collect();
+    let long = (0..5_000_000u32).map(|n| (n * 7 % 251) as u8).collect();
     vec![
         ("CURRENT", b"MANIFEST-000004\n".to_vec()),
         ("empty", Vec::new()),
