@@ -4,6 +4,7 @@ use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
+    RequestOp, TxnRequest, request_op::Request,
 };
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -206,6 +207,42 @@ async fn lease_expires_with_its_keys_only_if_it_is_not_renewed() {
         assert_eq!(stream.renew(1).await, 4);
     }
     cluster.converged().await;
+}
+
+#[tokio::test]
+async fn large_leases_that_expire_together_get_a_log_entry_each() {
+    const LEASES: i64 = 8;
+    let mut cluster = Cluster::started(1);
+    for lease in 1..=LEASES {
+        granted(&cluster, 0, lease, 8).await;
+    }
+    for (lease, part) in (1..=LEASES).flat_map(|lease| (0..4).map(move |part| (lease, part))) {
+        let put = |number| RequestOp {
+            request: Some(Request::RequestPut(PutRequest {
+                key: format!("k{lease}/{part}/{number}").into(),
+                lease,
+                ..PutRequest::default()
+            })),
+        };
+        let txn = TxnRequest {
+            success: (0..128).map(put).collect(),
+            ..TxnRequest::default()
+        };
+        cluster.kv(0).txn(txn).await.unwrap();
+    }
+    // A new leader starts all TTLs at the same moment.
+    cluster.stop(0);
+    cluster.start(0);
+    let entries_with = async |keys| {
+        eventually("the number of keys", async || {
+            (count(&cluster, 0, "k", "l").await? == keys).then_some(())
+        })
+        .await;
+        cluster.last_log(0).await
+    };
+    let before = entries_with(LEASES * 512).await;
+    let entries = entries_with(0).await - before;
+    assert!(entries >= LEASES.cast_unsigned(), "{entries} entries");
 }
 
 #[tokio::test]

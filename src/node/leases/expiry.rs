@@ -8,19 +8,26 @@ use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
-use quorate_base::types::LeaseMark;
+use quorate_base::types::{LeaseId, LeaseMark};
 use quorate_raft::{LeaderHint, LeaderWatch};
 use quorate_store::lease::Ended;
 use quorate_store::state_machine::command::{Command, Fence};
 use quorate_store::state_machine::{Caller, Refusal};
+use quorate_store::storage::from_memory;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// Maximum number of revokes in flight. They share the queue and the batches with all writes, so a mass expiry delays a
 /// write by the time it takes to apply this many.
 pub(super) const REVOKES_MAX: usize = 128;
+/// Maximum number of keys that revokes delete at a time, apart from small leases. Other writes get their turn in between.
+/// Kubernetes attaches up to this many events to one lease.
+const KEYS_MAX: u32 = 1000;
+/// A lease with at most this many keys, such as a lock's, doesn't wait for large ones.
+const SMALL_LEASE_KEYS: u32 = 16;
 /// Maximum number of leases in one checkpoint.
 const MARKS_MAX: usize = 1024;
 /// Minimum time between quorum rounds. Leases that expire within it are revoked together.
@@ -114,6 +121,7 @@ impl Expiry {
         let Shared {
             keeper, consensus, ..
         } = &*self.shared;
+        let keys = Semaphore::new(KEYS_MAX as usize);
         let mut pending_work = FuturesUnordered::new();
         let mut revokes = 0;
         let mut round = pin!(Fuse::terminated());
@@ -126,7 +134,7 @@ impl Expiry {
             };
             revokes += due.ended.len();
             let ended = due.ended.into_iter();
-            pending_work.extend(ended.map(|ended| Either::Left(self.revoke(term, ended))));
+            pending_work.extend(ended.map(|ended| Either::Left(self.revoke(term, ended, &keys))));
             if !due.marks.is_empty() {
                 // Poll once to queue the checkpoint now. A renewal that clears it must be queued after it.
                 let mut checkpoint = Box::pin(self.checkpoint(term, due.marks));
@@ -173,9 +181,13 @@ impl Expiry {
     }
 
     /// Revokes an expired lease. Always returns true, which lets `serve` distinguish it from a checkpoint.
-    async fn revoke(&self, term: u64, ended: Ended) -> bool {
+    async fn revoke(&self, term: u64, ended: Ended, keys: &Semaphore) -> bool {
         reached("lease-expires");
         let Ended { id, granted_at } = ended;
+        let _turn = match self.weight(id).await {
+            0 => None,
+            weight => keys.acquire_many(weight).await.ok(),
+        };
         let fence =
             Some(Fence { term, granted_at }).filter(|_| !planted(Canary::LeaseExpiryByLocalClock));
         let deadline = Instant::now() + self.shared.time_limit;
@@ -193,6 +205,24 @@ impl Expiry {
             Ok(Err(_)) | Err(_) => keeper.not_revoked(term, &ended, RETRY),
         }
         true
+    }
+
+    /// The keys that a lease counts toward [`KEYS_MAX`]. It is 0 after an error, which applying the revoke will report.
+    async fn weight(&self, id: LeaseId) -> u32 {
+        let store = self.shared.consensus.store();
+        let glance = || {
+            let store = store.load();
+            let view = store.view().ok()?.with_tombstone_limit();
+            view.count_keys_of_lease(id, SMALL_LEASE_KEYS + 1).ok()
+        };
+        let is_small = |keys: u32| keys <= SMALL_LEASE_KEYS;
+        if from_memory(glance).flatten().is_some_and(is_small) {
+            return 0;
+        }
+        let store = store.load_full();
+        let count = move || store.view().ok()?.count_keys_of_lease(id, KEYS_MAX).ok();
+        let keys = self.shared.reader.run(count).await.ok().flatten();
+        keys.filter(|it| !is_small(*it)).unwrap_or(0)
     }
 
     /// Records the remaining TTLs in the log. A lost checkpoint is repeated in five minutes. Always returns false.

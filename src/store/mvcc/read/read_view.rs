@@ -229,6 +229,16 @@ impl<'a> ReadView<'a> {
         Ok(found)
     }
 
+    /// Counts a lease's keys, but stops at `limit`.
+    pub fn count_keys_of_lease(&self, id: LeaseId, limit: u32) -> Result<u32, Error> {
+        let mut count = 0;
+        lease_rows::visit_keys(&self.view, id, &[], |_| {
+            count += 1;
+            count < limit
+        })?;
+        Ok(count)
+    }
+
     pub fn source(&self) -> Source<'_> {
         Source {
             view: &self.view,
