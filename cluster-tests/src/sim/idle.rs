@@ -21,8 +21,8 @@ const SECONDS: u64 = 60;
 const BUDGET: [(&str, u64); 4] = [
     ("messages", 190),
     ("bytes", 8200),
-    ("wake-ups", 212),
-    ("task polls", 1480),
+    ("wake-ups", 188),
+    ("task polls", 1420),
 ];
 
 /// Runs in this thread, with the members' files under `root`. Returns the counts as text.

@@ -24,6 +24,8 @@ pub(super) fn of(timers: Timers) -> Config {
     Config {
         cluster_name: "quorate".to_owned(),
         heartbeat_interval: ms(timers.heartbeat).max(1),
+        // `election` sends them too.
+        enable_heartbeat: false,
         election_timeout_min: longest / 2,
         election_timeout_max: longest,
         // Housekeeping in `node` decides when to take snapshots and purge the log, based on bytes and entries.

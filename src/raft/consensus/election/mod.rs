@@ -11,6 +11,8 @@
 //! | whom to vote for if a disk may have been rolled back | [`rollback`] |
 //! | whether a leader still has a majority, and so accepts writes | [`Consensus::has_quorum`] |
 //!
+//! A leader sends its heartbeats from the same checks, which saves a wake-up for each.
+//!
 //! With intact files, none of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
 //! date. Reads are confirmed by their own quorum round.
 
@@ -40,9 +42,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use timer::Timeouts;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
-/// How many times the election timer is checked per election timeout.
+/// How many times a member that doesn't lead checks the election timer per election timeout.
 const CHECKS: u32 = 6;
 /// A sole member can't lose its leadership, so its checks only follow the speed of its disk.
 const SOLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -201,8 +203,6 @@ pub(super) struct ElectionTask {
     answered: Option<(Option<Acked>, Duration)>,
     /// The last leadership that this member has tried to end after a failed handover.
     given_up: Option<Vote>,
-    /// Whether this member leads a cluster without other members.
-    is_sole: bool,
 }
 
 impl ElectionTask {
@@ -214,7 +214,6 @@ impl ElectionTask {
             drawn_for: None,
             answered: None,
             given_up: None,
-            is_sole: false,
         };
         let Some(mut leaders) = consensus.upgrade().map(|it| it.leader_watch()) else {
             return;
@@ -232,10 +231,7 @@ impl ElectionTask {
             *running.election().next_check.lock() = next;
             drop(running);
             due = next;
-            match task.is_sole {
-                true => leaders.changed(due - Instant::now()).await,
-                false => sleep_until(due).await,
-            }
+            leaders.changed(due - Instant::now()).await;
         }
     }
 
@@ -252,15 +248,16 @@ impl ElectionTask {
             let acked = metrics.last_quorum_acked.map(SerdeInstant::into_inner);
             (metrics.vote, voters, leads.then_some(acked), is_sole)
         };
-        if std::mem::replace(&mut self.is_sole, is_sole) != is_sole {
-            consensus.raft().runtime_config().heartbeat(!is_sole);
-        }
         let (state, timeouts, now) = (
             consensus.election(),
             consensus.stretch(&voters),
             Instant::now(),
         );
-        let interval = (timeouts.configured / CHECKS).max(Duration::from_millis(1));
+        let interval = match acked {
+            Some(_) => consensus.timers().heartbeat,
+            None => timeouts.configured / CHECKS,
+        };
+        let interval = interval.max(Duration::from_millis(1));
         let next = consensus.ticker().next(match acked {
             _ if is_sole => SOLE_INTERVAL,
             // Even if the leader exits now, no campaign is due before the check after the next.
@@ -270,6 +267,10 @@ impl ElectionTask {
         self.note_answers(state, acked, interval, timeouts.network);
         if acked.is_some() {
             state.renew(&vote);
+            if !is_sole {
+                let sent = timeout_at(next, consensus.raft().trigger().heartbeat()).await;
+                sent.unwrap_or(Ok(())).ok()?;
+            }
             let has_failed = state.timer.lock().has_handover_failed(timeouts, now);
             // A member that can't campaign is more useful as a leader, which still sends its entries.
             if has_failed
