@@ -39,6 +39,7 @@ pub mod compaction;
 pub mod coverage;
 pub mod durability;
 pub mod finding;
+mod fork;
 pub mod journal;
 pub mod lease;
 pub mod linearizable;
@@ -117,11 +118,8 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
             }
         }
     }
-    if liveness::had_to_fork(recording) {
-        for finding in findings.iter_mut().filter(|it| it.verdict.fails_run()) {
-            *finding =
-                Finding::not_applicable(&finding.judge, &finding.promise, liveness::FORGOTTEN);
-        }
+    if let Some(rolled_back) = liveness::forking_rollback(recording) {
+        fork::excuse(recording, rolled_back, &mut findings);
     }
     withheld::withhold(&recording.about, &mut findings);
     findings

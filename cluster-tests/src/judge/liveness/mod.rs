@@ -25,7 +25,7 @@ mod old_disk;
 pub use answers::answers;
 pub use copies::{LostCopies, NO_COPY, lost_copies, time_without_copy};
 pub use members::members;
-pub use old_disk::{FORGOTTEN, had_to_fork};
+pub use old_disk::{FORGOTTEN, forking_rollback, had_to_fork};
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;

@@ -1,8 +1,9 @@
 //! Proves from the recording what a cluster can't help after a member has returned with an old disk.
 
-use super::{bound, happened};
+use super::{START, bound, happened};
 use crate::history::recording::Recording;
 use crate::history::timeline::{Life, Window};
+use crate::judge::clients::life_at;
 use crate::schedule::fault::{Fault, Scope, Store};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -51,9 +52,16 @@ fn chokes_leader(fault: &Fault) -> bool {
 /// Whether a rollback has made a second history that no member could prevent. That takes a majority without the forgotten
 /// entries, and none of the members that have them within reach. Such a cluster has lost writes, and needs an operator.
 pub fn had_to_fork(recording: &Recording) -> bool {
+    forking_rollback(recording).is_some()
+}
+
+/// When the first such rollback began.
+pub fn forking_rollback(recording: &Recording) -> Option<u64> {
     happened(recording)
         .filter(|it| it.fault == Fault::OldDisk)
-        .any(|loss| loss.struck.iter().any(|it| forked(recording, loss, *it)))
+        .filter(|loss| loss.struck.iter().any(|it| forked(recording, loss, *it)))
+        .map(|loss| loss.began)
+        .min()
 }
 
 fn forked(recording: &Recording, loss: &Window, node: usize) -> bool {
@@ -77,20 +85,19 @@ fn forked(recording: &Recording, loss: &Window, node: usize) -> bool {
             .all(|other| was_out_of_reach(recording, *other, node, &(loss.ended..fork.at)))
 }
 
-/// Whether `from` couldn't have heard `node` at some moment of this time.
+/// Whether `from` couldn't have heard `node` at some moment of this time, and had no chance to ask it before.
 fn was_out_of_reach(recording: &Recording, node: usize, from: usize, time: &Range<u64>) -> bool {
-    let first = |before: usize| before.saturating_sub(1);
-    let links = &recording.links;
-    let mut ways = links[first(links.partition_point(|it| it.at <= time.start))..]
-        .iter()
-        .take_while(|it| it.at < time.end)
-        .flat_map(|it| &it.ways);
-    let lives = Vec::from_iter(recording.lives.iter().filter(|it| it.node == node));
-    let mut lives = lives[first(lives.partition_point(|it| it.at <= time.start))..]
-        .iter()
-        .take_while(|it| it.at < time.end);
-    ways.any(|(a, b, way)| [(*a, *b), (*b, *a)].contains(&(node, from)) && way.cut.is_some())
-        || lives.any(|it| it.life >= Life::Paused)
+    let is_away = |at: &u64| {
+        let links = recording.links.iter().rfind(|it| it.at <= *at);
+        let mut ways = links.iter().flat_map(|it| &it.ways);
+        ways.any(|(a, b, way)| [(*a, *b), (*b, *a)].contains(&(node, from)) && way.cut.is_some())
+            || life_at(recording, node, *at) >= Life::Paused
+    };
+    let links = recording.links.iter().map(|it| it.at);
+    let changes = links.chain(recording.lives.iter().map(|it| it.at));
+    let changes = changes.filter(|at| time.contains(at)).chain([time.start]);
+    let first = changes.filter(is_away).min();
+    first.is_some_and(|at| at < time.start + START)
 }
 
 #[cfg(test)]
@@ -147,6 +154,15 @@ mod tests {
         assert!(!had_to_fork(&rollback(100, 15..30)));
         assert!(!had_to_fork(&rollback(50, 12..18)));
         assert!(!had_to_fork(&rollback(50, 45..50)));
+    }
+
+    #[test]
+    fn fork_is_not_excused_if_a_copy_was_in_reach_for_seconds() {
+        let mut recording = rollback(50, 20 + START..30 + START);
+        recording.samples[3].at += START;
+        assert!(!had_to_fork(&recording));
+        recording.links[0].at -= 1;
+        assert!(had_to_fork(&recording));
     }
 
     #[test]
