@@ -66,7 +66,7 @@ async fn hand_over_among(consensus: &Consensus, is_able: impl Fn(NodeId) -> bool
 }
 
 /// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond, and have a working disk
-/// with space and a usable state, are preferred.
+/// with space, a usable state and no damage, are preferred.
 ///
 /// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
 /// how long that follower's log is.
@@ -92,6 +92,7 @@ pub(crate) fn successor(
                 can_write,
                 answers,
                 !consensus.has_unusable_state(**node),
+                !consensus.knows_damage(**node),
             );
             (health, **at, probed.map(position_from_proto))
         })

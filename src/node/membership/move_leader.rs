@@ -22,6 +22,9 @@ pub enum MoveFailure {
     /// The target is not a voter of this cluster.
     #[error("bad leader transferee")]
     BadTransferee,
+    /// The target may stop for a repair at any moment.
+    #[error("the transferee has damaged files")]
+    Damaged,
     #[error("request timed out, leader transfer took too long")]
     TookTooLong,
 }
@@ -64,8 +67,12 @@ impl Membership {
                     asked = Some(Instant::now());
                     let lag_max = time_limit.max(LAG_MAX).min(deadline - Instant::now());
                     if timeout(lag_max, self.catches_up(to)).await.is_ok()
-                        && self.answers(to, &member, time_limit).await
+                        && let Some(answer) = self.answer(to, &member, time_limit).await
                     {
+                        let report = answer.report.unwrap_or_default();
+                        if report.knows_damage || report.has_unusable_state {
+                            return Err(MoveFailure::Damaged);
+                        }
                         (asked, asks) = (Some(Instant::now()), asks + 1);
                         tracing::info!(to = %HexId(to), name = consensus.name_of(to), "moving leadership");
                         if let Err(error) = consensus.transfer_leadership(to).await {
@@ -94,12 +101,14 @@ impl Membership {
         }
     }
 
-    async fn answers(&self, node: NodeId, member: &MemberNode, time_limit: Duration) -> bool {
-        let Ok(links) = self.links.to(node, member) else {
-            return false;
-        };
-        let mut control = links.control;
+    async fn answer(
+        &self,
+        node: NodeId,
+        member: &MemberNode,
+        time_limit: Duration,
+    ) -> Option<peer::HelloResponse> {
+        let mut control = self.links.to(node, member).ok()?.control;
         let hello = control.hello(peer::HelloRequest {});
-        matches!(timeout(time_limit, hello).await, Ok(Ok(_)))
+        Some(timeout(time_limit, hello).await.ok()?.ok()?.into_inner())
     }
 }

@@ -28,6 +28,8 @@ impl Consensus {
             has_leader: self.status().leader.is_some(),
             has_unusable_state: self.is_stuck(),
             is_unwatched: !self.inner.hub.has_watchers(),
+            // The peer service adds that.
+            knows_damage: false,
         }
     }
 
@@ -35,6 +37,12 @@ impl Consensus {
     pub fn has_unusable_state(&self, node: NodeId) -> bool {
         let report = self.links().peers().of(node).report(REPORT_LIFETIME);
         report.is_some_and(|it| it.has_unusable_state)
+    }
+
+    /// Whether another member has recently reported damage, for whose repair it may stop at any moment.
+    pub fn knows_damage(&self, node: NodeId) -> bool {
+        let report = self.links().peers().of(node).report(REPORT_LIFETIME);
+        report.is_some_and(|it| it.knows_damage)
     }
 
     /// The report of a follower that is currently responding to heartbeats.

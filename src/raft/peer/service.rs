@@ -207,6 +207,7 @@ impl PeerService {
     fn report(&self, consensus: &Consensus) -> peer::MemberReport {
         let mut report = consensus.report();
         report.has_unusable_state |= self.donor().status.has_diverged();
+        report.knows_damage = self.donor().status.knows_damage();
         report
     }
 

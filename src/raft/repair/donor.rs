@@ -34,6 +34,11 @@ impl RepairStatus {
         self.has_diverged.load(Relaxed)
     }
 
+    pub(crate) fn knows_damage(&self) -> bool {
+        let report = self.lock();
+        !report.log_damage.is_empty() || !report.state_damage.is_empty()
+    }
+
     pub fn set_diverged(&self, has_diverged: bool) {
         self.has_diverged.store(has_diverged, Relaxed);
     }

@@ -478,6 +478,26 @@ async fn scrubber_leaves_a_member_in_the_quorum_until_the_others_can_spare_it() 
     assert_eq!(keys(&members[0]), KEYS + 1);
 }
 
+#[tokio::test]
+async fn member_that_knows_of_its_damage_is_not_handed_leadership() {
+    let (mut members, flags) = filled_cluster().await;
+    stop(&mut members[0]);
+    let mut scrubbing = serve();
+    scrubbing.arg("--scrub-interval=200ms");
+    members[0].spawn_again(scrubbing, &flags[0].each_ref().map(String::as_str));
+    members[0].becomes_ready();
+    let leads = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 1\n");
+    let leader = eventually("a leader", async || members.iter().position(leads)).await;
+    members[leader].text(&["move-leader", "n1"]);
+    // The quorum now needs the damaged member, so it puts off its repair.
+    stop(&mut members[2]);
+    flip(&members[0], Part::State, "rocksdb.block.based");
+    members[0].wait_for_log(r#""kind":"state-damaged""#);
+    let (error, _) = members[1].fails(&["move-leader", "n0"]);
+    assert!(error.contains("the member has damaged data"), "{error}");
+    assert!(leads(&members[1]));
+}
+
 /// A sole member that has no intact copy of the key `zone`.
 fn member_with_a_damaged_key() -> Server {
     let mut member = Server::started(&[]);

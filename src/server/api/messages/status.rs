@@ -326,6 +326,11 @@ pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
             Code::FailedPrecondition,
             "etcdserver: bad leader transferee",
         ),
+        MoveFailure::Damaged => (
+            Code::FailedPrecondition,
+            "the member has damaged data and will stop to repair it: choose another member, or wait until \
+             `quorate doctor` no longer reports the damage",
+        ),
         // This is an internal error in etcd, so it has no specific code.
         MoveFailure::TookTooLong => (
             Code::Unknown,
