@@ -252,12 +252,30 @@ build_static() {
     printf 'GROUP(%s )\n' "$archives" > "$library/libstdc++.a"
     # A call passes through hundreds of small functions in h2, hyper and tokio, which only link-time optimization inlines.
     local whole=(--config profile.release.lto=true --config profile.release.codegen-units=1)
+    local guided="${INSTRUMENTED:-}"
+    [ -n "$guided" ] || guided="$(profile_flag)"
     # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
     # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
-        RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
+        RUSTFLAGS="-C target-feature=+crt-static $guided --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
         cargo build --release --locked --workspace --no-default-features --target "$(rust_target)" "${whole[@]}" "$@"
+}
+
+# The flag for profile-guided optimization, if scripts/profile has made a profile for this architecture. A training run never
+# repeats exactly, so its result is committed, which keeps releases reproducible.
+profile_flag() {
+    local packed="$ROOT/packaging/$ARCH.profdata.xz" unpacked
+    [ -f "$packed" ] || return 0
+    # Cargo compiles everything again if this file is touched, so it is named after its contents.
+    unpacked="$TARGET/static/$(sha256sum < "$packed" | cut -c 1-16).profdata"
+    if [ ! -f "$unpacked" ]; then
+        need xz xz-utils
+        mkdir -p "$TARGET/static"
+        xz -dc "$packed" > "$unpacked.part" || die "cannot unpack $packed"
+        mv "$unpacked.part" "$unpacked"
+    fi
+    printf -- '-C profile-use=%s' "$unpacked"
 }
 
 # jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.
