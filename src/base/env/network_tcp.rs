@@ -61,7 +61,19 @@ async fn connect_any(mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     if let Some(at @ 2..) = addresses.iter().position(SocketAddr::is_ipv6) {
         addresses[1..=at].rotate_right(1);
     }
-    first_success(addresses.into_iter().map(TcpStream::connect).collect()).await
+    let connect = async |address| reject_self(TcpStream::connect(address).await?);
+    first_success(addresses.into_iter().map(connect).collect()).await
+}
+
+/// If nothing listens on a local port, a dial can get that same port for its own end, and so connect to itself. That would
+/// keep the port's owner from starting.
+fn reject_self(stream: TcpStream) -> io::Result<TcpStream> {
+    if stream.peer_addr().ok() != Some(stream.local_addr()?) {
+        return Ok(stream);
+    }
+    // A reset frees the port at once.
+    sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
+    Err(io::ErrorKind::ConnectionRefused.into())
 }
 
 /// As in Go, `0.0.0.0` and `[::]` both mean every address of both families. If IPv6 is unavailable,
@@ -168,6 +180,16 @@ mod tests {
     use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn connection_to_itself_is_refused_and_frees_its_port() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let address = socket.local_addr().unwrap();
+        let error = reject_self(socket.connect(address).await.unwrap()).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        bind(address).await.unwrap();
+    }
 
     /// Sends a file to a client that reads either all of it or nothing.
     async fn sent(bytes: &[u8], range: Range<u64>, reads: bool) -> io::Result<Vec<u8>> {
