@@ -101,7 +101,7 @@ struct RestoreOptions {
     /// This member's peer URLs.
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// Ignore the SHA-256 at the end of the backup. Its other checksums are still verified.
+    /// Ignore the SHA-256 at the end of the backup. Damage to a backup in etcd's format can then go unnoticed.
     #[arg(long)]
     skip_hash_check: bool,
     /// How much to increase the latest revision after restore. An archive needs no such flag: the restore then
