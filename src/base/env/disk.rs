@@ -43,6 +43,11 @@ pub trait Disk: Send + Sync + 'static {
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Makes creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Like [`DiskFile::sync`] for each file, but all at once, so that it takes about as long as one. After an error, none of
+    /// them may be durable.
+    fn sync_together(&self, files: &[Box<dyn DiskFile>]) -> io::Result<()> {
+        files.iter().try_for_each(|file| file.sync())
+    }
     /// Takes an exclusive lock on `path` (created if missing), held until the value is dropped.
     /// A second attempt fails with `WouldBlock`.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const MARK: &str = "over-quota";
+pub const MARK: &str = "over-quota";
 const STEP_BYTES: u64 = 4 << 20;
 /// This much room covers the largest reserve and the ballast, so the quota is forgotten until a write meets it again.
 const AMPLE_BYTES: u64 = 2 << 30;
@@ -122,6 +122,10 @@ impl Disk for QuotaDisk {
         if let Some(old) = limit.filter(|it| it.measured.elapsed() >= MEASURE_INTERVAL) {
             *limit = self.measure(self.room(old));
         }
+    }
+
+    fn sync_together(&self, files: &[Box<dyn DiskFile>]) -> io::Result<()> {
+        self.disk.sync_together(files)
     }
 
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {

@@ -27,7 +27,7 @@ use super::new_cluster::{NewCluster, NewClusterFlags};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use quorate_base::env::disk::write_file_durably;
-use quorate_base::env::{Disk, Randomness, mirrored_file};
+use quorate_base::env::{Disk, Randomness, disk_quota, mirrored_file};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_raft::{REMOVED, check_formats};
 use serde::{Deserialize, Serialize};
@@ -465,11 +465,14 @@ fn check_owner(
             return Err(wrong_owner(data_dir, identity, cluster, node));
         }
         Some(_) => {}
-        None if holds_something(disk, &member_dir)? => bail!(
-            "data directory {shown} holds data that is not Quorate's (possibly etcd's); set \
-             --data-dir to an empty directory"
-        ),
-        None => {}
+        None => {
+            if let Some(name) = foreign_file(disk, &member_dir)? {
+                bail!(
+                    "data directory {shown} holds data that is not Quorate's (possibly etcd's), such \
+                     as member/{name}; set --data-dir to an empty directory"
+                );
+            }
+        }
     }
     Ok(found)
 }
@@ -516,14 +519,14 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
     Ok(Some(mirrored_file::parse(&bytes, &path)?))
 }
 
-fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {
+fn foreign_file(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Option<String>> {
     if !disk.exists(member_dir)? {
-        return Ok(false);
+        return Ok(None);
     }
     let names = disk
         .list(member_dir)
         .with_context(|| format!("cannot read {}", member_dir.display()))?;
-    Ok(names.iter().any(|name| may_be_data(name)))
+    Ok(names.into_iter().find(|name| may_be_data(name)))
 }
 
 /// Whether a name in a `member` directory without an identity can hold data. That isn't so for the remains of an
@@ -533,6 +536,7 @@ pub fn may_be_data(name: &str) -> bool {
         LOCK,
         "identity.json.tmp",
         "runs.json",
+        disk_quota::MARK,
         "lost+found",
         "Thumbs.db",
         "desktop.ini",
@@ -548,6 +552,19 @@ mod tests {
 
     fn open(dir: &Path, cluster: u64, node: u64) -> anyhow::Result<DataDir> {
         DataDir::open(dir, Arc::new(RealDisk), &SystemRandomness, cluster, node)
+    }
+
+    #[test]
+    fn first_start_that_met_a_quota_can_be_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let member_dir = dir.path().join("member");
+        RealDisk.create_dir_all(&member_dir).unwrap();
+        disk_quota::mark(&RealDisk, &member_dir).unwrap();
+        RealDisk.create(&member_dir.join("notes.txt")).unwrap();
+        let refused = open(dir.path(), 1, 2).err().unwrap().to_string();
+        assert!(refused.contains("member/notes.txt"), "{refused}");
+        RealDisk.remove_file(&member_dir.join("notes.txt")).unwrap();
+        open(dir.path(), 1, 2).unwrap();
     }
 
     #[test]
