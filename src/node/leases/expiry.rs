@@ -3,7 +3,7 @@
 //! that keep the clock running.
 
 use super::shared::Shared;
-use futures_util::future::{Either, Fuse, FusedFuture, FutureExt};
+use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::canary::{Canary, planted};
@@ -20,7 +20,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Maximum number of revokes in flight. They share the queue and the batches with all writes, so a mass expiry delays a
+/// Maximum number of small leases' revokes in flight. They share the queue and the batches with all writes, so a mass expiry delays a
 /// write by the time it takes to apply this many.
 pub(super) const REVOKES_MAX: usize = 128;
 /// Maximum number of keys that revokes delete at a time, apart from small leases. Other writes get their turn in between.
@@ -34,6 +34,15 @@ const MARKS_MAX: usize = 1024;
 const TICK: Duration = Duration::from_millis(10);
 /// Pause before another attempt to revoke a lease, or to start the clock.
 const RETRY: Duration = Duration::from_millis(500);
+
+/// How a piece of the lease task's work has ended.
+enum Done {
+    /// One of the [`REVOKES_MAX`] places is free again.
+    Small,
+    /// So is this lease's place, but the lease still has to wait for its turn with this many keys.
+    Weighed(Ended, u32),
+    Other,
+}
 
 pub(super) struct Expiry {
     pub(super) shared: Arc<Shared>,
@@ -134,18 +143,23 @@ impl Expiry {
             };
             revokes += due.ended.len();
             let ended = due.ended.into_iter();
-            pending_work.extend(ended.map(|ended| Either::Left(self.revoke(term, ended, &keys))));
+            pending_work.extend(ended.map(|ended| self.revoke_if_small(term, ended).boxed()));
             if !due.marks.is_empty() {
                 // Poll once to queue the checkpoint now. A renewal that clears it must be queued after it.
-                let mut checkpoint = Box::pin(self.checkpoint(term, due.marks));
+                let mut checkpoint = self.checkpoint(term, due.marks).boxed();
                 if poll!(&mut checkpoint).is_pending() {
-                    pending_work.push(Either::Right(checkpoint));
+                    pending_work.push(checkpoint);
                 }
             }
             let next_round = due.next_round.map(|next| next.max(earliest_round));
             let is_confirming = !round.is_terminated();
             tokio::select! {
-                Some(was_revoke) = pending_work.next() => revokes -= usize::from(was_revoke),
+                Some(done) = pending_work.next() => {
+                    revokes -= usize::from(!matches!(done, Done::Other));
+                    if let Done::Weighed(ended, weight) = done {
+                        pending_work.push(self.revoke_in_turn(term, ended, weight, &keys).boxed());
+                    }
+                }
                 () = &mut round, if is_confirming => {}
                 () = at(next_round), if !is_confirming => {
                     earliest_round = Instant::now() + TICK;
@@ -180,14 +194,22 @@ impl Expiry {
         }
     }
 
-    /// Revokes an expired lease. Always returns true, which lets `serve` distinguish it from a checkpoint.
-    async fn revoke(&self, term: u64, ended: Ended, keys: &Semaphore) -> bool {
+    async fn revoke_if_small(&self, term: u64, ended: Ended) -> Done {
         reached("lease-expires");
+        match self.weight(ended.id).await {
+            0 => self.revoke(term, ended).map(|()| Done::Small).await,
+            weight => Done::Weighed(ended, weight),
+        }
+    }
+
+    async fn revoke_in_turn(&self, term: u64, ended: Ended, weight: u32, keys: &Semaphore) -> Done {
+        let _turn = keys.acquire_many(weight).await;
+        self.revoke(term, ended).await;
+        Done::Other
+    }
+
+    async fn revoke(&self, term: u64, ended: Ended) {
         let Ended { id, granted_at } = ended;
-        let _turn = match self.weight(id).await {
-            0 => None,
-            weight => keys.acquire_many(weight).await.ok(),
-        };
         let fence =
             Some(Fence { term, granted_at }).filter(|_| !planted(Canary::LeaseExpiryByLocalClock));
         let deadline = Instant::now() + self.shared.time_limit;
@@ -204,7 +226,6 @@ impl Expiry {
             Ok(Err(Refusal::LeaseNotFound | Refusal::Fenced)) => {}
             Ok(Err(_)) | Err(_) => keeper.not_revoked(term, &ended, RETRY),
         }
-        true
     }
 
     /// The keys that a lease counts toward [`KEYS_MAX`]. It is 0 after an error, which applying the revoke will report.
@@ -225,12 +246,12 @@ impl Expiry {
         keys.filter(|it| !is_small(*it)).unwrap_or(0)
     }
 
-    /// Records the remaining TTLs in the log. A lost checkpoint is repeated in five minutes. Always returns false.
-    async fn checkpoint(&self, term: u64, marks: Vec<LeaseMark>) -> bool {
+    /// Records the remaining TTLs in the log. A lost checkpoint is repeated in five minutes.
+    async fn checkpoint(&self, term: u64, marks: Vec<LeaseMark>) -> Done {
         if let Err(error) = self.shared.checkpoint(term, marks).await {
             tracing::debug!(%error, "cannot checkpoint remaining lease TTLs");
         }
-        false
+        Done::Other
     }
 }
 
