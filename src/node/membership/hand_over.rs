@@ -1,7 +1,7 @@
 //! Graceful leadership transfer.
 
 use quorate_base::mark::reached;
-use quorate_base::types::{HexId, NodeId};
+use quorate_base::types::{HexId, NodeId, Position};
 use quorate_raft::{Consensus, LeaderHint, Role, Status, position_from_proto};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -65,40 +65,88 @@ async fn hand_over_among(consensus: &Consensus, is_able: impl Fn(NodeId) -> bool
     tracing::warn!("leadership handover timed out");
 }
 
-/// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond, and have a working disk
-/// with space, a usable state and no damage, are preferred.
-///
-/// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
-/// how long that follower's log is.
+/// What a leader knows of a voter that could follow it. Of two, the greater is the better one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    has_space: bool,
+    can_write: bool,
+    answers: bool,
+    has_usable_state: bool,
+    matched: Option<Position>,
+    /// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
+    /// how long that follower's log is.
+    probed: Option<Position>,
+    knows_damage: bool,
+}
+
+/// The best of the eligible voters, other than this leader.
 pub(crate) fn successor(
     status: &Status,
     consensus: &Consensus,
     is_eligible: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
     let peers = consensus.peers();
-    status
-        .matched
-        .iter()
-        .filter(|(node, _)| Some(**node) != leader_itself(status) && status.voters.contains(node))
-        .filter(|(node, at)| at.is_some() || peers.is_responding(**node))
-        .filter(|(node, _)| is_eligible(**node))
-        .max_by_key(|(node, at)| {
-            let answers = peers.is_responding(**node);
-            let probed = peers.of(**node).last_probe().and_then(|it| it.last_log);
-            let can_write = answers && !consensus.has_hung_disk(**node);
-            let has_space = can_write && peers.has_disk_space(**node);
-            let health = (
-                has_space,
-                can_write,
-                answers,
-                !consensus.has_unusable_state(**node),
-                !consensus.knows_damage(**node),
-            );
-            (health, **at, probed.map(position_from_proto))
-        })
-        .map(|(node, _)| *node)
+    let candidate = |(&node, &matched): (&NodeId, &Option<Position>)| {
+        let answers = peers.is_responding(node);
+        let probed = peers.of(node).last_probe().and_then(|it| it.last_log);
+        let can_write = answers && !consensus.has_hung_disk(node);
+        let facts = Candidate {
+            has_space: can_write && peers.has_disk_space(node),
+            can_write,
+            answers,
+            has_usable_state: !consensus.has_unusable_state(node),
+            matched,
+            probed: probed.map(position_from_proto),
+            knows_damage: consensus.knows_damage(node),
+        };
+        (node, facts)
+    };
+    let voters = (status.matched.iter())
+        .filter(|(node, _)| Some(**node) != leader_itself(status) && status.voters.contains(node));
+    best(voters.filter(|it| is_eligible(*it.0)).map(candidate))
+}
+
+/// A damaged member is never chosen. It would stop for its repair, and the quorum may need its vote.
+fn best(candidates: impl Iterator<Item = (NodeId, Candidate)>) -> Option<NodeId> {
+    candidates
+        .filter(|(_, it)| !it.knows_damage && (it.matched.is_some() || it.answers))
+        .max_by_key(|(_, it)| *it)
+        .map(|(node, _)| node)
 }
 
 fn leader_itself(status: &Status) -> Option<NodeId> {
     (status.role == Role::Leader).then_some(status.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn healthy(index: u64) -> Candidate {
+        Candidate {
+            has_space: true,
+            can_write: true,
+            answers: true,
+            has_usable_state: true,
+            matched: Some(Position { term: 1, index }),
+            ..Candidate::default()
+        }
+    }
+
+    #[test]
+    fn successor_is_the_healthiest_voter_and_never_a_damaged_one() {
+        let chosen = |all: &[Candidate]| best((1..).zip(all.iter().copied()));
+        let damaged = Candidate {
+            knows_damage: true,
+            ..healthy(9)
+        };
+        let full = Candidate {
+            has_space: false,
+            ..healthy(9)
+        };
+        assert_eq!(chosen(&[healthy(8), healthy(7)]), Some(1));
+        assert_eq!(chosen(&[full, healthy(7)]), Some(2));
+        assert_eq!(chosen(&[damaged, full]), Some(2));
+        assert_eq!(chosen(&[damaged, Candidate::default()]), None);
+    }
 }
