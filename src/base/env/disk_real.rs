@@ -16,8 +16,10 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
+use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::OnceLock;
+use std::thread;
 
 #[derive(Debug, Clone, Copy)]
 pub struct RealDisk;
@@ -52,6 +54,22 @@ impl Disk for RealDisk {
 
     fn open_to_read(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         Ok(Box::new(RealFile::from(File::open(path)?)))
+    }
+
+    /// The kernel merges concurrent syncs into one commit of its journal, and one flush of the disk's cache.
+    fn sync_together(&self, files: &[Box<dyn DiskFile>]) -> io::Result<()> {
+        thread::scope(|scope| {
+            let begun = files.iter().map(|file| {
+                let builder = thread::Builder::new().name("sync".to_owned());
+                (file, builder.spawn_scoped(scope, || file.sync()))
+            });
+            let mut begun = Vec::from_iter(begun).into_iter();
+            begun.try_for_each(|(file, thread)| match thread {
+                Ok(thread) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                // A container can limit the number of threads.
+                Err(_) => file.sync(),
+            })
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

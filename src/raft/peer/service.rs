@@ -543,7 +543,9 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let vote = self.sender_of(caller, request.vote)?;
         let meter = self.shared.meters.of(caller.node);
-        let receiving = self.shared.receiver.receive(request.ticket, &meter.traffic);
+        let (_, stall) = consensus.links().times().silence_limits(meter.round_trip());
+        let receiver = &self.shared.receiver;
+        let receiving = receiver.receive(request.ticket, &meter.traffic, stall);
         let received = meter.snapshots_received.counted(receiving).await;
         let snapshot = received.map_err(|reason| self.refuse_snapshot(reason))?;
         let last = snapshot.meta.last_log_id.as_ref().map(position_of);

@@ -71,6 +71,12 @@ pub(super) struct Piece {
     pub(super) range: Range<u64>,
 }
 
+impl Piece {
+    pub(super) fn bytes(&self) -> u64 {
+        self.range.end - self.range.start
+    }
+}
+
 /// Splits the data to send into pieces. For each file, in the order of the offer, that is everything after its first
 /// `held` bytes. Pieces end at multiples of `bytes_max`, which the sender and receiver choose independently.
 pub(super) fn pieces(

@@ -1,7 +1,7 @@
 //! Receives a snapshot: tells the sender which bytes are already on disk, receives the rest, and verifies the result.
 //!
 //! Before anything is installed, every file must match its checksum in the offer, including resumed files. A file that
-//! is received from its first byte is checksummed and synced as it arrives. Other files are read back from disk.
+//! is received from its first byte is checksummed as it arrives. Other files are read back from disk.
 
 use super::channel::ExpectedConnection;
 use super::dir::{SnapshotDir, checksum};
@@ -9,7 +9,7 @@ use super::file::{DATA, SnapshotFile};
 use super::label::Label;
 use super::manifest::{OLDEST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT_VERSION};
 use super::snapshots::{Snapshot, Snapshots};
-use super::writer::{Checksums, receive_files};
+use super::writer::{Checksums, UNSYNCED_MAX, receive_files};
 use crate::fatal::FatalError;
 use crate::type_config::Vote;
 use crate::wire::{self, WireError};
@@ -252,10 +252,14 @@ impl SnapshotReceiver {
 
     /// Receives the files of the offer with this ticket and returns the verified snapshot, ready to
     /// be installed. Counts their bytes as `traffic`.
+    ///
+    /// Fails if they stop arriving for as long as `stall`. The sender then dials again and resumes, which is faster than
+    /// waiting for TCP's backoff.
     pub(crate) async fn receive(
         &self,
         ticket: u64,
         traffic: &Arc<Traffic>,
+        stall: Duration,
     ) -> Result<Snapshot, Refused> {
         let mut newest = self.newest.subscribe();
         let mut current = self.current.try_lock().map_err(|_| busy())?;
@@ -265,7 +269,7 @@ impl SnapshotReceiver {
         })?;
         let number = receiving.number;
         let checksums = tokio::select! {
-            checksums = self.receive_rest(&mut receiving, traffic) => checksums?,
+            checksums = self.receive_rest(&mut receiving, traffic, stall) => checksums?,
             _ = newest.wait_for(|newest| newest.number > number) => {
                 return Err(Status::aborted(SUPERSEDED).into());
             }
@@ -284,6 +288,7 @@ impl SnapshotReceiver {
         &self,
         receiving: &mut Receiving,
         traffic: &Arc<Traffic>,
+        stall: Duration,
     ) -> Result<Checksums, Status> {
         let connected = timeout(CONNECT_TIMEOUT, &mut receiving.connection).await;
         let stream = connected
@@ -298,9 +303,19 @@ impl SnapshotReceiver {
             .map(|(file, _)| file.clone())
             .collect();
         let disk = (self.snapshots.disk().clone(), self.snapshots.worker());
-        let received = receive_files(stream, &files, &receiving.held, &receiving.dir, disk).await;
+        let received = receive_files(
+            (stream, stall),
+            &files,
+            &receiving.held,
+            &receiving.dir,
+            disk,
+        )
+        .await;
         received.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => Status::deadline_exceeded("the snapshot sender has stalled"),
+            io::ErrorKind::TimedOut => {
+                reached("snapshot-stalled");
+                Status::deadline_exceeded("the snapshot sender has stalled")
+            }
             io::ErrorKind::UnexpectedEof => Status::unavailable("the snapshot sender disconnected"),
             _ => internal(error),
         })
@@ -451,8 +466,9 @@ fn check(
 ) -> Result<(), Refused> {
     let disk = snapshots.disk();
     let data = receiving.dir.join(DATA);
+    let mut unsynced = Vec::new();
     for (number, (file, expected)) in receiving.files.iter().enumerate() {
-        let whole = || -> io::Result<bool> {
+        let mut whole = || -> io::Result<bool> {
             let open = disk.open(&data.join(&file.name))?;
             if open.len()? != file.bytes {
                 return Ok(false);
@@ -461,7 +477,10 @@ fn check(
                 return Ok(checksum == expected);
             }
             let whole = checksum(open.as_ref(), file.bytes)? == *expected;
-            open.sync()?;
+            unsynced.push(open);
+            if unsynced.len() >= UNSYNCED_MAX {
+                disk.sync_together(&std::mem::take(&mut unsynced))?;
+            }
             Ok(whole)
         };
         if !whole().map_err(internal)? {
@@ -469,6 +488,7 @@ fn check(
             return Err(Status::data_loss(reason).into());
         }
     }
+    disk.sync_together(&unsynced).map_err(internal)?;
     disk.sync_dir(&data).map_err(internal)?;
     // openraft trusts the label, so the data must match it.
     let held = Store::read_checkpoint(&data).map_err(|error| {

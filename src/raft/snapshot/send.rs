@@ -15,6 +15,7 @@ use crate::peer::links::PeerLinks;
 use crate::type_config::Vote;
 use crate::wire;
 use quorate_base::env::{DiskFile, Stream};
+use quorate_base::mark::reached;
 use quorate_proto::peer;
 use std::io::{
     self,
@@ -63,6 +64,7 @@ pub(crate) async fn send(
     let ticket = answer.ticket;
     let connection = channel::open(&links.dialler, ticket).await;
     let connection = connection.map_err(internal)?;
+    reached("snapshot-sending");
     let files = send_files(&dir, &answer.held_bytes, connection, stall);
     let call = client.install_snapshot(peer::SnapshotInstall {
         ticket,

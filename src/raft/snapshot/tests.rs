@@ -361,7 +361,8 @@ async fn offer_from_a_newer_leader_aborts_the_running_transfer() {
     let (_sender, connection) = tokio::io::duplex(100);
     receiver.connected(ticket, Stream::new(connection, "test".to_owned()));
     let traffic = Arc::default();
-    let mut transfer = std::pin::pin!(receiver.receive(ticket, &traffic));
+    let mut transfer =
+        std::pin::pin!(receiver.receive(ticket, &traffic, std::time::Duration::from_secs(30)));
     assert!(poll!(transfer.as_mut()).is_pending());
 
     let refused = receiver

@@ -46,7 +46,7 @@ async fn transfer(
         near.write_all(&bytes).await.ok();
         drop(near);
     };
-    tokio::join!(receiver.receive(ticket, &traffic), sent_data).0
+    tokio::join!(receiver.receive(ticket, &traffic, STALL), sent_data).0
 }
 
 #[tokio::test]
@@ -114,7 +114,7 @@ async fn files_without_an_offer_are_refused() {
         "the connection must be closed"
     );
     let traffic = Arc::default();
-    let wrong = receiver.receive(ticket ^ 1, &traffic).await;
+    let wrong = receiver.receive(ticket ^ 1, &traffic, STALL).await;
     assert!(
         matches!(wrong, Err(Refused::Status(status)) if status.code() == Code::FailedPrecondition)
     );
