@@ -11,11 +11,13 @@
 
 use super::connection_limit::connections_max;
 use super::network::{BoxFuture, Listener, Network, Stream};
+use super::network_dns::Dialed;
 use super::race::first_success;
 use super::{network_dns, network_unix};
 use rustix::net::sockopt;
+use socket2::SockRef;
 use std::io;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -35,7 +37,10 @@ impl Network for Tcp {
             if let Some(path) = network_unix::path_of(address) {
                 return network_unix::connect(path).await;
             }
-            let stream = connect_any(resolve(address).await?).await?;
+            let stream = match address.parse() {
+                Ok(numeric) => connect_any(vec![numeric]).await?,
+                Err(_) => Box::pin(connect_by_name(address)).await?,
+            };
             stream.set_nodelay(true)?;
             Ok(Stream::tcp(stream, address.to_owned()))
         })
@@ -53,6 +58,25 @@ impl Network for Tcp {
             let address = listener.local_addr()?.to_string();
             Ok(Box::new(Accept { listener, address }) as Box<dyn Listener>)
         })
+    }
+}
+
+async fn connect_by_name(address: &str) -> io::Result<TcpStream> {
+    let (host, port) = host_and_port(address)?;
+    match network_dns::connect(host, |found| connect_any(with_port(found, port))).await? {
+        Dialed::Current(stream) => Ok(stream),
+        Dialed::LastKnown(stream) => {
+            let (socket, reached) = (SockRef::from(&stream).try_clone()?, stream.peer_addr()?);
+            let host = host.to_owned();
+            // Otherwise a connection to the address's new owner could stay open, and never reach the host.
+            tokio::spawn(async move {
+                let found = network_dns::addresses_of(&host).await;
+                if found.is_ok_and(|it| !it.contains(&reached.ip())) {
+                    socket.shutdown(Shutdown::Both).ok();
+                }
+            });
+            Ok(stream)
+        }
     }
 }
 
@@ -103,16 +127,20 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(numeric) = address.parse() {
         return Ok(vec![numeric]);
     }
+    let (host, port) = host_and_port(address)?;
+    let found = Box::pin(network_dns::addresses_of(host)).await?;
+    Ok(with_port(found, port))
+}
+
+fn host_and_port(address: &str) -> io::Result<(&str, u16)> {
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "expected host:port");
     let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
-    let port = port.parse().map_err(|_| invalid())?;
-    let found = Box::pin(network_dns::addresses_of(host)).await?;
-    let mut found: Vec<_> = found
-        .into_iter()
-        .map(|ip| SocketAddr::new(ip, port))
-        .collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    Ok(found)
+    Ok((host, port.parse().map_err(|_| invalid())?))
+}
+
+fn with_port(mut found: Vec<IpAddr>, port: u16) -> Vec<SocketAddr> {
+    found.sort_by_key(IpAddr::is_ipv6);
+    Vec::from_iter(found.into_iter().map(|ip| SocketAddr::new(ip, port)))
 }
 
 /// A blocking [`resolve`], for checking flags. It uses its own thread because runtimes can't nest.

@@ -8,7 +8,7 @@ use super::hosts;
 use super::query::{Resolver, Service};
 use super::resolv_conf::ResolvConf;
 use super::servers::NameServers;
-use super::shared::SharedLookups;
+use super::shared::{Dialed, LookupResult, SharedLookups, addresses};
 use super::transport::exchange;
 use futures_util::future::join_all;
 use std::net::{IpAddr, SocketAddr};
@@ -35,25 +35,42 @@ pub fn silent_servers() -> Vec<String> {
 
 /// The addresses of a host, at least one.
 pub async fn addresses_of(host: &str) -> io::Result<Vec<IpAddr>> {
-    let name = host.to_owned();
-    let local = spawn_blocking(move || hosts::addresses(&read(HOSTS), &name)).await?;
+    let local = local_addresses(host).await?;
     if !local.is_empty() {
         return Ok(local);
     }
+    let (lookups, lookup) = prepare(host).await?;
+    addresses(host, lookups.get(host, lookup).await)
+}
+
+/// Dials a host's addresses. See [`SharedLookups::connect`].
+pub(in crate::env) async fn connect<T, F: Future<Output = io::Result<T>>>(
+    host: &str,
+    dial: impl Fn(Vec<IpAddr>) -> F,
+) -> io::Result<Dialed<T>> {
+    let local = local_addresses(host).await?;
+    if !local.is_empty() {
+        return dial(local).await.map(Dialed::Current);
+    }
+    let (lookups, lookup) = prepare(host).await?;
+    lookups.connect(host, lookup, dial).await
+}
+
+async fn local_addresses(host: &str) -> io::Result<Vec<IpAddr>> {
+    let name = host.to_owned();
+    Ok(spawn_blocking(move || hosts::addresses(&read(HOSTS), &name)).await?)
+}
+
+async fn prepare(
+    host: &str,
+) -> io::Result<(
+    &'static SharedLookups,
+    impl Future<Output = LookupResult> + use<>,
+)> {
     let (resolver, name) = (resolver(resolv_conf().await?), host.to_owned());
-    let lookup = async move {
-        match resolver.addresses(&name).await {
-            Ok(found) if found.is_empty() => Err("no such host".to_owned()),
-            found => found.map_err(|error| error.to_string()),
-        }
-    };
+    let lookup = async move { resolver.addresses(&name).await.map_err(|it| it.to_string()) };
     let start = async || start_thread().await.map(SharedLookups::new);
-    let found = LOOKUPS
-        .get_or_try_init(start)
-        .await?
-        .get(host, lookup)
-        .await;
-    found.map_err(|reason| io::Error::other(format!("lookup {host}: {reason}")))
+    Ok((LOOKUPS.get_or_try_init(start).await?, lookup))
 }
 
 /// Starts looking up hosts, and waits until they are resolved or an unresponsive first name server has timed out.

@@ -9,7 +9,7 @@
 //! | `lookup` | addresses of a name, names of an address, SRV records |
 //! | `hosts` | the answers that need no name server |
 //! | `resolv_conf` | which name servers to ask, and for which names |
-//! | `shared` | lookups that outlive their callers |
+//! | `shared` | lookups that outlive their callers, and the last known addresses |
 //! | `query` | the order of search domains and name servers |
 //! | `servers` | asking one server for both address families, and which servers are silent |
 //! | `transport` | one query over UDP or TCP |
@@ -26,5 +26,7 @@ mod shared;
 mod tests;
 mod transport;
 
+pub(super) use lookup::connect;
 pub use lookup::{addresses_of, local_names_of, look_up_ahead, names_of, services, silent_servers};
 pub use query::Service;
+pub use shared::{Dialed, SharedLookups};

@@ -1,39 +1,79 @@
 //! Lookups that outlive their callers.
 //!
 //! A member gives up on a connection after two election timeouts, which is much less than a lookup can take. Its next
-//! attempt joins the same lookup, or finds its result.
+//! attempt joins the same lookup, or finds its result. Meanwhile it dials the address that the host had before.
 
+use futures_util::future::{Either, FutureExt, TryFutureExt, select_ok};
 use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::io;
 use std::net::IpAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Addresses are kept this many times as long as their lookup took. So with fast name servers, a changed address applies
 /// almost at once.
 const LIFETIME_FACTOR: u32 = 10;
 const LIFETIME_MAX: Duration = Duration::from_secs(15);
 
-/// The addresses of a host, or why there are none.
+/// A healthy name server answers within this time, and then no old address is tried.
+const HEAD_START: Duration = Duration::from_millis(50);
+/// A name with more addresses than one of each family stands for a pool, whose addresses come and go.
+const REMEMBERED_MAX: usize = 2;
+
+/// The addresses of a host, which are none if there is no such host, or why the lookup failed.
 pub(super) type LookupResult = Result<Vec<IpAddr>, String>;
 /// The result of a lookup, or `None` while it is running.
 type Lookup = watch::Receiver<Option<LookupResult>>;
 
+/// A connection to a host.
+pub enum Dialed<T> {
+    Current(T),
+    /// To the address that the host had before. Another machine may have it by now.
+    LastKnown(T),
+}
+
 /// The running and the recent lookups, by host.
-pub(super) struct SharedLookups {
+pub struct SharedLookups {
     runtime: Handle,
     lookups: Arc<Mutex<HashMap<String, Lookup>>>,
+    last_known: Arc<Mutex<HashMap<String, Vec<IpAddr>>>>,
 }
 
 impl SharedLookups {
-    pub(super) fn new(runtime: Handle) -> Self {
+    pub fn new(runtime: Handle) -> Self {
         Self {
             runtime,
             lookups: Arc::default(),
+            last_known: Arc::default(),
         }
+    }
+
+    /// Dials the addresses that `lookup` finds. If it is slow or fails, also dials those that the last lookup found.
+    pub async fn connect<T, F: Future<Output = io::Result<T>>>(
+        &self,
+        host: &str,
+        lookup: impl Future<Output = LookupResult> + Send + 'static,
+        dial: impl Fn(Vec<IpAddr>) -> F,
+    ) -> io::Result<Dialed<T>> {
+        let last = self.last_known.lock().get(host).cloned();
+        let current = async |found| dial(addresses(host, found)?).await.map(Dialed::Current);
+        let found = self.get(host, lookup).shared();
+        let Some(last) = last else {
+            return current(found.await).await;
+        };
+        if let Ok(Ok(found)) = timeout(HEAD_START, found.clone()).await {
+            return current(Ok(found)).await;
+        }
+        let old = dial(last).map_ok(Dialed::LastKnown);
+        let new = async { current(found.await).await };
+        let attempts = [pin!(Either::Left(new)), pin!(Either::Right(old))];
+        // This ends with the first success, or else with the last error.
+        select_ok(attempts).await.map(|(dialed, _)| dialed)
     }
 
     /// Runs `lookup`, unless there already is one for this host.
@@ -59,10 +99,18 @@ impl SharedLookups {
     ) -> Lookup {
         let (sender, receiver) = watch::channel(None);
         let (lookups, host) = (self.lookups.clone(), host.to_owned());
+        let last_known = self.last_known.clone();
         self.runtime.spawn(async move {
             let start = Instant::now();
             let found = lookup.await;
-            let is_kept = found.is_ok();
+            let is_kept = found.as_ref().is_ok_and(|it| !it.is_empty());
+            match &found {
+                Ok(found) if is_kept && found.len() <= REMEMBERED_MAX => {
+                    last_known.lock().insert(host.clone(), found.clone());
+                }
+                Ok(_) => drop(last_known.lock().remove(&host)),
+                Err(_) => {}
+            }
             sender.send_replace(Some(found));
             if is_kept {
                 sleep(LIFETIME_MAX.min(start.elapsed() * LIFETIME_FACTOR)).await;
@@ -70,5 +118,59 @@ impl SharedLookups {
             lookups.lock().remove(&host);
         });
         receiver
+    }
+}
+
+/// At least one address.
+pub(super) fn addresses(host: &str, found: LookupResult) -> io::Result<Vec<IpAddr>> {
+    let reason = match found {
+        Ok(found) if !found.is_empty() => return Ok(found),
+        Ok(_) => "no such host".to_owned(),
+        Err(reason) => reason,
+    };
+    Err(io::Error::other(format!("lookup {host}: {reason}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Only the address that ends in `listening` accepts. Returns the one that was reached, and the milliseconds until then.
+    async fn connect(
+        lookups: &SharedLookups,
+        (delay_ms, found): (u64, Result<&[u8], ()>),
+        listening: u8,
+    ) -> (Option<u8>, u128) {
+        sleep(LIFETIME_MAX * 2).await;
+        let address = |last: &u8| IpAddr::from([10, 0, 0, *last]);
+        let found = found.map(|it| Vec::from_iter(it.iter().map(address)));
+        let lookup =
+            sleep(Duration::from_millis(delay_ms)).map(|()| found.map_err(|()| String::new()));
+        let dial = async |all: Vec<IpAddr>| match all.contains(&address(&listening)) {
+            true => Ok(listening),
+            false => Err(io::ErrorKind::ConnectionRefused.into()),
+        };
+        let begun = Instant::now();
+        let dialed = lookups.connect("peer", lookup, dial).await.ok();
+        let reached = dialed.map(|(Dialed::Current(it) | Dialed::LastKnown(it))| it);
+        (reached, begun.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn last_known_address_is_dialed_while_the_name_server_is_slow_or_fails() {
+        let lookups = SharedLookups::new(Handle::current());
+        for (lookup, listening, expected) in [
+            ((4000, Ok(&[1][..])), 1, (Some(1), 4000)),
+            ((4000, Ok(&[1])), 1, (Some(1), 50)),
+            ((1, Err(())), 1, (Some(1), 1)),
+            // The host has moved.
+            ((4000, Ok(&[2])), 2, (Some(2), 4000)),
+            ((1, Ok(&[3])), 2, (None, 1)),
+            // The host is gone, and its address is forgotten.
+            ((1, Ok(&[])), 3, (None, 1)),
+            ((4000, Err(())), 3, (None, 4000)),
+        ] {
+            assert_eq!(connect(&lookups, lookup, listening).await, expected);
+        }
     }
 }
