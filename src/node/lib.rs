@@ -94,7 +94,7 @@ pub use membership::{
     Rules, first_eight, has_outdated_urls, proof,
 };
 pub use meters::NodeMeters;
-pub use propose::Writes;
+pub use propose::{Origin, Ticket, Writes};
 pub use queues::QueueLevel;
 pub use read::{
     Admission, Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level,

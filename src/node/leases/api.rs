@@ -109,7 +109,7 @@ impl Leases {
             id,
             ttl,
             self.writes
-                .propose_from(remote, caller, command, deadline)
+                .propose_from(remote.into(), caller, command, deadline)
                 .await?,
         ))
     }
@@ -154,7 +154,7 @@ impl Leases {
     ) -> Result<Reply, NodeError> {
         let command = Command::LeaseRevoke { id, fence: None };
         self.writes
-            .propose_from(remote, caller, command, deadline)
+            .propose_from(remote.into(), caller, command, deadline)
             .await
     }
 

@@ -2,7 +2,7 @@
 
 use super::alarms::AlarmGuard;
 use super::batch::IfCutOff;
-use super::proposer::Proposer;
+use super::proposer::{Origin, Proposer};
 use crate::NodeError;
 use crate::read::Reads;
 use quorate_store::state_machine::{Caller, Command, Reply};
@@ -38,18 +38,24 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit("", caller, command, deadline, IfCutOff::Reject)
+        self.submit(
+            Origin::default(),
+            caller,
+            command,
+            deadline,
+            IfCutOff::Reject,
+        )
     }
 
-    /// Like [`Self::propose`], but the command counts toward the share of the connection from `remote`.
+    /// Like [`Self::propose`], for a client's command.
     pub fn propose_from(
         &self,
-        remote: &str,
+        origin: Origin<'_>,
         caller: &Caller,
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(remote, caller, command, deadline, IfCutOff::Reject)
+        self.submit(origin, caller, command, deadline, IfCutOff::Reject)
     }
 
     /// Like [`Self::propose`], but for a command that no client would retry on another member. The command waits for a
@@ -60,13 +66,13 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        self.submit("", caller, command, deadline, IfCutOff::Wait)
+        self.submit(Origin::default(), caller, command, deadline, IfCutOff::Wait)
             .await
     }
 
     async fn submit(
         &self,
-        remote: &str,
+        origin: Origin<'_>,
         caller: &Caller,
         command: Command,
         deadline: Instant,
@@ -85,7 +91,7 @@ impl Writes {
             Ok(None) => {
                 let proposed = self
                     .proposer
-                    .submit(remote, caller.clone(), command, deadline, if_cut_off)
+                    .submit(origin, caller.clone(), command, deadline, if_cut_off)
                     .await;
                 proposed.inspect_err(|error| meters.count_rejected(*error))
             }

@@ -54,6 +54,8 @@ struct Waiter {
     reply: oneshot::Sender<Result<Reply, NodeError>>,
     if_cut_off: IfCutOff,
     outlives_leader: bool,
+    /// Set if another member has relayed the command.
+    ticket: Option<u64>,
 }
 
 impl Waiter {
@@ -163,12 +165,14 @@ impl Batch {
         deadline: Instant,
         reply: oneshot::Sender<Result<Reply, NodeError>>,
         if_cut_off: IfCutOff,
+        ticket: Option<u64>,
     ) {
         let waiter = Waiter {
             deadline,
             reply,
             if_cut_off,
             outlives_leader: outlives_leader(command),
+            ticket,
         };
         if !waiter.waits(self.begun) {
             // Send an explicit timeout, in case the caller polls the channel before its own timer.
@@ -202,6 +206,11 @@ impl Batch {
         builder.splice(&self.own, self.waiters.len());
         if let Some(stamp) = stamp {
             builder.stamp(stamp);
+            for (at, waiter) in self.waiters.iter().enumerate() {
+                if let Some(ticket) = waiter.ticket {
+                    builder.ticket(ticket, at, stamp.term);
+                }
+            }
         }
         for call in &self.forwarded {
             builder.splice(&call.batch, call.commands);
@@ -359,6 +368,7 @@ mod tests {
             deadline,
             reply,
             IfCutOff::Reject,
+            None,
         );
         client
     }
@@ -508,6 +518,7 @@ mod tests {
             deadline,
             reply,
             IfCutOff::Wait,
+            None,
         );
         assert!(batch.close());
         batch.reject_clients();
@@ -528,6 +539,7 @@ mod tests {
             batch.deadline,
             reply,
             IfCutOff::Wait,
+            None,
         );
         assert!(batch.close());
         batch.renew();

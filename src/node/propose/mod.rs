@@ -29,6 +29,7 @@
 //! | [`batcher`] [`batch`] | the task that forms batches; one batch and its callers |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
 //! | [`link_check`] [`lost_batch`] | when a former leader sends no batch yet; when a follower sends only one at a time |
+//! | [`ticket`] | how a member that only relays a write learns that it was applied |
 
 mod alarms;
 mod api;
@@ -42,6 +43,9 @@ mod lost_batch;
 mod proposer;
 mod router;
 mod scheduler;
+mod ticket;
 
 pub use api::Writes;
+pub use proposer::Origin;
 pub(super) use proposer::Proposer;
+pub use ticket::Ticket;

@@ -17,6 +17,24 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+/// Where a write comes from.
+#[derive(Clone, Copy, Default)]
+pub struct Origin<'a> {
+    /// The client's address. The write counts toward the share of its connection.
+    pub remote: &'a str,
+    /// The [ticket](super::Ticket) of the member that has relayed the write.
+    pub ticket: Option<u64>,
+}
+
+impl<'a> From<&'a str> for Origin<'a> {
+    fn from(remote: &'a str) -> Self {
+        Self {
+            remote,
+            ticket: None,
+        }
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Proposer {
     /// The batcher owns it, so that the callers hear when that stops.
@@ -71,12 +89,12 @@ impl Proposer {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit("", caller, command, deadline, IfCutOff::Wait)
+        self.submit(Origin::default(), caller, command, deadline, IfCutOff::Wait)
     }
 
     pub(super) async fn submit(
         &self,
-        remote: &str,
+        Origin { remote, ticket }: Origin<'_>,
         caller: Caller,
         command: Command,
         deadline: Instant,
@@ -98,6 +116,7 @@ impl Proposer {
             sender: pending.as_ref().map_or(Sender::Quiet, |it| it.sender),
             deadline,
             if_cut_off,
+            ticket,
             reply,
         };
         let bytes_max = budget.proposals(BYTES_MAX);

@@ -276,6 +276,7 @@ impl Router {
         };
         let pacing = self.availability.replica.pacing.clone();
         let bytes = encoded.len();
+        reached("batch-forwarded");
         let mut call = Box::pin(send(links, encoded, batch, pacing));
         let attempt = tokio::select! {
             biased;
@@ -426,6 +427,7 @@ mod tests {
             now + Duration::from_secs(30),
             reply,
             IfCutOff::Wait,
+            None,
         );
         assert!(batch.close());
         (batch, client)

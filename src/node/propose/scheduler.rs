@@ -32,6 +32,7 @@ pub(super) struct Proposal {
     pub(super) sender: Sender,
     pub(super) deadline: Instant,
     pub(super) if_cut_off: IfCutOff,
+    pub(super) ticket: Option<u64>,
     pub(super) reply: oneshot::Sender<Result<Reply, NodeError>>,
 }
 
@@ -280,6 +281,7 @@ impl Scheduler {
                         it.deadline,
                         it.reply,
                         it.if_cut_off,
+                        it.ticket,
                     );
                 }
             }

@@ -6,7 +6,7 @@
 use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::Position;
-use quorate_store::state_machine::codec::{Stamp, Stamped, stamps};
+use quorate_store::state_machine::codec::{Stamp, Stamped, stamps, tickets};
 use quorate_store::state_machine::{Entry, EntryBody, Reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,11 +41,19 @@ pub struct Receipt {
 impl Proposals {
     pub(crate) fn begin(self: &Arc<Self>, process: u64, term: u64) -> Receipt {
         let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let stamp = Stamp {
+        self.receipt(Stamp {
             process,
             sequence,
             term,
-        };
+        })
+    }
+
+    /// Follows the write that a peer proposes with this ticket. The peer may try in several terms, so it never counts as lost.
+    pub(crate) fn follow(self: &Arc<Self>, ticket: u64) -> Receipt {
+        self.receipt(key_of(ticket))
+    }
+
+    fn receipt(self: &Arc<Self>, stamp: Stamp) -> Receipt {
         let (report, reported) = oneshot::channel();
         self.waiting.lock().insert(stamp, report);
         Receipt {
@@ -56,14 +64,18 @@ impl Proposals {
         }
     }
 
-    /// The parts of an entry that have a [`Receipt`], and take effect.
+    /// The parts of an entry that have a [`Receipt`], and take effect, in their order.
     pub(super) fn awaited_in(&self, entry: &Entry) -> Vec<Stamped> {
         let waiting = self.waiting.lock();
         let mut parts = match &entry.body {
             EntryBody::Commands(batch) if !waiting.is_empty() => stamps(batch),
             _ => Vec::new(),
         };
-        parts.retain(|(stamp, _)| stamp.term == entry.position.term && waiting.contains_key(stamp));
+        let relayed = tickets(&parts, entry.position.term).into_iter();
+        parts.retain(|(stamp, _)| stamp.term == entry.position.term);
+        parts.extend(relayed.map(|(ticket, at)| (key_of(ticket), at..at + 1)));
+        parts.retain(|(stamp, _)| waiting.contains_key(stamp));
+        parts.sort_by_key(|(_, part)| part.start);
         parts
     }
 
@@ -90,6 +102,14 @@ impl Proposals {
             .wait_for(|last| *last > term)
             .await
             .ok();
+    }
+}
+
+fn key_of(ticket: u64) -> Stamp {
+    Stamp {
+        process: ticket,
+        sequence: 0,
+        term: u64::MAX,
     }
 }
 

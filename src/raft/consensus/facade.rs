@@ -344,6 +344,11 @@ impl Consensus {
         self.inner.proposals.begin(process, term)
     }
 
+    /// Follows a write that this member relays with this ticket.
+    pub fn follow(&self, ticket: u64) -> Receipt {
+        self.inner.proposals.follow(ticket)
+    }
+
     /// Waits until this member has applied the entry `at`, which its `leader` has reported as committed. Instead of
     /// waiting for the leader's next commit notice, this passes an equivalent notice to openraft right away. Returns
     /// false if consensus has stopped.

@@ -68,6 +68,7 @@ impl Fixture {
             },
             command,
             if_cut_off: IfCutOff::Wait,
+            ticket: None,
             deadline: Instant::now() + TIMEOUT,
             reply,
         };

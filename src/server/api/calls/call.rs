@@ -10,7 +10,7 @@ use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
 use quorate_base::memory::Budget;
-use quorate_node::{Credentials, Node, ReadLimits};
+use quorate_node::{Credentials, Node, Origin, ReadLimits};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Call {
     pub(in crate::api) fn reply_budget(&self) -> Budget {
         let limits = [
             self.node().replica.memory.budget().limit,
-            self.service.inner.relay_budget.limit,
+            self.service.inner.relayer.budget.limit,
         ];
         Budget {
             limit: limits.into_iter().flatten().min(),
@@ -73,6 +73,13 @@ impl Call {
 
     pub(in crate::api) fn remote(&self) -> Option<&str> {
         self.service.inner.remote.as_deref()
+    }
+
+    pub(in crate::api) fn origin(&self) -> Origin<'_> {
+        Origin {
+            remote: self.remote().unwrap_or(""),
+            ticket: self.service.inner.relayer.ticket,
+        }
     }
 
     /// Counts this call in its client's total of recent writes.

@@ -11,6 +11,7 @@
 //! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
 //! | [`route`] | decides whether a call is served, relayed, held or refused |
 //! | [`relay`], [`relayed_stream`] | calls that the leader answers, because this member's disk is full |
+//! | [`relayed_write`] | answers a relayed write from this member's own log |
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`login`] | keeps a failed login from ending the stream that needs it |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
@@ -27,6 +28,7 @@ mod login;
 mod refusal;
 mod relay;
 mod relayed_stream;
+mod relayed_write;
 pub(super) mod request_log;
 pub(super) mod response_memory;
 mod route;

@@ -8,9 +8,10 @@
 //! callers. Even serializable reads and backups come from the leader. For a call that only this member can answer, the
 //! leader confirms the caller first.
 
+use super::relayed_write::TICKET;
 use super::route::{Options, Route, Situation, route};
 use super::rpc::{LOGIN, Rpc, Rule};
-use super::service::EtcdService;
+use super::service::{EtcdService, Relayer};
 use crate::api::grpc::encoded::Encoded;
 use crate::api::grpc::framing::{self, ReplyBody};
 use crate::api::messages::status;
@@ -54,7 +55,7 @@ const HEADER_BYTES_MAX: usize = 12 << 10;
 
 pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const RANGE: &str = "/etcdserverpb.KV/Range";
-const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A cheap call that changes nothing, and that only users with the root role can make.
 const WRITERS: &str = "/quorate.v1.Insight/Writers";
@@ -139,13 +140,15 @@ impl EtcdService {
                 let bytes = metadata.get_bin(name)?.to_bytes().ok()?;
                 Some(Arc::from(str::from_utf8(&bytes).ok()?))
             };
-            let limit = metadata
-                .get(MEMORY_LIMIT)
-                .and_then(|it| it.to_str().ok()?.parse().ok());
+            let number = |name| metadata.get(name)?.to_str().ok()?.parse::<u64>().ok();
+            let limit = number(MEMORY_LIMIT).and_then(|it| it.try_into().ok());
             let service = self.for_relayed(
                 text(RELAYED_FOR).unwrap_or_default(),
                 text(COMMON_NAME),
-                Budget { limit },
+                Relayer {
+                    budget: Budget { limit },
+                    ticket: number(TICKET),
+                },
             );
             running.spawn(async move {
                 tokio::select! {
@@ -175,7 +178,7 @@ impl EtcdService {
         headers: &HeaderMap,
         question: &Bytes,
     ) -> Result<Encoded, Status> {
-        match self.ask_once(path, headers, question).await {
+        match self.ask_once(path, headers, question, None).await {
             // A read has no effect, so it can be rejected or held like one that never left.
             Err(status) if path == RANGE && status::reason(&status) == Reason::ConnectionLost => {
                 Err(self.not_relayed())
@@ -184,16 +187,19 @@ impl EtcdService {
         }
     }
 
-    async fn ask_once(
+    pub(super) async fn ask_once(
         &self,
         path: &'static str,
         headers: &HeaderMap,
         question: &Bytes,
+        ticket: Option<u64>,
     ) -> Result<Encoded, Status> {
         let (peer, channel) = self.route().await?;
         let ask = async {
             let questions = stream::iter([Encoded(question.clone())]);
-            let mut answers = self.call_leader(channel, path, headers, questions).await?;
+            let mut answers = self
+                .call_leader(channel, path, headers, questions, ticket)
+                .await?;
             let answer = answers
                 .message()
                 .await
@@ -228,6 +234,7 @@ impl EtcdService {
         path: &'static str,
         headers: &HeaderMap,
         questions: impl Stream<Item = Encoded> + Send + 'static,
+        ticket: Option<u64>,
     ) -> Result<Streaming<Encoded>, Status> {
         let mut leader = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         let passed = headers
@@ -250,6 +257,9 @@ impl EtcdService {
         }
         if let Some(limit) = self.inner.node.replica.memory.budget().limit {
             metadata.insert(MEMORY_LIMIT, (limit as u64).into());
+        }
+        if let Some(ticket) = ticket {
+            metadata.insert(TICKET, ticket.into());
         }
         let request = Request::from_parts(metadata, http::Extensions::new(), questions);
         leader.ready().await.map_err(|_| self.not_relayed())?;

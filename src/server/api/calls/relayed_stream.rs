@@ -31,7 +31,7 @@ impl Call {
                 let (_, channel) = service.route().await?;
                 let questions = tokio_stream::iter(message.clone().map(Encoded));
                 service
-                    .call_leader(channel, path, &headers, questions)
+                    .call_leader(channel, path, &headers, questions, None)
                     .await
             };
             return self
@@ -60,7 +60,7 @@ impl Call {
             let passed = async {
                 let questions = ReceiverStream::new(asked).flat_map(stream::iter);
                 let opened = service
-                    .call_leader(channel, path, &headers, questions)
+                    .call_leader(channel, path, &headers, questions, None)
                     .await;
                 self.pass_on(opened, &headers, replies).await
             };

@@ -72,6 +72,13 @@ pub struct EtcdService {
     pub(super) inner: Arc<Inner>,
 }
 
+/// What the member that has relayed a call asks for. Other calls have the default.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Relayer {
+    pub(super) budget: Budget,
+    pub(super) ticket: Option<u64>,
+}
+
 pub(super) struct Inner {
     pub(super) node: Arc<Node>,
     pub(super) limits: Limits,
@@ -83,8 +90,7 @@ pub(super) struct Inner {
     /// Whether the client uses the admin socket. Such a client needs no login, because it can read the data directory
     /// anyway.
     pub(super) is_operator: bool,
-    /// The memory budget of the member that has relayed this call. It has no limit for other calls.
-    pub(super) relay_budget: Budget,
+    pub(super) relayer: Relayer,
     pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) writers: Arc<Writers>,
     /// Only this client's connection takes the lock, so it is never contended.
@@ -111,7 +117,7 @@ impl EtcdService {
                 remote: None,
                 common_name: None,
                 is_operator: false,
-                relay_budget: Budget::default(),
+                relayer: Relayer::default(),
                 audit,
                 writers: Arc::new(Writers::new(Instant::now())),
                 own_counters: Mutex::default(),
@@ -128,23 +134,23 @@ impl EtcdService {
             address,
             common_name,
             self.inner.is_operator,
-            Budget::default(),
+            Relayer::default(),
         )
     }
 
-    /// Like [`Self::for_client`], for one call that a member with this budget has relayed.
+    /// Like [`Self::for_client`], for one call that another member has relayed.
     pub(super) fn for_relayed(
         &self,
         address: Arc<str>,
         common_name: Option<Arc<str>>,
-        budget: Budget,
+        relayer: Relayer,
     ) -> Self {
-        self.for_connection(address, common_name, self.inner.is_operator, budget)
+        self.for_connection(address, common_name, self.inner.is_operator, relayer)
     }
 
     /// Returns a service for the admin socket, whose clients all act as `root`.
     pub fn for_operators(&self) -> Self {
-        self.for_connection(Arc::default(), None, true, Budget::default())
+        self.for_connection(Arc::default(), None, true, Relayer::default())
     }
 
     fn for_connection(
@@ -152,7 +158,7 @@ impl EtcdService {
         address: Arc<str>,
         common_name: Option<Arc<str>>,
         is_operator: bool,
-        relay_budget: Budget,
+        relayer: Relayer,
     ) -> Self {
         let Inner {
             node,
@@ -170,7 +176,7 @@ impl EtcdService {
             remote: Some(address),
             common_name: common_name.or_else(|| is_operator.then(|| ROOT.into())),
             is_operator,
-            relay_budget,
+            relayer,
             audit: audit.clone(),
             writers: writers.clone(),
             own_counters: Mutex::default(),

@@ -13,7 +13,7 @@ use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
 use crate::api::grpc::stream::{self, Messages, Replies};
 use crate::api::messages::credentials;
-use crate::api::messages::status::{self, Library};
+use crate::api::messages::status::{self, Library, Unserved};
 use bytes::Bytes;
 use futures_util::future::Either;
 use http::HeaderMap;
@@ -132,6 +132,13 @@ impl EtcdService {
                 return framing::refuse(&status);
             }
         };
+        if !is_relayed && self.sends_renewals_on(path, &head.headers) {
+            let status = status::no_quorum();
+            metered.end(status.code());
+            let mut response = framing::refuse(&status);
+            response.extensions_mut().insert(Unserved::RefusedStream);
+            return response;
+        }
         let messages = Messages::new(&head.headers, body, limits.receive_bytes_max());
         let messages = messages.counted(metered.inbound());
         let (node, make_evictable) = (self.inner.node.clone(), self.eviction(rpc));
@@ -185,6 +192,16 @@ impl EtcdService {
             }
         });
         framing::reply_stream(answers.counted(metered)).map(make_evictable)
+    }
+
+    /// Whether to refuse a stream of renewals so that gRPC for Go repeats it on the next member at once. After any other error,
+    /// etcd's client waits half a second. Its other calls share the round robin, and can bring it back here every time.
+    fn sends_renewals_on(&self, path: &str, headers: &HeaderMap) -> bool {
+        let node = &self.inner.node;
+        path == relay::KEEP_ALIVE
+            && Library::of(headers) == Library::Go
+            && node.availability.now() == Availability::CutOff
+            && !node.replica.has_leader()
     }
 
     /// Returns the wrapper for a stream's body. Only watches, observers and range streams can hold much memory.

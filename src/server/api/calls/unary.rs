@@ -231,7 +231,7 @@ impl Call {
         let (service, path) = (&self.service, self.rpc.path);
         let is_relayed = service.should_relay(&failure, path, headers);
         if is_relayed {
-            match service.relay_unary(path, headers, message).await {
+            match self.relay(headers, message).await {
                 Ok(answer) => {
                     record.decide_relayed(None);
                     return Ok(Some(self.reply(answer)));

@@ -12,7 +12,7 @@ use crate::api::connection::window::{
 use crate::api::connection::window_writer::WindowWriter;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
 use crate::api::grpc::upload::WINDOW;
-use crate::api::messages::status::{Library, Unserved};
+use crate::api::messages::status::Unserved;
 use crate::loops::seat;
 use http::Request;
 use http_body_util::Either;
@@ -238,9 +238,9 @@ async fn serve_http2(
                 Some(service) if http_fallback::is_call(&request) => {
                     seat::note_call();
                     let response = service.answer(request).await;
-                    if let Some(&Unserved(library)) = response.extensions().get() {
+                    if let Some(form) = response.extensions().get::<Unserved>() {
                         entrance.refused.notify_one();
-                        if library == Library::JavaOrNode {
+                        if *form == Unserved::RefusedStream {
                             return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                         }
                     }

@@ -267,8 +267,12 @@ pub(in crate::api) fn is_unserved(status: &Status) -> bool {
 }
 
 /// Marks the response to a call that this member could not serve.
-#[derive(Clone, Copy)]
-pub(in crate::api) struct Unserved(pub(in crate::api) Library);
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum Unserved {
+    Status,
+    /// HTTP/2's `REFUSED_STREAM` replaces the response.
+    RefusedStream,
+}
 
 /// The gRPC libraries that retry a refused write if the refusal has the right form.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -310,7 +314,10 @@ pub fn refusal_for(headers: &HeaderMap, status: Status) -> Response<ReplyBody> {
     }
     let library = Library::of(headers);
     let mut response = framing::refuse(&library.unserved(status));
-    response.extensions_mut().insert(Unserved(library));
+    response.extensions_mut().insert(match library {
+        Library::JavaOrNode => Unserved::RefusedStream,
+        Library::Go | Library::Other => Unserved::Status,
+    });
     response
 }
 

@@ -67,7 +67,16 @@ fn listed_bytes(is_list: bool, response: Option<&RangeResponse>) -> Option<usize
 
 pub(in crate::api) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
     validate::put(&request).map_err(status::invalid)?;
-    let (revision, outcome) = propose(&call, Command::Put(convert::put(request))).await?;
+    put_response(
+        &call,
+        propose(&call, Command::Put(convert::put(request))).await?,
+    )
+}
+
+pub(in crate::api) fn put_response(
+    call: &Call,
+    (revision, outcome): (Revision, Outcome),
+) -> Result<PutResponse, Status> {
     match outcome {
         Outcome::Put { prev_kv } => Ok(PutResponse {
             header: Some(header::at(call.node(), revision)),
@@ -83,7 +92,13 @@ pub(in crate::api) async fn delete_range(
 ) -> Result<DeleteRangeResponse, Status> {
     validate::delete_range(&request).map_err(status::invalid)?;
     let command = Command::DeleteRange(convert::delete_range(request));
-    let (revision, outcome) = propose(&call, command).await?;
+    delete_range_response(&call, propose(&call, command).await?)
+}
+
+pub(in crate::api) fn delete_range_response(
+    call: &Call,
+    (revision, outcome): (Revision, Outcome),
+) -> Result<DeleteRangeResponse, Status> {
     match outcome {
         Outcome::DeleteRange { deleted, prev_kvs } => Ok(DeleteRangeResponse {
             header: Some(header::at(call.node(), revision)),
@@ -129,7 +144,7 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
     answer
 }
 
-fn txn_response(
+pub(in crate::api) fn txn_response(
     call: &Call,
     (revision, outcome): (Revision, Outcome),
 ) -> Result<TxnResponse, Status> {
@@ -196,12 +211,7 @@ pub(in crate::api) async fn propose(
         .map_or(call.deadline, |extra| call.extended_deadline(extra));
     let proposed = node
         .writes
-        .propose_from(
-            call.remote().unwrap_or(""),
-            &call.caller,
-            command,
-            deadline.at,
-        )
+        .propose_from(call.origin(), &call.caller, command, deadline.at)
         .await;
     drop(admission.disk_space);
     let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());

@@ -159,7 +159,7 @@ pub(in crate::api) async fn propose(
 ) -> Result<(Revision, Outcome), Status> {
     let proposed = node
         .writes
-        .propose_from(remote, caller, command, deadline.at)
+        .propose_from(remote.into(), caller, command, deadline.at)
         .await;
     of_reply(proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?)
 }

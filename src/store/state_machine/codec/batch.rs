@@ -3,7 +3,7 @@
 use super::CodecError;
 use super::auth::{Wanted, put_caller, read_caller};
 use super::command::{STAMP, needs_level, put_command, read_command};
-use super::stamp::{Stamp, Stamped, put_stamp, read_stamp};
+use super::stamp::{Stamp, Stamped, of_ticket, put_stamp, read_stamp};
 use super::words::Reader;
 use crate::state_machine::command::{Caller, Command};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -76,6 +76,13 @@ impl BatchBuilder {
         self.encoded[0] = LEVELED_FORMAT_VERSION;
         push_record(&mut self.encoded, |out| {
             put_stamp(out, stamp, self.commands);
+        });
+    }
+
+    /// Adds a [ticket](super::stamp) for one of the commands that have just been stamped for `term`.
+    pub fn ticket(&mut self, ticket: u64, command: usize, term: u64) {
+        push_record(&mut self.encoded, |out| {
+            put_stamp(out, of_ticket(ticket, command, term), 0);
         });
     }
 

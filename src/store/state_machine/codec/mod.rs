@@ -36,7 +36,7 @@ pub use batch::{
     is_known, retain_commands, stamps,
 };
 pub use reply::{decode_replies, encode_replies};
-pub use stamp::{Stamp, Stamped};
+pub use stamp::{Stamp, Stamped, tickets};
 
 /// Maximum nesting depth of transactions, not counting the outermost. The API enforces this same constant, because a
 /// log entry that can't be decoded stops every member permanently. The value exceeds any usual limit on operations (the
