@@ -2,7 +2,7 @@
 //!
 //! Like [coverage marks](crate::mark), this needs the cargo feature `canaries`, so releases have none of it.
 
-use crate::types::NodeId;
+use crate::types::{NodeId, Position};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fact {
@@ -14,6 +14,19 @@ pub enum Fact {
     ReportedLeader { leader: NodeId, term: u64 },
     /// This member's page says that `member` discarded entries.
     ReportedDiscard { member: NodeId, entries: u64 },
+    /// From now on, this member relies on something being durable.
+    Promised(Promise),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Promise {
+    /// The log, up to this entry.
+    Entry(Position),
+    Vote {
+        term: u64,
+    },
+    /// The state that has just replaced another.
+    State,
 }
 
 /// Does nothing in this build, so the compiler removes the call.

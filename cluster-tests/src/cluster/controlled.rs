@@ -9,7 +9,7 @@ use crate::cluster::members::ClusterMembers;
 use crate::history::timeline::Life;
 use crate::schedule::effect::{Skew, World};
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
-use crate::schedule::marks::Trap;
+use crate::schedule::traps::Trap;
 use anyhow::{Result, bail, ensure};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -137,10 +137,10 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
         Box::pin(async move { bail!("n{node}: only the simulation has images of disks") })
     }
 
-    /// Replaces the traps. Real processes ignore them.
-    fn set_traps(&mut self, _: &[Trap]) {}
+    /// Replaces the traps, and notifies `signal` when one springs. Real processes ignore them.
+    fn set_traps(&mut self, _: &[Trap], _signal: std::sync::Arc<tokio::sync::Notify>) {}
 
-    /// Returns the members that traps have killed since the last call.
+    /// Returns the members that have sprung traps since the last call.
     fn take_trapped(&mut self) -> Vec<(usize, Trap)> {
         Vec::new()
     }

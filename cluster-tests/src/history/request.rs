@@ -7,6 +7,8 @@ use std::time::Duration;
 pub const DEADLINE: Duration = Duration::from_secs(5);
 /// The key of [`Kind::PlainPut`]. Each value starts with the time at which its put was sent, and a colon.
 pub const PLAIN_KEY: &str = "plain-client/key";
+/// The key that the model of the Go client writes.
+pub const GO_KEY: &str = "go-client/key";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]

@@ -109,8 +109,34 @@ pub struct Note {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fact {
-    Elected { leader: u64, term: u64 },
-    Truncated { entries: u64 },
-    ReportedLeader { leader: u64, term: u64 },
-    ReportedDiscard { member: u64, entries: u64 },
+    Elected {
+        leader: u64,
+        term: u64,
+    },
+    Truncated {
+        entries: u64,
+    },
+    ReportedLeader {
+        leader: u64,
+        term: u64,
+    },
+    ReportedDiscard {
+        member: u64,
+        entries: u64,
+    },
+    /// Whether a power cut at this moment would have kept what the member relied on.
+    Rehearsed {
+        what: Promised,
+        is_kept: bool,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Promised {
+    /// The log, up to this index.
+    Entry(u64),
+    /// The vote in this term.
+    Vote(u64),
+    State,
 }

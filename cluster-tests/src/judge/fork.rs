@@ -6,16 +6,19 @@
 use super::case::Case;
 use super::cause::Cause;
 use super::finding::Finding;
-use super::{JUDGES, liveness};
+use super::{JUDGES, journal, liveness, synced};
 use crate::history::operation::Outcome;
 use crate::history::recording::Recording;
 
 const CUT: &str = "the recording ends here";
+/// These judges look at what each member did by itself, so a second history explains none of their findings.
+const UNAFFECTED: [&str; 2] = [synced::JUDGE, journal::JUDGE];
 
 /// `rolled_back` is when that fault began.
 pub(super) fn excuse(recording: &Recording, rolled_back: u64, findings: &mut [Finding]) {
     let earlier = violations_before(recording, rolled_back);
-    for finding in findings.iter_mut().filter(|it| it.verdict.fails_run()) {
+    let is_doubtful = |it: &Finding| it.verdict.fails_run() && !UNAFFECTED.contains(&&*it.judge);
+    for finding in findings.iter_mut().filter(|it| is_doubtful(it)) {
         *finding = match earlier.iter().find(|it| it.judge == finding.judge) {
             Some(unexplained) => unexplained.clone(),
             None => Finding::not_applicable(&finding.judge, &finding.promise, liveness::FORGOTTEN),

@@ -7,7 +7,7 @@ use crate::history::recording::Recording;
 use crate::history::timeline::{Fact, Note};
 use std::collections::{BTreeMap, BTreeSet};
 
-const JUDGE: &str = "raft-journal";
+pub(super) const JUDGE: &str = "raft-journal";
 const PROMISE: &str = "Members report only elections and discarded entries that really happened.";
 /// The maximum number of violations to report.
 const SHOWN: usize = 5;
@@ -30,7 +30,7 @@ pub fn judge(recording: &Recording) -> Finding {
     let (mut leaders, mut discards, mut violations) = (0, 0, Vec::new());
     for note in notes {
         match note.fact {
-            Fact::Elected { .. } => {}
+            Fact::Elected { .. } | Fact::Rehearsed { .. } => {}
             Fact::Truncated { entries } => *truncated.entry(note.node).or_default() += entries,
             Fact::ReportedLeader { leader, term } => {
                 leaders += 1;

@@ -10,8 +10,10 @@
 //! |---|---|
 //! | [`linearizable`] | every key behaves like a single copy, checked without revisions |
 //! | [`oracle`] | every response matches the state at the revision that it reports |
+//! | [`repeats`] | a write that its member holds through a fault is applied at most once |
 //! | [`watch`] | nine of etcd's promises to watchers, and six of ours |
 //! | [`durability`] | no member loses an acknowledged write, and all members end up identical |
+//! | [`synced`] | what a member acknowledges would survive a power cut |
 //! | [`append`] | transactions over several lists have no dependency cycles |
 //! | [`set`] | added elements stay in the set |
 //! | [`serializable`] | stale reads return a state that existed, and a member never goes back in time |
@@ -49,8 +51,10 @@ pub mod lock_queue;
 pub mod log;
 pub mod oracle;
 pub mod raft;
+pub mod repeats;
 pub mod serializable;
 pub mod set;
+pub mod synced;
 pub mod undo;
 pub mod users;
 pub mod watch;
@@ -71,7 +75,9 @@ pub type Judge = fn(&Case<'_>) -> Vec<Finding>;
 pub const JUDGES: &[Judge] = &[
     linearizable::judge,
     oracle::judge,
+    |case| vec![repeats::judge(case)],
     durability::judge,
+    |case| vec![synced::judge(case.recording)],
     watch::judge,
     append::judge,
     set::judge,

@@ -131,7 +131,7 @@ pub enum DiskFault {
 
 /// A failover needs about this many sequential syncs: two for votes, two for the new leader's first entry, and one to
 /// apply that entry.
-const SYNCS_IN_A_ROW: u64 = 5;
+pub const SYNCS_IN_A_ROW: u64 = 5;
 /// The time allowed for a large value, as a multiple of one transfer. The value crosses a link to the leader and
 /// another one from the leader, and shares both with other traffic.
 const TRANSFERS: u64 = 3;

@@ -2,10 +2,10 @@
 
 use super::fault::{Corruption, DiskFault, Fault, Shape, Store, Who};
 use super::half_broken::{repeated, with_kill};
-use super::marks::traps;
 use super::nemesis::{
     AT_MARKS, COMBINED, DAMAGE, EVERY_STATE, Nemesis, REPAIRS, StepPattern, find,
 };
+use super::traps::traps;
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;

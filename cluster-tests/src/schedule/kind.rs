@@ -18,7 +18,7 @@ pub const RUNNING_SNAPSHOT: &str = "damage-running-snapshot";
 
 pub const OVER_QUOTA: &str = "over-quota";
 
-/// The fault that sets [traps](super::marks::Trap).
+/// The fault that sets [traps](super::traps::Trap).
 pub const AT_MARKS: &str = "kill-at-marks";
 
 /// What must hold while a fault lasts, in addition to safety, which must always hold.

@@ -1,10 +1,4 @@
-//! The product's coverage marks (`src/base/mark.rs`), and the traps that kill a member at one.
-
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
-use serde::{Deserialize, Serialize};
-use std::fmt;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+//! The product's coverage marks (`src/base/mark.rs`).
 
 /// Every mark in the product, in alphabetical order.
 pub const MARKS: &[&str] = &[
@@ -14,6 +8,7 @@ pub const MARKS: &[&str] = &[
     "archive-needs-base",
     "archive-reachable-again",
     "archive-timeline-started",
+    "batch-forwarded",
     "batch-step-staged",
     "call-held",
     "call-takes-detour",
@@ -33,6 +28,10 @@ pub const MARKS: &[&str] = &[
     "lease-clock-stopped",
     "lease-expires",
     "log-end-in-doubt",
+    "log-purged",
+    "log-recovered",
+    "log-segment-full",
+    "log-truncated",
     "lost-file-saved",
     "lost-file-saving",
     "member-cut-off",
@@ -43,11 +42,13 @@ pub const MARKS: &[&str] = &[
     "nospace-alarm-cleared",
     "other-history-rejected",
     "relayed-call-abandoned",
+    "relayed-write-answered-from-own-log",
     "repair-attempt-failed",
     "repair-bounds-lost-end",
     "repair-ends",
     "repair-fetched-state",
     "repair-fetches-entries",
+    "repair-fetches-state",
     "repair-finds-no-copy",
     "repair-from-archive",
     "repair-from-own-snapshot",
@@ -67,6 +68,8 @@ pub const MARKS: &[&str] = &[
     "snapshot-outdated",
     "snapshot-received",
     "snapshot-resumed",
+    "snapshot-sending",
+    "snapshot-stalled",
     "snapshot-uses-reserve",
     "staged-batch-undone",
     "stalled-leader-hands-over",
@@ -74,6 +77,7 @@ pub const MARKS: &[&str] = &[
     "start-without-hard-links",
     "state-copied-while-voting",
     "undo-retention-enabled",
+    "vote-saved",
     "vote-waits-for-longer-log",
     "write-acknowledged-before-apply",
     "write-answered-from-own-log",
@@ -81,44 +85,6 @@ pub const MARKS: &[&str] = &[
     "write-outcome-unknown",
     "write-proposed-again",
 ];
-
-/// Kills the member that reaches a mark, once. Other faults start on a timer, and so rarely hit a narrow window. Only the
-/// simulation has traps.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub struct Trap {
-    pub mark: String,
-    /// How often the mark is passed unharmed first, by all members together.
-    pub spares: u32,
-    /// Whether the member also loses its unsynced writes.
-    pub cuts_power: bool,
-    pub down_ms: u64,
-}
-
-impl fmt::Display for Trap {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let what = if self.cuts_power { "power cut" } else { "kill" };
-        write!(formatter, "{what} at {} #{}", self.mark, self.spares + 1)
-    }
-}
-
-/// Sets a trap at about every third mark. A run reaches only a few of them. Each mark has its own random stream, so that a new
-/// one leaves the other traps as they are.
-pub(super) fn traps(seed: u64) -> Vec<Trap> {
-    let mut traps = Vec::new();
-    for mark in MARKS {
-        let mut random = StdRng::seed_from_u64(xxh3_64_with_seed(mark.as_bytes(), seed));
-        if random.random_ratio(1, 3) {
-            traps.push(Trap {
-                mark: (*mark).to_owned(),
-                spares: [0, 0, 1, 4][random.random_range(0..4)],
-                cuts_power: random.random(),
-                down_ms: random.random_range(20..600),
-            });
-        }
-    }
-    traps
-}
 
 #[cfg(test)]
 mod tests {

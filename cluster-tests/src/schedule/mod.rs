@@ -33,11 +33,12 @@ pub mod marks;
 pub mod nemesis;
 mod overlap;
 pub mod roles;
+pub mod traps;
 
 use fault::Fault;
-use marks::Trap;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use traps::Trap;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]

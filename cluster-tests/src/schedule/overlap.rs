@@ -1,9 +1,10 @@
 //! Draws faults that overlap.
 
 use super::Step;
-use super::fault::{Fault, Who};
+use super::fault::{Fault, Shape, Who};
 use super::generate::{ScheduleSpec, step};
 use super::nemesis::{AT_NEWCOMER, COMBINED, REPAIRS, StepPattern, fitting};
+use crate::cluster::link_state::Cut;
 use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -49,6 +50,7 @@ impl ScheduleSpec<'_> {
                 others.retain(|it| !limits_rate(&it.fault));
                 others
             }
+            Fault::Damage { .. } if damages_one && random.random() => last_copy(&mut own, random),
             _ if damages_one && random.random() => {
                 // What the member loses matters most if it was needed for a quorum.
                 let lead_ms = random.random_range(0..2 * for_ms);
@@ -77,6 +79,27 @@ impl ScheduleSpec<'_> {
         }
         others
     }
+}
+
+/// Makes a minority fall behind just before `damage`, and takes the leader away with it. The damaged member then returns among
+/// peers that lack what it has lost.
+fn last_copy(damage: &mut Step, random: &mut StdRng) -> Vec<Step> {
+    let (at_ms, lead_ms) = (damage.at_ms, random.random_range(600..1200));
+    (damage.at_ms, damage.for_ms) = (at_ms + lead_ms, random.random_range(100..600));
+    let behind = Fault::Partition {
+        shape: Shape::Minority,
+        how: Cut::Reset,
+    };
+    let away_ms = damage.for_ms + random.random_range(1000..3000);
+    vec![
+        step(COMBINED, at_ms, lead_ms + 100, behind),
+        step(
+            COMBINED,
+            damage.at_ms,
+            away_ms,
+            Fault::Kill { who: Who::Leader },
+        ),
+    ]
 }
 
 /// Two of these at once could lose the majority permanently, or leave nobody to make room.
@@ -121,7 +144,7 @@ mod tests {
                 others.any(|it| it.at_ms < own.ends_ms() && own.at_ms < it.ends_ms())
             };
             let count = (0..200).filter(meets).count();
-            assert!((25..130).contains(&count), "{name}, {other}: {count}");
+            assert!((25..170).contains(&count), "{name}, {other}: {count}");
         }
     }
 }

@@ -3,9 +3,12 @@
 //! The state is global, because the product reports a mark without any context. A process runs only one simulation, and only
 //! one member at a time.
 
-use crate::schedule::marks::Trap;
-use parking_lot::Mutex;
+use super::logs;
+use crate::schedule::traps::Trap;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::Notify;
 
 /// Ends the running member's disk and network.
 pub(super) type Kill = Box<dyn FnOnce() + Send>;
@@ -16,6 +19,12 @@ struct State {
     traps: Vec<Trap>,
     kill: Option<Kill>,
     sprung: Option<Trap>,
+    /// The traps that wait for their member's disk steps.
+    fuses: Vec<(usize, Trap, u32)>,
+    /// The traps that have sprung without killing their member.
+    others: Vec<(usize, Trap)>,
+    /// Wakes the schedule's runner, which starts the fault.
+    signal: Option<Arc<Notify>>,
 }
 
 static STATE: Mutex<State> = Mutex::new(State {
@@ -24,6 +33,9 @@ static STATE: Mutex<State> = Mutex::new(State {
     traps: Vec::new(),
     kill: None,
     sprung: None,
+    fuses: Vec::new(),
+    others: Vec::new(),
+    signal: None,
 });
 
 /// The observer for `quorate_base::mark`.
@@ -40,11 +52,47 @@ pub fn reached(mark: &'static str) {
     };
     if state.traps[at].spares > 0 {
         state.traps[at].spares -= 1;
+        return;
+    }
+    let (node, trap) = (logs::turn().1, state.traps.remove(at));
+    match trap.disk_steps {
+        0 => spring(state, node, trap),
+        steps => state.fuses.push((node, trap, steps)),
+    }
+}
+
+/// Call this before the running member writes, syncs, or changes a name.
+pub(super) fn disk_step() {
+    let mut state = STATE.lock();
+    if state.fuses.is_empty() || state.kill.is_none() {
+        return;
+    }
+    let node = logs::turn().1;
+    let Some(at) = state.fuses.iter().position(|it| it.0 == node) else {
+        return;
+    };
+    if let Some(left) = state.fuses[at].2.checked_sub(1) {
+        state.fuses[at].2 = left;
+    } else {
+        let (_, trap, _) = state.fuses.remove(at);
+        spring(state, node, trap);
+    }
+}
+
+fn spring(mut state: MutexGuard<'_, State>, node: usize, trap: Trap) {
+    state.signal.iter().for_each(|it| it.notify_one());
+    if !trap.kills_member() {
+        state.others.push((node, trap));
     } else if let Some(kill) = state.kill.take() {
-        state.sprung = Some(state.traps.remove(at));
+        state.sprung = Some(trap);
         drop(state);
         kill();
     }
+}
+
+/// The traps that have sprung since the last call without killing their member.
+pub(super) fn take_others() -> Vec<(usize, Trap)> {
+    std::mem::take(&mut STATE.lock().others)
 }
 
 /// How often each mark has been reached.
@@ -61,8 +109,9 @@ pub(super) fn stop_counting() {
     STATE.lock().is_counting = false;
 }
 
-pub(super) fn set_traps(traps: &[Trap]) {
-    STATE.lock().traps = traps.to_vec();
+pub(super) fn set_traps(traps: &[Trap], signal: Arc<Notify>) {
+    let mut state = STATE.lock();
+    (state.traps, state.fuses, state.signal) = (traps.to_vec(), Vec::new(), Some(signal));
 }
 
 pub(super) fn has_trap(mark: &str) -> bool {
@@ -74,7 +123,8 @@ pub(super) fn with_traps<T>(
     kill: impl FnOnce() -> Kill,
     tick: impl FnOnce() -> T,
 ) -> (T, Option<Trap>) {
-    if STATE.lock().traps.is_empty() {
+    let is_unarmed = |state: &State| state.traps.is_empty() && state.fuses.is_empty();
+    if is_unarmed(&STATE.lock()) {
         return (tick(), None);
     }
     STATE.lock().kill = Some(kill());

@@ -6,9 +6,9 @@ use super::env::{WallClock, member};
 use super::host::{Host, Work};
 use super::knobs::Knobs;
 use super::net::{Fabric, HostCrash};
-use super::{logs, marks};
+use super::{logs, marks, notes};
 use crate::schedule::fault::DiskFault;
-use crate::schedule::marks::Trap;
+use crate::schedule::traps::Trap;
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use quorate::config::Config;
@@ -211,7 +211,8 @@ impl Member {
             let (node, boots) = (self.node, self.boots);
             Box::new(move || *left.lock() = Some(crash(&fabric, node, &disk, boots + 1, None)))
         };
-        let exit = match marks::with_traps(kill, || self.knobs.during(|| process.host.tick())) {
+        let tick = || notes::with_disk(&self.disk, || self.knobs.during(|| process.host.tick()));
+        let exit = match marks::with_traps(kill, tick) {
             (_, Some(trap)) => Exit::Trapped(trap),
             (Ok(false), None) => return Ok(None),
             (Err(panic), None) => Exit::Panicked(panic),

@@ -8,7 +8,7 @@ use super::disk::{Damage, Part};
 use crate::cluster::controlled::Transition;
 use crate::schedule::effect::Skew;
 use crate::schedule::fault::DiskFault;
-use crate::schedule::marks::Trap;
+use crate::schedule::traps::Trap;
 use anyhow::Result;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};

@@ -11,7 +11,7 @@ use crate::cluster::members::{ClusterMembers, ENDED_BY_ITSELF};
 use crate::observe::Observer;
 use crate::schedule::effect::{Skew, World};
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
-use crate::schedule::marks::Trap;
+use crate::schedule::traps::Trap;
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -191,12 +191,13 @@ impl ControlledCluster for SimulatedCluster {
         Box::pin(self.order(Order::RollBack(node)))
     }
 
-    fn set_traps(&mut self, traps: &[Trap]) {
-        marks::set_traps(traps);
+    fn set_traps(&mut self, traps: &[Trap], signal: std::sync::Arc<tokio::sync::Notify>) {
+        marks::set_traps(traps, signal);
     }
 
     fn take_trapped(&mut self) -> Vec<(usize, Trap)> {
-        std::mem::take(&mut self.roster.lock().trapped)
+        let killed = std::mem::take(&mut self.roster.lock().trapped);
+        [killed, marks::take_others()].concat()
     }
 
     fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {

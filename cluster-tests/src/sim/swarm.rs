@@ -6,7 +6,7 @@
 //! | setting | range |
 //! |---|---|
 //! | members | 3 (70%), 5 (25%) or 7 |
-//! | faults | about three from the catalogue; one run in three adds combinations, and one in three kills at marks |
+//! | faults | about three from the catalogue; one run in three adds combinations, and every other one has traps at marks |
 //! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
 //! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
 //! | lulls | in seven runs of eight, unless the rate is given, clients send fewer calls while nothing changes, and idle members skip ticks |
@@ -32,6 +32,7 @@ use crate::schedule::generate::{Pace, ScheduleSpec};
 use crate::schedule::nemesis::{
     self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, Nemesis, OVER_QUOTA, RUNNING_SNAPSHOT,
 };
+use crate::schedule::traps;
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::Result;
@@ -144,7 +145,9 @@ fn suit_faults(setup: &mut Setup, nemeses: &[String], streams: Streams) {
     if has(DIVERGE) {
         // Catching up through a snapshot would undo the fault.
         setup.snapshot_count = 500;
-    } else if has(AMIDST_SNAPSHOTS) {
+    } else if has(AMIDST_SNAPSHOTS)
+        || focus(streams, nemeses).is_some_and(|it| it != traps::REPAIRS)
+    {
         // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
         setup.snapshot_count = setup.snapshot_count.min(10 + setup.snapshot_count % 40);
         setup.has_lulls = false;
@@ -195,7 +198,7 @@ fn limits(streams: Streams, schedule: &Schedule) -> Vec<String> {
 /// One run in this many has the fault. Those that take long are rare.
 fn rarity(nemesis: &Nemesis) -> u32 {
     match nemesis.name {
-        AT_MARKS => 3,
+        AT_MARKS => 2,
         OVER_QUOTA => 40,
         // It has sixteen variants, and each reaches other code.
         "damage-running" => 8,
@@ -218,6 +221,18 @@ fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
         .filter(|it| streams.has(rarity(it), it.name))
         .map(|it| it.name)
         .collect();
+    match focus(streams, &drawn) {
+        Some(traps::TRANSFERS) if !drawn.contains(&"isolate-follower") => {
+            drawn.push("isolate-follower")
+        }
+        Some(traps::REPAIRS) => {
+            drawn.retain(|name| !name.starts_with(DAMAGE));
+            drawn.extend(
+                ["damage-log", "damage-log", "damage-state"].choose(&mut streams.of("focus")),
+            );
+        }
+        _ => {}
+    }
     // Two kinds of damage could destroy the last copy, which no store survives.
     let damages: Vec<&str> = drawn
         .extract_if(.., |name| name.starts_with(DAMAGE))
@@ -228,6 +243,10 @@ fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
         drawn.push(COMBINED);
     }
     drawn.into_iter().map(str::to_owned).collect()
+}
+
+fn focus(streams: Streams, nemeses: &[impl AsRef<str>]) -> Option<&'static str> {
+    traps::focus(streams.0).filter(|_| nemeses.iter().any(|it| it.as_ref() == AT_MARKS))
 }
 
 fn flags(streams: Streams, nemeses: &[String], workloads: &[Workload]) -> Vec<String> {

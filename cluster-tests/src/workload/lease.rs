@@ -58,16 +58,28 @@ async fn renew_briefly(mut client: Client) {
         let Some((id, key)) = leased_key(&mut client, "lease/brief", TTL).await else {
             continue;
         };
+        let mut renewal = None;
         for _ in 0..client.random.random_range(0..4) {
             let next = Instant::now() + RENEWAL;
             if !client.context.sleep(next).await {
                 return;
             }
+            let sent = Instant::now();
             client.call(Call::KeepAlive { id }).await;
+            renewal = Some((sent, sent.elapsed()));
             client.range(Range::one(&key)).await;
         }
-        if client.random.random_range(0..4) == 0 {
-            client.call(Call::Revoke { id }).await;
+        match (client.random.random_range(0..4), renewal) {
+            (0, _) => drop(client.call(Call::Revoke { id }).await),
+            // This renewal races with the lease's expiry.
+            (1 | 2, Some((sent, took))) => {
+                let late = took.mul_f64(client.random.random_range(0.0..2.5));
+                let due = sent + Duration::from_secs(TTL.unsigned_abs()) + late;
+                if client.context.sleep(due).await {
+                    client.call(Call::KeepAlive { id }).await;
+                }
+            }
+            _ => {}
         }
         until_gone(&mut client, &key).await;
     }

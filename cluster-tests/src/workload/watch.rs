@@ -1,18 +1,22 @@
 //! Writers, and four watchers on every member: one with previous pairs and fragments, one with a filter, one that waits
-//! for a far future revision, and one that reconnects about every second.
+//! for a far future revision, and one that reconnects about every second. Brief watches start just ahead of the store.
 
 use super::client::{Client, ClientContext};
 use super::watcher::{self, Watch};
 use crate::history::call::{Act, Call, Range, Txn};
 use crate::history::watch::WatchRequest;
+use crate::tasks::reap;
 use rand::Rng;
 use std::time::Duration;
+use tokio::task::JoinSet;
 
 const KEYS: u32 = 20;
+/// One write in this many is followed by a brief watch.
+const AHEAD_EVERY: u64 = 8;
 const REOPENS_AFTER: Duration = Duration::from_millis(1200);
 
 pub async fn work(mut client: Client) {
-    let mut count = 0;
+    let (mut count, mut watches) = (0, JoinSet::new());
     while client.turn().await {
         count += 1;
         let value = format!("{}-{count}", client.name());
@@ -42,7 +46,30 @@ pub async fn work(mut client: Client) {
             then,
             ..Txn::default()
         };
-        client.call(Call::Txn(txn)).await;
+        let answer = client.call(Call::Txn(txn)).await;
+        reap(&mut watches);
+        if let Some((header, _)) = answer.filter(|_| count % AHEAD_EVERY == 0) {
+            let watch = just_ahead(&mut client, count, header.revision);
+            watches.spawn(watcher::watch(client.context.clone(), watch));
+        }
+    }
+    watches.join_all().await;
+}
+
+/// A client that moves to a member that lags has such a watch. Its first revision can arrive together with earlier ones.
+fn just_ahead(client: &mut Client, count: u64, latest: i64) -> Watch {
+    Watch {
+        name: format!("{}.ahead.{count}", client.name()),
+        workload: "watch",
+        node: client.node(),
+        request: WatchRequest {
+            range: Watch::everything(),
+            start_revision: latest + client.random.random_range(2..10),
+            ..WatchRequest::default()
+        },
+        reopens_after: Some(watcher::PROGRESS_PERIOD / 2),
+        once: true,
+        progress_period: watcher::PROGRESS_PERIOD,
     }
 }
 

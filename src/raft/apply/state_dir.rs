@@ -8,6 +8,7 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::env::{Disk, LostFile};
 use quorate_base::types::Position;
+use quorate_base::witness::{self, Fact, Promise};
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use std::io;
@@ -102,6 +103,7 @@ impl StateDir {
         }
         let machine = open(&dir)?;
         self.set_current(&name)?;
+        witness::note(Fact::Promised(Promise::State));
         Ok(machine)
     }
 

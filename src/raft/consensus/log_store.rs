@@ -16,8 +16,9 @@ use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::types::Position;
-use quorate_base::witness::{self, Fact};
+use quorate_base::witness::{self, Fact, Promise};
 use quorate_store::state_machine::Command;
 use quorate_store::state_machine::codec::decode_batch;
 use std::fmt::Debug;
@@ -200,6 +201,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             false => write_vote(&self.log, vote).await,
         };
         self.election.end_vote();
+        if saved.is_ok() {
+            let term = vote.leader_id.term;
+            witness::note(Fact::Promised(Promise::Vote { term }));
+            reached("vote-saved");
+        }
         saved
     }
 
@@ -208,17 +214,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries = entries
+        let entries: Vec<LogEntry> = entries
             .into_iter()
             .map(|entry| LogEntry {
                 position: position_of(&entry.log_id),
                 payload: encode_payload(&entry.payload),
             })
             .collect();
-        self.log.append(
-            entries,
-            Box::new(move |result| callback.io_completed(result)),
-        )
+        let last = entries.last().map(|it| it.position);
+        let done = move |result: io::Result<()>| {
+            if let Some(last) = last.filter(|_| result.is_ok()) {
+                witness::note(Fact::Promised(Promise::Entry(last)));
+            }
+            callback.io_completed(result);
+        };
+        self.log.append(entries, Box::new(done))
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {

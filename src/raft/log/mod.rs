@@ -58,6 +58,7 @@ mod writer;
 pub use entry::{Done, LogEntry, LogOptions, LogState, LogStats, Span, Vote};
 pub use error::LogError;
 pub use rebuild::LogBuilder;
+pub use recovery::stored_state;
 pub use salvage::{Fact, SalvagedLog};
 pub use segmented_log::SegmentedLog;
 #[cfg(test)]

@@ -24,7 +24,7 @@
 //!   write only if a power failure has also lost its seal. Then the other members' logs decide
 //!   (`raft/consensus/election/torn_write`, `raft/peer/append/acknowledged`).
 
-use super::entry::Vote;
+use super::entry::{LogState, Vote};
 use super::error::LogError;
 use super::index::{Index, Place};
 use super::promises::{Promises, note_torn, torn_term};
@@ -78,6 +78,17 @@ struct OpenSegment {
     segment: Segment,
     /// The segment's state record, if it is valid.
     start: Option<SegmentStart>,
+}
+
+/// The state that opening the log in `dir` would find, without the vote's second copy. Modifies no file.
+pub fn stored_state(disk: &dyn Disk, dir: &Path) -> Result<LogState, LogError> {
+    let promises = Promises::read(disk, dir).map_err(LogError::io("read the vote next to", dir))?;
+    let Recovered { vote, start, .. } = recover(disk, dir, &promises)?;
+    Ok(LogState {
+        vote,
+        purged: start.purged,
+        last: start.last,
+    })
 }
 
 /// Replays and verifies the whole log without modifying any file.

@@ -16,6 +16,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::threads::Joiner;
 use quorate_base::env::{Disk, DiskFile, Threads};
+use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::{Durations, Latencies};
 use quorate_base::types::Position;
 use quorate_base::witness::{self, Fact};
@@ -133,6 +134,7 @@ impl SegmentedLog {
         let promises =
             Promises::read(&**disk, dir).map_err(LogError::io("read the vote next to", dir))?;
         let mut recovered = recovery::recover(&**disk, dir, &promises)?;
+        reached("log-recovered");
         let is_end_in_doubt = recovered.keep_doubt(&**disk, dir, &promises);
         let pool = Arc::new(SegmentPool::new(disk.clone(), dir, options.segment_bytes));
         let spares =
@@ -324,6 +326,7 @@ impl SegmentedLog {
         inner.index.truncate_after(last);
         let entries = before.saturating_sub(inner.index.range().1);
         witness::note(Fact::Truncated { entries });
+        reached("log-truncated");
         self.shared.submit(inner, Op::Truncate(last));
         Ok(())
     }
@@ -346,6 +349,7 @@ impl SegmentedLog {
             ));
         }
         inner.index.purge(upto);
+        reached("log-purged");
         self.shared.submit(inner, Op::Purge(upto));
         Ok(())
     }

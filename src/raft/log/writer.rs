@@ -13,6 +13,7 @@ use super::record::{self, Link, Record, SegmentStart};
 use super::segment::{RECORDS_AT, Segment};
 use super::segment_pool::SegmentPool;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::{Buckets, Durations, Latencies};
 use quorate_base::types::Position;
 use std::io;
@@ -277,6 +278,7 @@ impl Writer {
         if !self.buffer.is_empty() {
             self.close_group()?;
         }
+        reached("log-segment-full");
         self.state.previous_end = self.offset;
         self.state.previous_link = self.link;
         self.segment = self.pool.take()?;

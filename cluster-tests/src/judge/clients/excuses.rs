@@ -3,13 +3,13 @@
 
 use super::RECORDING_DELAY;
 use super::first_commit;
-use super::links::{BrokenLinks, lookup_ends};
+use super::links::BrokenLinks;
 use super::repairs::Repairs;
 use crate::history::recording::Recording;
 use crate::history::request::{DEADLINE, Kind, Request};
 use crate::history::timeline::{Life, Sample, Window};
 use crate::judge::liveness;
-use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
+use crate::schedule::fault::{DiskFault, Fault, SYNCS_IN_A_ROW, Scope, Who};
 use crate::schedule::nemesis::AT_MARKS;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,8 +21,9 @@ const SETTLING_TIMEOUTS: u64 = 4;
 /// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
 /// reserved for normal latency.
 const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
-/// A member syncs each file of a snapshot in turn, and has about this many to sync until it has installed a small one.
-const SNAPSHOT_SYNCS: u64 = 20;
+/// The syncs in a row until a member has installed a small snapshot: for its directory, its files, their names, the switch to
+/// the new state, and the log's new start. etcd needs as many.
+const SNAPSHOT_SYNCS: u64 = 5;
 /// How long a repair from a donor can take while the quorum needs it. The member checks every second whether it is needed, and
 /// a simulated state is small.
 const REPAIR: u64 = 2 * SECOND;
@@ -69,8 +70,6 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     let mut excuses = Vec::new();
     for window in happened(recording) {
         excuses.extend(large_puts(recording, window));
-        let stall = first_lost_entry(recording, window);
-        excuses.extend(stall.map(|at| Excuse::of_requests(at, at + settling(recording, at))));
         let waits = first_commit::waits(recording, window).into_iter();
         excuses.extend(waits.map(|it| Excuse {
             from: it.start,
@@ -117,35 +116,35 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
         }
         match majority_delay(recording, repairs, from, Space::Ignored) {
             None => {
-                let reconnected = lookup_ends(recording, from).filter(|at| {
-                    majority_delay(recording, repairs, *at, Space::Ignored) == Some(0)
-                });
-                let repaired = repair_deadline(recording, repairs, from);
-                let end = reconnected.chain(repaired).fold(to, u64::min);
+                let end = repair_deadline(recording, repairs, from).map_or(to, |it| it.min(to));
                 excuses.push(Excuse::total(from, end + recovery));
             }
             Some(delay) if delay > DELAY_MAX => excuses.push(Excuse::of_requests(from, to + delay)),
             Some(_) => {}
         }
+        excuses.extend(slow_snapshot(recording, repairs, from));
     }
     excuses
 }
 
-/// When a leader whose links drop large packets first stopped committing. Its links may have lost a poll long before that,
-/// while the entries were still small enough to pass.
-fn first_lost_entry(recording: &Recording, window: &Window) -> Option<u64> {
-    let Fault::Degrade { scope, quality } = &window.fault else {
+/// The time that a slow disk takes to install a snapshot, if every majority needs such a member from `at` on.
+fn slow_snapshot(recording: &Recording, repairs: &Repairs, at: u64) -> Option<Excuse> {
+    let delay = |node: usize| member_delay(recording, node, at, Space::Ignored);
+    let is_slow = |node: usize| delay(node) > Some(0);
+    if !lasting(recording, at).any(|it| it.struck.iter().any(|node| is_slow(*node))) {
         return None;
+    }
+    let install = |node: usize| {
+        let syncs = SNAPSHOT_SYNCS * u64::from(needs_snapshot(recording, node, at));
+        Some(delay(node)? / SYNCS_IN_A_ROW * syncs)
     };
-    quality.largest.filter(|_| *scope == Scope::Leader)?;
-    let writes = liveness::acknowledged(recording).into_iter();
-    let mut times = Vec::from_iter(writes.map(|(_, answered)| answered));
-    times.retain(|at| (window.began..window.ended).contains(at));
-    times.extend([window.began, window.ended]);
-    times.sort_unstable();
-    let mut gaps = times.iter().zip(times.iter().skip(1));
-    let stall = gaps.find(|(last, next)| *next - *last > recording.election_timeout_us());
-    stall.map(|(last, _)| *last)
+    let install = fastest_majority(recording, repairs, at, install).filter(|it| *it > 0)?;
+    let failover = majority_delay(recording, repairs, at, Space::Ignored)?;
+    let end = at + install + failover + settling(recording, at);
+    Some(match install + failover > LEADERLESS_MAX {
+        true => Excuse::total(at, end),
+        false => Excuse::of_requests(at, end),
+    })
 }
 
 /// When repairs must have restored a majority, if nothing else is missing for one at time `at`.
@@ -244,6 +243,18 @@ enum Space {
 /// The delay that slow disks add for the fastest majority whose members are connected and can write. `None` if there is
 /// no such majority.
 fn majority_delay(recording: &Recording, repairs: &Repairs, at: u64, space: Space) -> Option<u64> {
+    fastest_majority(recording, repairs, at, |node| {
+        member_delay(recording, node, at, space)
+    })
+}
+
+/// The smallest `delay` that a connected majority has. A member without one doesn't count.
+fn fastest_majority(
+    recording: &Recording,
+    repairs: &Repairs,
+    at: u64,
+    delay: impl Fn(usize) -> Option<u64>,
+) -> Option<u64> {
     let requests = &recording.requests;
     let request = requests
         .iter()
@@ -253,7 +264,7 @@ fn majority_delay(recording: &Recording, repairs: &Repairs, at: u64, space: Spac
         .members
         .iter()
         .filter(|node| !repairs.occupy(**node, at..=at))
-        .filter_map(|node| Some((*node, member_delay(recording, *node, at, space)?)));
+        .filter_map(|node| Some((*node, delay(*node)?)));
     let able: Vec<(usize, u64)> = able.collect();
     let links = BrokenLinks::at(recording, at);
     let delays = (0..1_usize << able.len()).filter_map(|set| {
@@ -279,14 +290,9 @@ fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Op
     for window in lasting(recording, at).filter(|it| at < it.ended && it.struck.contains(&node)) {
         match window.fault {
             Fault::Disk {
-                trouble: DiskFault::Slow { ms },
+                trouble: DiskFault::Slow { .. },
                 ..
-            } => {
-                if SNAPSHOT_SYNCS * ms * 1000 > DELAY_MAX && needs_snapshot(recording, node, at) {
-                    return None;
-                }
-                slowest = slowest.max(delay(window));
-            }
+            } => slowest = slowest.max(delay(window)),
             Fault::Disk {
                 trouble: DiskFault::NearlyFull { .. },
                 ..

@@ -4,10 +4,6 @@ use super::REJOIN;
 use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::recording::Recording;
 use crate::history::timeline::{Life, LinkChange};
-use std::ops::Range;
-
-/// A member closes a connection after no fewer election timeouts without a response.
-const SILENT_TIMEOUTS_MIN: u64 = 3;
 
 /// The pairs of members that lack a working connection in at least one direction.
 pub(super) struct BrokenLinks(Vec<(usize, usize)>);
@@ -19,9 +15,6 @@ impl BrokenLinks {
         let broken = ways.filter(|(from, to, way)| {
             is_severed(way)
                 || (way.cut.is_some() && must_redial(recording, changes, (*from, *to), at))
-                || blocks_snapshot(recording, changes, (*from, *to), at)
-                || (way.lookup_ms > 0
-                    && lookups(recording, (*from, *to)).any(|it| it.contains(&at)))
         });
         Self(broken.map(|(from, to, _)| (*from, *to)).collect())
     }
@@ -55,69 +48,6 @@ pub(super) fn round_trip(recording: &Recording, a: usize, b: usize, at: u64) -> 
 
 fn is_severed(way: &LinkState) -> bool {
     way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
-}
-
-/// Whether one end needs a snapshot, and neither can open the connection for it.
-fn blocks_snapshot(
-    recording: &Recording,
-    changes: &[LinkChange],
-    (a, b): (usize, usize),
-    at: u64,
-) -> bool {
-    let ways = changes.last().into_iter().flat_map(|it| &it.ways);
-    let cut = ways.filter(|it| [(a, b), (b, a)].contains(&(it.0, it.1)) && it.2.cut.is_some());
-    cut.count() == 2
-        && [a, b]
-            .iter()
-            .any(|it| super::excuses::needs_snapshot(recording, *it, at))
-}
-
-/// When cuts ended that had closed the connections between two members, with a reset or by lasting too long.
-fn reconnections(recording: &Recording, (a, b): (usize, usize)) -> impl Iterator<Item = u64> {
-    let patience = SILENT_TIMEOUTS_MIN * recording.election_timeout_us();
-    let mut closed_at: Option<u64> = None;
-    recording.links.iter().filter_map(move |change| {
-        let ways = change.ways.iter();
-        let between = ways.filter(|it| [(a, b), (b, a)].contains(&(it.0, it.1)));
-        let closings = between.filter_map(|it| match it.2.cut? {
-            Cut::Reset | Cut::Closed => Some(change.at),
-            Cut::Drop => Some(change.at + patience),
-            _ => None,
-        });
-        let Some(closing) = closings.min() else {
-            return (closed_at.take()? <= change.at).then_some(change.at);
-        };
-        closed_at = Some(closed_at.map_or(closing, |at| at.min(closing)));
-        None
-    })
-}
-
-/// The periods after a restart of either end or a cut, in which both still wait for a slow name server.
-fn lookups(recording: &Recording, (a, b): (usize, usize)) -> impl Iterator<Item = Range<u64>> {
-    let restarts = recording.lives.iter().filter(move |it| {
-        [a, b].contains(&it.node)
-            && it.life == Life::Up
-            && matches!(
-                super::excuses::life(recording, it.node, it.at.saturating_sub(1)),
-                Life::Down | Life::PowerCut
-            )
-    });
-    let dials = restarts
-        .map(|it| it.at)
-        .chain(reconnections(recording, (a, b)));
-    dials.filter_map(move |at| {
-        let ways = &recording.links.iter().rfind(|it| it.at <= at)?.ways;
-        let lookup_ms = |way| Some(ways.iter().find(|it| (it.0, it.1) == way)?.2.lookup_ms);
-        Some(at..at + lookup_ms((a, b))?.min(lookup_ms((b, a))?) * 1000)
-    })
-}
-
-/// When the name lookups that are under way at time `at` end.
-pub(super) fn lookup_ends(recording: &Recording, at: u64) -> impl Iterator<Item = u64> {
-    let change = recording.links.iter().rfind(|it| it.at <= at);
-    let ways = change.into_iter().flat_map(|it| &it.ways);
-    let all = ways.flat_map(|it| lookups(recording, (it.0, it.1)));
-    all.filter(move |it| it.contains(&at)).map(|it| it.end)
 }
 
 /// Whether a link that refuses only new connections has lost its old ones, because of a cut or because an end was away.

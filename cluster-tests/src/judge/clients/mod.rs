@@ -1,28 +1,8 @@
 //! Checks availability for a client that knows all endpoints. While a majority of the members are connected and can
 //! write, the client must keep its leases and watches. After a short settling time, none of its requests may fail.
 //!
-//! Only simulations record such a client, because the bounds are too tight for a shared machine. A failure is allowed
-//! only in these cases:
-//!
-//! | condition | what is allowed to fail |
-//! |---|---|
-//! | states have diverged, so the CORRUPT alarm rejects requests | everything |
-//! | the data exceeds the quota, or the operator is making room | requests |
-//! | no majority is running, connected in both directions and able to write | everything |
-//! | every such majority has a member with known damage: for 2 s if an intact state is in reach, and otherwise until its repair | everything |
-//! | every such majority has a member that is short of its disk's reserve | puts, with NOSPACE |
-//! | every such majority has a member that needs a snapshot, and whose disk is too slow to install one in time | everything |
-//! | every such majority needs a new connection that can't be opened yet: for a snapshot, or after a restart | everything |
-//! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
-//! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
-//! | it is settling after a link has lost its first large packet, or the leader its first large entry | requests |
-//! | the disks or links that a majority needs are too slow for the deadline | requests |
-//! | a new leader's first commit waits for a large value, which needs over 3 s on a thin link that every majority has | leases |
-//! | the request was sent to a member that was paused, down, leaving or busy with damage | requests and leases |
-//! | the member could reach no majority, so it cannot know that there is a leader | watches that require one |
-//! | nobody leads, and the member is so far from a majority that a split vote takes over 3 s | watches that require a leader |
-//! | every member either reaches no majority, or lost power after the client had last dialed it | everything |
-//! | the client picked only such members, many times in a row | its lease |
+//! Only simulations record such a client, because the bounds are too tight for a shared machine. `cluster-tests/README.md` lists
+//! the cases in which a failure is allowed.
 
 mod excuses;
 mod first_commit;
@@ -48,8 +28,6 @@ const RECORDING_DELAY: u64 = 30_000;
 /// How long a member can take to find its leader after its links are back, plus an election timeout. TCP repeats a lost
 /// dial after this time.
 const REJOIN: u64 = 1_000_000;
-/// A lease that was lost after fewer attempts has waited on a member that should have sent it away.
-const UNLUCKY_ATTEMPTS: usize = 6;
 
 pub fn judge(recording: &Recording) -> Finding {
     if recording.requests.is_empty() {
@@ -128,13 +106,6 @@ fn awaited_distant_election(recording: &Recording, request: &Request, node: usiz
         })
 }
 
-/// Whether the client kept picking members that reached no majority, although they sent it away each time. Its other calls
-/// share the round robin and end on a healthy member, so the next pick is often an isolated one.
-fn was_unlucky(recording: &Recording, request: &Request) -> bool {
-    let is_isolated = |node: &usize| was_isolated(recording, request, *node);
-    request.attempts >= UNLUCKY_ATTEMPTS && request.asked.iter().all(is_isolated)
-}
-
 /// Whether the client had no connection to a majority because of a power cut. If a machine loses power after it has accepted
 /// a connection but before it has responded, nothing tells the client, and gRPC waits 20 s before it dials again.
 fn had_only_dead_dials(recording: &Recording, request: &Request) -> bool {
@@ -177,8 +148,7 @@ fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) 
             was_isolated(recording, request, *node)
                 || awaited_distant_election(recording, request, *node)
         }),
-        Kind::Lease => request.asked.iter().any(is_silent) || was_unlucky(recording, request),
-        Kind::Event => request.asked.iter().any(is_silent),
+        Kind::Lease | Kind::Event => request.asked.iter().any(is_silent),
         Kind::Put | Kind::Get | Kind::PlainPut | Kind::Undo => {
             request.asked.iter().any(is_silent) || request.asked.last().is_some_and(is_dead)
         }

@@ -3,7 +3,6 @@ use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::recording::About;
 use crate::history::timeline::{LifeChange, LinkChange, Sample};
 use crate::judge::finding::Verdict;
-use crate::judge::model_store::ModelStore;
 use crate::schedule::fault::{Corruption, DiskFault, Fault, Scope, Shape, Store, Who};
 
 const SECOND: u64 = 1_000_000;
@@ -210,9 +209,9 @@ fn slow_disks_exempt_requests_only_if_every_majority_is_too_slow() {
 }
 
 #[test]
-fn slow_disk_is_no_use_to_a_majority_while_its_member_needs_a_snapshot() {
-    let is_rejected = |ms, purged| {
-        let mut recording = with_kill(disk(Who::Leader, DiskFault::Slow { ms }), 3);
+fn slow_disk_that_a_majority_needs_gets_a_few_syncs_for_a_snapshot() {
+    let is_rejected = |at_s, purged| {
+        let mut recording = with_kill(disk(Who::Leader, DiskFault::Slow { ms: 300 }), 3);
         // n3 still has the entries, but is killed.
         recording.samples.extend([1, 2, 3].map(|node| Sample {
             at: 25 * SECOND,
@@ -221,11 +220,11 @@ fn slow_disk_is_no_use_to_a_majority_while_its_member_needs_a_snapshot() {
             purged: if node == 2 { purged } else { 0 },
             ..Sample::default()
         }));
-        rejects(&recording, Kind::Put, 2, 33)
+        rejects(&recording, Kind::Put, 2, at_s)
     };
-    assert!(!is_rejected(300, 101));
-    assert!(is_rejected(300, 100));
-    assert!(is_rejected(100, 101));
+    assert!(!is_rejected(33, 101));
+    assert!(is_rejected(33, 100));
+    assert!(is_rejected(36, 101));
 }
 
 #[test]
@@ -445,31 +444,6 @@ fn watch_may_end_only_on_a_member_that_reaches_no_majority() {
 }
 
 #[test]
-fn lease_may_be_lost_only_after_many_attempts_on_isolated_members() {
-    let is_rejected = |asked: &[usize], attempts| {
-        let mut recording = under("isolate-follower", Fault::Swizzle, &[2]);
-        recording.links.push(LinkChange {
-            at: 10 * SECOND,
-            ways: [1, 3].map(|to| (2, to, LinkState::cut(Cut::Drop))).to_vec(),
-        });
-        recording.requests.push(Request {
-            kind: Kind::Lease,
-            invoked: 20 * SECOND,
-            completed: 30 * SECOND,
-            asked: asked.to_vec(),
-            attempts,
-            dialed: Vec::new(),
-            members: vec![1, 2, 3],
-            error: Some("too late".to_owned()),
-        });
-        judge(&recording).verdict == Verdict::Failed
-    };
-    assert!(!is_rejected(&[2], 11));
-    assert!(is_rejected(&[2], 2));
-    assert!(is_rejected(&[1, 2], 11));
-}
-
-#[test]
 fn link_that_refuses_new_connections_breaks_when_an_end_restarts() {
     let mut recording = under("expired-cert-all", Fault::Swizzle, &[]);
     let ways = [(1, 2), (1, 3), (2, 3)].map(|(a, b)| (a, b, LinkState::cut(Cut::NewRefused)));
@@ -501,95 +475,6 @@ fn link_that_refuses_new_connections_is_broken_only_just_after_a_cut() {
         }
         assert_eq!(rejects(&recording, Kind::Put, 3, 40), must_serve);
     }
-}
-
-/// n1 is down from 25 s on, and the other two have this fault on these ways between them.
-fn survivors_with(quality: &LinkState, ways: &[(usize, usize)]) -> Recording {
-    let mut recording = under("half-broken", Fault::Swizzle, &[]);
-    recording.links.push(LinkChange {
-        at: 10 * SECOND,
-        ways: Vec::from_iter(ways.iter().map(|it| (it.0, it.1, quality.clone()))),
-    });
-    set_life(&mut recording, 1, Life::Down, 25, 50);
-    recording
-}
-
-#[test]
-fn link_is_no_use_for_a_snapshot_if_neither_end_can_dial() {
-    let is_rejected = |ways, purged| {
-        let mut recording = survivors_with(&LinkState::cut(Cut::NewRefused), ways);
-        recording.samples.extend([2, 3].map(|node| Sample {
-            at: 25 * SECOND,
-            node,
-            last_log: 100 * node as u64,
-            purged: if node == 3 { purged } else { 0 },
-            ..Sample::default()
-        }));
-        rejects(&recording, Kind::Put, 3, 40)
-    };
-    assert!(!is_rejected(&[(2, 3), (3, 2)], 201));
-    assert!(is_rejected(&[(2, 3), (3, 2)], 200));
-    assert!(is_rejected(&[(3, 2)], 201));
-}
-
-#[test]
-fn slow_name_server_excuses_only_the_lookup_after_a_restart() {
-    let is_rejected = |ways, restart_s, at_s| {
-        let slow = LinkState {
-            lookup_ms: 5000,
-            ..LinkState::default()
-        };
-        let mut recording = survivors_with(&slow, ways);
-        set_life(&mut recording, 2, Life::Down, restart_s - 1, restart_s);
-        rejects(&recording, Kind::Watch, 3, at_s)
-    };
-    assert!(!is_rejected(&[(2, 3), (3, 2)], 24, 28));
-    assert!(is_rejected(&[(2, 3), (3, 2)], 24, 40));
-    assert!(is_rejected(&[(2, 3), (3, 2)], 19, 28));
-    assert!(is_rejected(&[(3, 2)], 24, 28));
-}
-
-#[test]
-fn slow_name_server_excuses_a_lookup_after_a_cut_only_if_that_closed_the_connections() {
-    let is_rejected = |how, began_ms: u64, at_s| {
-        let slow = LinkState {
-            lookup_ms: 5000,
-            ..LinkState::default()
-        };
-        let mut recording = survivors_with(&slow, &[(2, 3), (3, 2)]);
-        let healed = recording.links[0].ways.clone();
-        let mut cut = healed.clone();
-        cut[0].2.cut = Some(how);
-        for (at, ways) in [(began_ms * 1000, cut), (24 * SECOND, healed)] {
-            recording.links.push(LinkChange { at, ways });
-        }
-        rejects(&recording, Kind::Watch, 3, at_s)
-    };
-    assert!(!is_rejected(Cut::Drop, 20_000, 28));
-    assert!(!is_rejected(Cut::Reset, 23_900, 28));
-    assert!(is_rejected(Cut::Drop, 23_900, 28));
-    assert!(is_rejected(Cut::Drop, 20_000, 40));
-}
-
-#[test]
-fn settling_starts_again_only_at_the_first_stall_of_a_leader_that_loses_large_packets() {
-    let is_rejected = |scope, at_s| {
-        let quality = LinkState {
-            largest: Some(500),
-            ..LinkState::default()
-        };
-        let mut recording = under("mtu", Fault::Degrade { scope, quality }, &[]);
-        let mut store = ModelStore::new();
-        for tenth in (100..200).chain(230..300).chain(330..500) {
-            store.now = tenth * SECOND / 10;
-            store.put("probe", "probe/0", "a");
-        }
-        recording.operations = store.recording.operations;
-        rejects(&recording, Kind::Put, 2, at_s)
-    };
-    let rejected = [15, 21, 22, 31].map(|at_s| is_rejected(Scope::Leader, at_s));
-    assert_eq!(rejected, [true, false, true, true]);
-    assert!(is_rejected(Scope::Follower, 21));
 }
 
 #[test]

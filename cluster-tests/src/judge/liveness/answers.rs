@@ -3,7 +3,6 @@
 //! The client has one endpoint and no retries, so members hold its calls instead of rejecting them. Only simulations record it.
 
 use super::{happened, seconds};
-use crate::cluster::link_state::Cut;
 use crate::history::recording::Recording;
 use crate::history::request::{Kind, PLAIN_KEY, Request};
 use crate::history::timeline::Life;
@@ -12,7 +11,6 @@ use crate::judge::clients::{RETRANSMISSION_MAX, life_at};
 use crate::judge::finding::{Finding, Violation};
 use crate::schedule::fault::{DiskFault, Fault};
 use crate::workload::probe::PROBE;
-use std::ops::Range;
 
 const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
@@ -23,8 +21,6 @@ const RECORDING_DELAY: u64 = 25_000;
 /// A member ends a hold 100 ms before the client's deadline of 5 s. A later rejection comes from a peer that the put was relayed
 /// to, and leaves no time for another attempt.
 const HOLD_MAX: u64 = 4_940_000;
-/// A member's own proposals have arrived this long after it was cut off, unless TCP holds them back.
-const IN_FLIGHT_MAX: u64 = 500_000;
 
 pub fn answers(case: &Case<'_>) -> Finding {
     let requests = case.recording.requests.iter();
@@ -64,11 +60,6 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         return None;
     }
     let fact = match revision_of(case, put) {
-        Some(revision)
-            if put.is_timeout() && has_lost_relayed_response(recording, node, put, revision) =>
-        {
-            None
-        }
         Some(revision) => {
             has_applied(recording, node, revision, put.invoked, due).then_some("had applied it")
         }
@@ -78,7 +69,6 @@ fn violation(case: &Case<'_>, put: &Request) -> Option<Violation> {
         {
             None
         }
-        None if was_stuck_on_detour(recording, node, put.invoked, due) => None,
         None => serves(recording, node, due, put.completed).then_some("was serving other calls"),
     }?;
     Some(Violation {
@@ -124,103 +114,12 @@ fn was_ended_by_disk(recording: &Recording, put: &Request, node: usize) -> bool 
         })
 }
 
-/// A member that is cut off relays a put through a peer. If the link to a peer drops everything, the put can arrive only after
-/// healing, and the peer's rejection then leaves no time for another attempt.
-fn was_stuck_on_detour(recording: &Recording, node: usize, invoked: u64, due: u64) -> bool {
-    let mut own = recording.samples.iter().filter(|it| it.node == node);
-    let first = recording.links.partition_point(|it| it.at <= invoked);
-    let changes = recording.links.iter().skip(first.saturating_sub(1));
-    let mut changes = changes.take_while(|it| it.at < due);
-    let was_cut_off = own
-        .rfind(|it| it.at <= invoked)
-        .is_some_and(|it| it.is_cut_off);
-    was_cut_off
-        && first > 0
-        && changes.all(|change| {
-            let mut ways = change.ways.iter();
-            ways.any(|(from, _, way)| *from == node && way.cut == Some(Cut::Drop))
-        })
-}
-
 /// Whether a fault lasted during the put, or had hit a link or a member so recently that TCP could still be backing off.
 fn may_be_lost(recording: &Recording, put: &Request) -> bool {
     let recent = put.invoked.saturating_sub(RETRANSMISSION_MAX)..=put.completed;
     happened(recording).any(|it| it.began <= put.completed && put.invoked <= it.ended)
         || recording.links.iter().any(|it| recent.contains(&it.at))
         || recording.lives.iter().any(|it| recent.contains(&it.at))
-}
-
-/// A relayed call has no stamp, so only its response tells its outcome. After a cut, TCP can hold that back for seconds.
-/// On a detour, it comes from the leader through a peer, so either hop can lose it.
-fn has_lost_relayed_response(
-    recording: &Recording,
-    node: usize,
-    put: &Request,
-    revision: i64,
-) -> bool {
-    let own = || recording.samples.iter().filter(|it| it.node == node);
-    let around = [
-        own().rfind(|it| it.at <= put.invoked),
-        own().find(|it| it.at > put.invoked),
-    ];
-    let first = recording.links.partition_point(|it| it.at <= put.invoked);
-    let changes = recording.links.iter().skip(first.saturating_sub(1));
-    let mut changes = changes.take_while(|it| it.at < put.completed);
-    let applied = recording.samples.iter().find(|it| it.revision >= revision);
-    // After that, the response has left the peer.
-    let during = put.invoked..applied.map_or(put.completed, |it| it.at + NOTICE);
-    let has_led = |peer: usize| {
-        let mut samples = recording.samples.iter();
-        samples.any(|it| it.node == peer && it.role == "leader" && during.contains(&it.at))
-    };
-    let is_detour = took_detour(recording, node, put.invoked, revision);
-    let is_cut = changes.any(|change| {
-        let is_first_hop = |from| is_detour && change.at < during.end && has_led(from);
-        (change.ways.iter())
-            .any(|(from, to, way)| way.cut.is_some() && (*to == node || is_first_hop(*from)))
-    });
-    let peer_fell_silent = (recording.lives.iter())
-        .any(|it| matches!(it.life, Life::PowerCut | Life::Paused) && during.contains(&it.at));
-    (is_detour || around.into_iter().flatten().any(|it| it.relays))
-        && (is_cut || peer_fell_silent || has_leader_hung(recording, &during))
-}
-
-/// Whether a member led with a hung disk during this time, and the disk still hung at its end. Its last entries can be committed
-/// by its successor, but it can't learn that, and so can't respond.
-fn has_leader_hung(recording: &Recording, during: &Range<u64>) -> bool {
-    let hangs = |fault: &Fault| {
-        matches!(
-            fault,
-            Fault::Disk {
-                trouble: DiskFault::Hang,
-                ..
-            }
-        )
-    };
-    happened(recording)
-        .filter(|it| hangs(&it.fault) && it.ended >= during.end)
-        .any(|hang| {
-            let hung = hang.began.max(during.start)..during.end;
-            (recording.samples.iter()).any(|it| {
-                it.role == "leader" && hang.struck.contains(&it.node) && hung.contains(&it.at)
-            })
-        })
-}
-
-/// A member that is cut off proposes nothing, so a put that was applied meanwhile went through a peer. That includes a put
-/// that the member had been holding since before.
-fn took_detour(recording: &Recording, node: usize, invoked: u64, revision: i64) -> bool {
-    let samples = recording.samples.iter();
-    let own = samples.clone().filter(|it| it.node == node);
-    let applied = samples.clone().find(|it| it.revision >= revision);
-    let since = applied.map_or(0, |it| it.at.saturating_sub(IN_FLIGHT_MAX));
-    let sent = own.clone().rfind(|it| it.at <= invoked.max(since));
-    sent.zip(applied).is_some_and(|(sent, applied)| {
-        sent.is_cut_off
-            && own
-                .filter(|it| (sent.at..=applied.at).contains(&it.at))
-                .all(|it| it.is_cut_off)
-    })
 }
 
 /// A member that gets an entry in a snapshot doesn't learn its outcome.
@@ -248,8 +147,7 @@ fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::link_state::LinkState;
-    use crate::history::timeline::{LifeChange, LinkChange, Sample, Window};
+    use crate::history::timeline::Window;
     use crate::schedule::fault::Who;
 
     #[test]
@@ -268,40 +166,6 @@ mod tests {
             got_no_answer(&put, 3)
         };
         assert!(is_late(4_970_000) && !is_late(4_915_000));
-    }
-
-    #[test]
-    fn put_took_a_detour_only_if_its_member_was_cut_off_until_it_was_applied() {
-        for (cut_off, expected) in [(0..9, true), (3..9, false), (0..4, false)] {
-            let mut recording = Recording::default();
-            recording.samples.extend((0..9).map(|at| Sample {
-                at,
-                node: 3,
-                revision: (at >= 5).into(),
-                is_cut_off: cut_off.contains(&at),
-                ..Sample::default()
-            }));
-            assert_eq!(took_detour(&recording, 3, 2, 1), expected, "{cut_off:?}");
-        }
-    }
-
-    /// n1 leads, and applies a put of n3 after two seconds.
-    fn is_lost_on_detour(cut_off_from: u64, fault: impl Fn(&mut Recording)) -> bool {
-        let mut recording = Recording::default();
-        for at in (0..5_000_000).step_by(100_000) {
-            recording
-                .samples
-                .extend([(1, "leader"), (3, "follower")].map(|(node, role)| Sample {
-                    at,
-                    node,
-                    role: role.to_owned(),
-                    revision: (at >= 2_000_000).into(),
-                    is_cut_off: node == 3 && at >= cut_off_from,
-                    ..Sample::default()
-                }));
-        }
-        fault(&mut recording);
-        has_lost_relayed_response(&recording, 3, &put_at_n3(0, 5_000_000), 1)
     }
 
     fn put_at_n3(invoked: u64, completed: u64) -> Request {
@@ -353,102 +217,5 @@ mod tests {
         assert!(is_explained(Fault::BadSector, 3, 21, stopped));
         assert!(!is_explained(Fault::BadSector, 3, 9, stopped));
         assert!(!is_explained(Fault::BadSector, 2, 21, stopped));
-    }
-
-    #[test]
-    fn put_is_stuck_on_a_detour_only_while_a_link_from_its_member_drops_everything() {
-        let is_stuck = |is_cut_off, from, healed| {
-            let mut recording = Recording::default();
-            recording.samples.push(Sample {
-                node: 3,
-                is_cut_off,
-                ..Sample::default()
-            });
-            let cut = vec![(from, 2, LinkState::cut(Cut::Drop))];
-            for (at, ways) in [(5, cut), (healed, Vec::new())] {
-                recording.links.push(LinkChange { at, ways });
-            }
-            was_stuck_on_detour(&recording, 3, 10, 20)
-        };
-        assert!(is_stuck(true, 3, 25));
-        assert!(!is_stuck(false, 3, 25) && !is_stuck(true, 1, 25) && !is_stuck(true, 3, 15));
-    }
-
-    #[test]
-    fn detour_can_lose_a_response_between_the_leader_and_the_peer() {
-        let is_lost = |cut_off_from, from, to| {
-            is_lost_on_detour(cut_off_from, |it| {
-                let ways = vec![(from, to, LinkState::cut(Cut::Drop))];
-                it.links.push(LinkChange {
-                    at: 2_000_000,
-                    ways,
-                });
-            })
-        };
-        assert!(is_lost(0, 1, 2));
-        assert!(!is_lost(0, 2, 1) && !is_lost(u64::MAX, 1, 2));
-    }
-
-    #[test]
-    fn relayed_put_loses_its_response_only_to_a_lasting_hang_of_the_leaders_disk() {
-        let is_lost = |struck, began, ended| {
-            is_lost_on_detour(0, |it| {
-                it.windows.push(Window {
-                    step: 0,
-                    nemesis: String::new(),
-                    fault: Fault::Disk {
-                        who: Who::One,
-                        trouble: DiskFault::Hang,
-                    },
-                    text: String::new(),
-                    began,
-                    ended,
-                    leader: None,
-                    struck: vec![struck],
-                    skipped: None,
-                });
-            })
-        };
-        assert!(is_lost(1, 1_000_000, 6_000_000));
-        assert!(!is_lost(2, 1_000_000, 6_000_000), "a follower's disk hung");
-        assert!(!is_lost(1, 1_000_000, 2_500_000), "it could still respond");
-        assert!(!is_lost(1, 3_100_000, 6_000_000), "it was overdue");
-    }
-
-    #[test]
-    fn held_put_can_lose_its_response_with_a_peer_that_falls_silent() {
-        let is_lost = |cut_off_from, life, at| {
-            is_lost_on_detour(cut_off_from, |it| {
-                it.lives.push(LifeChange { at, node: 2, life });
-            })
-        };
-        for life in [Life::PowerCut, Life::Paused] {
-            assert!(is_lost(1_000_000, life, 2_100_000));
-            assert!(!is_lost(1_800_000, life, 2_100_000), "it was proposed");
-            assert!(!is_lost(1_000_000, life, 3_100_000), "it was overdue");
-        }
-        assert!(!is_lost(1_000_000, Life::Down, 2_100_000));
-    }
-
-    #[test]
-    fn response_counts_as_lost_only_if_a_relaying_member_was_cut_off_meanwhile() {
-        let is_lost = |relays, to, cut_at| {
-            let mut recording = Recording::default();
-            recording.samples.push(Sample {
-                node: 3,
-                relays,
-                ..Sample::default()
-            });
-            for (at, ways) in [
-                (cut_at, vec![(1, to, LinkState::cut(Cut::Drop))]),
-                (cut_at + 30, Vec::new()),
-            ] {
-                recording.links.push(LinkChange { at, ways });
-            }
-            has_lost_relayed_response(&recording, 3, &put_at_n3(100, 150), 1)
-        };
-        assert!(is_lost(true, 3, 90) && is_lost(true, 3, 101));
-        assert!(!is_lost(false, 3, 90) && !is_lost(true, 2, 90));
-        assert!(!is_lost(true, 3, 60) && !is_lost(true, 3, 150));
     }
 }

@@ -1,11 +1,8 @@
 //! Checks the roll calls: each member of a healthy, connected majority must serve and catch up.
 
-use super::{RECOVERS_WITHIN, START, TORN_WRITE_WAIT, follows_power_cut, happened, seconds};
-use crate::cluster::link_state::Cut;
+use super::{RECOVERS_WITHIN, START, happened, seconds};
 use crate::history::recording::Recording;
 use crate::history::roll_call::{Duty, RollCallAnswer};
-use crate::history::timeline::LinkChange;
-use crate::judge::clients::RETRANSMISSION_MAX;
 use crate::judge::finding::{Finding, Violation};
 use crate::schedule::nemesis::TRUST_DOCTOR;
 
@@ -38,56 +35,31 @@ pub fn members(recording: &Recording) -> Finding {
 }
 
 /// Members may have to start, and to wait for syncs and name lookups that began during a fault.
-fn limit(recording: &Recording, asked: u64) -> u64 {
+fn limit(recording: &Recording) -> u64 {
     let aftermath = happened(recording).map(|it| {
         let aftermath = it.fault.aftermath_ms() * 1000;
         // The last act can prolong a fault up to the second roll call.
         let mut calls = recording.roll_calls.iter();
         aftermath * u64::from(calls.any(|call| call.asked <= it.ended + aftermath))
     });
-    RECOVERS_WITHIN * recording.election_timeout_us()
-        + START
-        + aftermath.max().unwrap_or(0)
-        + TORN_WRITE_WAIT * u64::from(follows_power_cut(recording, asked))
+    RECOVERS_WITHIN * recording.election_timeout_us() + START + aftermath.max().unwrap_or(0)
 }
 
 fn is_late(recording: &Recording, answer: &RollCallAnswer) -> bool {
-    let limit = limit(recording, answer.asked)
-        + RETRANSMISSION_MAX * u64::from(waited_for_snapshot(recording, answer))
-        + distance(recording, answer);
+    let limit = limit(recording) + distance(recording, answer);
     answer.error.is_some() || answer.ended - answer.asked > limit
 }
 
 /// The time that catching up spends on a slow link, which the last act has left between the member and a leader outside the core.
 fn distance(recording: &Recording, answer: &RollCallAnswer) -> u64 {
     let leader = outside_leader(recording, answer).filter(|_| answer.duty == Duty::Converge);
-    let at = answer.asked + limit(recording, answer.asked);
+    let at = answer.asked + limit(recording);
     let links = recording.links.iter().rfind(|it| it.at <= at);
     let ways = links.iter().flat_map(|it| &it.ways);
     let own = ways.filter(|(from, to, _)| {
         leader.is_some_and(|it| [(*from, *to), (*to, *from)].contains(&(it, answer.node)))
     });
     CATCH_UP_ROUND_TRIPS * own.map(|it| it.2.delay_ms * 1000).sum::<u64>()
-}
-
-/// Whether the member caught up through a snapshot, just after its link had lost packets. A transfer outlasts a long silence,
-/// because a slow disk causes one too. So it continues only at TCP's next retransmission.
-fn waited_for_snapshot(recording: &Recording, answer: &RollCallAnswer) -> bool {
-    let installed = |by: u64| {
-        let mut own = recording.samples.iter().filter(|it| it.node == answer.node);
-        own.rfind(|it| it.at <= by).map(|it| it.snapshots_installed)
-    };
-    let was_lossy = recording.links.windows(2).any(|pair| {
-        (answer.asked.saturating_sub(RETRANSMISSION_MAX)..answer.ended).contains(&pair[1].at)
-            && loses_packets(&pair[0], answer.node)
-    });
-    answer.duty == Duty::Converge && was_lossy && installed(answer.ended) > installed(answer.asked)
-}
-
-pub(super) fn loses_packets(links: &LinkChange, node: usize) -> bool {
-    links.ways.iter().any(|(from, to, way)| {
-        [*from, *to].contains(&node) && (way.largest.is_some() || way.cut == Some(Cut::Drop))
-    })
 }
 
 /// Raft sends entries only from the leader. So a member can't catch up while a leader outside the core keeps its quorum, but
@@ -99,7 +71,7 @@ fn is_excused(recording: &Recording, answer: &RollCallAnswer) -> bool {
 
 /// The leader at the end of the time limit, unless it is in the core.
 fn outside_leader(recording: &Recording, answer: &RollCallAnswer) -> Option<usize> {
-    let at = answer.asked + limit(recording, answer.asked);
+    let at = answer.asked + limit(recording);
     let samples = recording.samples.iter().filter(|it| it.at <= at);
     let others = answer.core.iter().filter(|node| **node != answer.node);
     let peers = others.filter_map(|node| samples.clone().rfind(|it| it.node == *node));
@@ -112,7 +84,7 @@ fn outside_leader(recording: &Recording, answer: &RollCallAnswer) -> Option<usiz
 }
 
 fn lacks_link_to_leader(recording: &Recording, answer: &RollCallAnswer) -> bool {
-    let at = answer.asked + limit(recording, answer.asked);
+    let at = answer.asked + limit(recording);
     let Some(leader) = outside_leader(recording, answer) else {
         return false;
     };
@@ -151,7 +123,7 @@ fn violation(recording: &Recording, answer: &RollCallAnswer) -> Violation {
             core.join(", "),
             seconds(answer.asked)
         ),
-        contradicts: format!("a limit of {}", seconds(limit(recording, answer.asked))),
+        contradicts: format!("a limit of {}", seconds(limit(recording))),
         at: Some(answer.asked),
         ..Violation::default()
     }
@@ -160,7 +132,7 @@ fn violation(recording: &Recording, answer: &RollCallAnswer) -> Violation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::link_state::LinkState;
+    use crate::cluster::link_state::{Cut, LinkState};
     use crate::history::recording::About;
     use crate::history::timeline::{LinkChange, Sample};
     use crate::judge::finding::Verdict;
@@ -220,32 +192,6 @@ mod tests {
             assert_eq!(verdict(5500, None), Verdict::Failed);
             assert_eq!(verdict(100, Some("no leader")), Verdict::Failed);
         }
-    }
-
-    #[test]
-    fn snapshot_after_lost_packets_may_wait_for_a_retransmission() {
-        let verdict = |duty, took_ms, snapshots_installed| {
-            let mut recording = answered(duty, took_ms, None);
-            let ways = vec![(3, 1, LinkState::cut(Cut::Drop))];
-            recording.links = vec![
-                LinkChange { at: 0, ways },
-                LinkChange {
-                    at: 500,
-                    ways: Vec::new(),
-                },
-            ];
-            recording.samples.push(Sample {
-                at: 8_000_000,
-                node: 1,
-                snapshots_installed,
-                ..Sample::default()
-            });
-            members(&recording).verdict
-        };
-        assert_eq!(verdict(Duty::Converge, 9000, 1), Verdict::Passed);
-        assert_eq!(verdict(Duty::Converge, 16_000, 1), Verdict::Failed);
-        assert_eq!(verdict(Duty::Converge, 9000, 0), Verdict::Failed);
-        assert_eq!(verdict(Duty::Write, 9000, 1), Verdict::Failed);
     }
 
     #[test]

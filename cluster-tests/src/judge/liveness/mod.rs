@@ -29,8 +29,7 @@ pub use old_disk::{FORGOTTEN, forking_rollback, had_to_fork};
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
-use crate::history::timeline::{LinkChange, Window};
-use crate::judge::clients::{RETRANSMISSION_MAX, needs_snapshot};
+use crate::history::timeline::Window;
 use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
 use crate::schedule::nemesis;
 use crate::workload::client::DEADLINE;
@@ -45,8 +44,6 @@ pub const RECOVERS_WITHIN: u64 = 8;
 pub const DEPOSED_WITHIN: u64 = 8;
 /// Microseconds allowed for killed members to restart, if a majority needs them.
 pub(super) const START: u64 = 3_000_000;
-/// In the first election after a power cut, members wait this long for the longest log that answers.
-const TORN_WRITE_WAIT: u64 = 5_000_000;
 /// How long a slow round trip can still stretch the election timeout after fast ones have resumed.
 const STRETCH_FADES: u64 = 1_000_000;
 
@@ -123,8 +120,8 @@ fn alone_until(recording: &Recording, window: &Window) -> Option<u64> {
         .filter(|began| window.began < *began)
 }
 
-/// When a member that `window` spares first stops to repair the damage of an earlier fault. That is a second fault, although the
-/// first one has long ended: damage can lie unnoticed, and a repair can wait for a donor.
+/// When a member that `window` spares first stops to repair the damage of an earlier fault, which it hadn't noticed before.
+/// That is a second fault, although the first one has long ended.
 fn stop_for_repair(recording: &Recording, window: &Window) -> Option<u64> {
     let damages = happened(recording).filter(|it| it.fault.damages().is_some());
     let damaged = damages
@@ -133,6 +130,10 @@ fn stop_for_repair(recording: &Recording, window: &Window) -> Option<u64> {
         .filter(|node| !window.struck.contains(node));
     let stops = damaged.filter_map(|node| {
         let own = || recording.samples.iter().filter(|it| it.node == *node);
+        let before = own().rfind(|it| it.at <= window.began);
+        if before.is_some_and(|it| it.knows_damage) {
+            return None;
+        }
         let mut steps = own().zip(own().skip(1));
         let stop = steps.find(|(last, next)| {
             window.began <= last.at && last.boot != next.boot && last.repairs < next.repairs
@@ -200,31 +201,6 @@ fn is_still_starting(recording: &Recording, window: &Window) -> bool {
     })
 }
 
-/// Whether links begin to lose large packets while a member needs a snapshot. The leader sends that member no entries, and a
-/// slow snapshot is no proof of a broken link. So it takes a second failure to show the leader that it has no majority.
-fn hides_lossy_link(recording: &Recording, window: &Window) -> bool {
-    matches!(&window.fault, Fault::LargeValues { quality, .. } if quality.largest.is_some())
-        && (1..=recording.about.nodes).any(|node| needs_snapshot(recording, node, window.began))
-}
-
-/// How long a spared member's snapshot can still wait for TCP's next retransmission. TCP doubles its pause with each loss, so
-/// that is at most as long as the member's link had been losing packets.
-fn retransmission_left(recording: &Recording, window: &Window) -> u64 {
-    let links = &recording.links[..recording.links.partition_point(|it| it.at < window.began)];
-    let waits = (1..=recording.about.nodes)
-        .filter(|node| !window.struck.contains(node))
-        .filter(|node| needs_snapshot(recording, *node, window.began))
-        .filter_map(|node| {
-            let is_lossy = |it: &&LinkChange| members::loses_packets(it, node);
-            let earlier = links.iter().rev();
-            let healed = earlier.clone().take_while(|it| !is_lossy(it)).last()?.at;
-            let lossy = earlier.skip_while(|it| !is_lossy(it)).take_while(is_lossy);
-            let pause = (healed - lossy.last()?.at).min(RETRANSMISSION_MAX);
-            (healed + pause).checked_sub(window.began)
-        });
-    waits.max().unwrap_or(0)
-}
-
 /// Slow links stretch the election timeout to four round trips, and only new responses from the leader shrink it again. So
 /// if they healed just before the fault, a follower's timeout and the next campaign can each take that long.
 fn stretch_left(recording: &Recording, window: &Window) -> u64 {
@@ -234,22 +210,6 @@ fn stretch_left(recording: &Recording, window: &Window) -> u64 {
     let delays_ms = before.flat_map(|it| &it[0].ways).map(|it| it.2.delay_ms);
     let round_trip = 2000 * delays_ms.max().unwrap_or(0);
     2 * (4 * round_trip).saturating_sub(recording.election_timeout_us())
-}
-
-/// Whether no member has led between a power cut and the time `at`.
-fn follows_power_cut(recording: &Recording, at: u64) -> bool {
-    let has_led = |since: u64| {
-        let mut samples = recording.samples.iter();
-        samples.any(|it| it.role == "leader" && (since..at).contains(&it.at))
-    };
-    happened(recording)
-        .any(|it| matches!(it.fault, Fault::PowerCut { .. }) && it.began < at && !has_led(it.ended))
-}
-
-/// The member with the longest log can't win if its disk fails.
-fn torn_write_wait(recording: &Recording, window: &Window) -> u64 {
-    let is_disk = matches!(window.fault, Fault::Disk { .. });
-    TORN_WRITE_WAIT * u64::from(is_disk && follows_power_cut(recording, window.began))
 }
 
 pub fn during(recording: &Recording) -> Finding {
@@ -272,11 +232,9 @@ pub fn during(recording: &Recording) -> Finding {
             continue;
         };
         let until = until.min(stop_for_repair(recording, window).unwrap_or(until));
-        let bound = bound * (1 + u64::from(hides_lossy_link(recording, window)))
+        let bound = bound
             + START * u64::from(is_still_starting(recording, window))
-            + stretch_left(recording, window)
-            + retransmission_left(recording, window)
-            + torn_write_wait(recording, window);
+            + stretch_left(recording, window);
         if until - window.began <= bound {
             too_short += 1;
             continue;
@@ -433,8 +391,7 @@ pub fn deposed(recording: &Recording) -> Finding {
             continue;
         };
         // The leader waits one stretched timeout for its disk, and the last act leaves slow links in place.
-        let bound =
-            bound + torn_write_wait(recording, window) + stretch_left(recording, window) / 2;
+        let bound = bound + stretch_left(recording, window) / 2;
         if !hangs || window.ended - window.began < bound {
             continue;
         }

@@ -116,30 +116,6 @@ fn responses_that_need_no_commit_do_not_hide_a_stall() {
 }
 
 #[test]
-fn snapshot_that_has_just_lost_packets_may_wait_as_long_again() {
-    let verdict = |lossy_from_ms: u64, purged| {
-        let windows = vec![window("isolate-leader", 10 * SECOND, 30 * SECOND)];
-        let mut run = recording(windows, &every(40, &[(1000, 10_000), (14_000, 40_000)]));
-        run.about.nodes = 3;
-        run.samples.extend([2, 3].map(|node| Sample {
-            at: 10 * SECOND,
-            node,
-            last_log: 100 * node as u64,
-            purged: if node == 3 { purged } else { 0 },
-            ..Sample::default()
-        }));
-        let cut = vec![(3, 2, LinkState::cut(Cut::Drop))];
-        for (at, ways) in [(lossy_from_ms * 1000, cut), (9 * SECOND, Vec::new())] {
-            run.links.push(LinkChange { at, ways });
-        }
-        during(&run).verdict
-    };
-    assert_eq!(verdict(6000, 201), Verdict::Passed);
-    assert_eq!(verdict(7000, 201), Verdict::Failed);
-    assert_eq!(verdict(6000, 200), Verdict::Failed);
-}
-
-#[test]
 fn fault_that_is_shorter_than_the_allowed_stall_is_not_judged() {
     let windows = vec![window("isolate-leader", 2 * SECOND, 4 * SECOND)];
     let finding = during(&recording(windows, &every(40, &[(1000, 12_000)])));
@@ -354,32 +330,6 @@ fn slow_disks_add_the_time_of_five_syncs_to_the_stall_limit() {
     assert_eq!(verdict(200, 5300), Verdict::Passed);
     assert_eq!(verdict(200, 5500), Verdict::Failed);
     assert_eq!(verdict(1000, 14_000), Verdict::NotApplicable);
-}
-
-#[test]
-fn lossy_links_may_stall_writes_twice_as_long_while_a_member_needs_a_snapshot() {
-    let verdict = |last_log, stall_ms: u64| {
-        let mut lossy = window("lost-packets-leader", SECOND, 20 * SECOND);
-        let fault =
-            r#"{"kind":"large-values","scope":"leader","quality":{"largest":500},"bytes":900}"#;
-        lossy.fault = serde_json::from_str(fault).unwrap();
-        let writes = every(100, &[(100, 2001), (2000 + stall_ms, 30_000)]);
-        let mut recording = recording(vec![lossy], &writes);
-        recording.about.nodes = 2;
-        recording.samples = Vec::from([(1, 90, 50), (2, last_log, 0)].map(
-            |(node, last_log, purged)| Sample {
-                at: SECOND,
-                node,
-                last_log,
-                purged,
-                ..Sample::default()
-            },
-        ));
-        during(&recording).verdict
-    };
-    assert_eq!(verdict(60, 4000), Verdict::Failed);
-    assert_eq!(verdict(40, 4000), Verdict::Passed);
-    assert_eq!(verdict(40, 6000), Verdict::Failed);
 }
 
 #[test]

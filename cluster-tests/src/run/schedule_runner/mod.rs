@@ -7,6 +7,7 @@
 mod doctor;
 mod lulls;
 mod recovery;
+mod traps;
 
 use super::api_faults::{ApiFault, ApiFaults};
 use super::fault_applier::FaultApplier;
@@ -23,8 +24,7 @@ use crate::judge::liveness::RECOVERS_WITHIN;
 use crate::observe::STATUS_TIMEOUT;
 use crate::schedule::effect::{World, effect};
 use crate::schedule::fault::{Change, Fault, Who};
-use crate::schedule::marks::Trap;
-use crate::schedule::nemesis::{AT_MARKS, AT_NEWCOMER};
+use crate::schedule::nemesis::AT_NEWCOMER;
 use crate::schedule::roles::Roles;
 use crate::schedule::{LastAct, Schedule, Step};
 use crate::tasks::panics;
@@ -38,7 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -137,7 +137,10 @@ pub struct ScheduleRunner {
     roll_call: JoinSet<()>,
     /// Whether the last act has yet to ask `doctor`.
     trusts_doctor: bool,
+    has_called_stragglers: bool,
     lulls: Lulls,
+    /// Notified when a trap springs.
+    sprung: Arc<Notify>,
     errors: Vec<String>,
 }
 
@@ -164,7 +167,9 @@ impl ScheduleRunner {
             time_unit_ms: None,
             roll_call: JoinSet::new(),
             trusts_doctor: false,
+            has_called_stragglers: false,
             lulls: Lulls::default(),
+            sprung: Arc::default(),
             errors: Vec::new(),
         }
     }
@@ -205,6 +210,7 @@ impl ScheduleRunner {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
+                () = self.sprung.notified() => {}
                 () = &mut interruption, if !interrupted => {
                     interrupted = true;
                     (last_act, owes_roll_call) = (None, false);
@@ -214,6 +220,10 @@ impl ScheduleRunner {
             }
             self.reap_roll_call();
             let is_waiting = steps.peek().is_some_and(|(_, step)| self.must_wait(step));
+            if !is_waiting && steps.peek().is_some_and(|it| it.1.awaits_recovery) {
+                self.check_stragglers().await;
+            }
+            let is_waiting = is_waiting || !self.roll_call.is_empty();
             if !has_set_traps && self.has_recovered() {
                 has_set_traps = true;
                 self.prepare(schedule).await;
@@ -320,6 +330,20 @@ impl ScheduleRunner {
         })
     }
 
+    /// Calls the roll, once in a run, if a member hasn't caught up in the time that it had. Otherwise the next election or restart
+    /// would hide that it is stuck.
+    async fn check_stragglers(&mut self) {
+        if self.has_called_stragglers || !self.active.is_empty() {
+            return;
+        }
+        let nodes = self.target.nodes().await;
+        if recovery::has_straggler(&self.context.recorder.notes(), &nodes) {
+            self.has_called_stragglers = true;
+            self.set_traps(&[]).await;
+            self.call_roll(&nodes);
+        }
+    }
+
     fn reap_roll_call(&mut self) {
         let failures = panics(&mut self.roll_call).map(|it| format!("a roll call failed: {it}"));
         self.errors.extend(failures);
@@ -361,37 +385,6 @@ impl ScheduleRunner {
         }
     }
 
-    async fn set_traps(&self, traps: &[Trap]) {
-        if let Some(mut cluster) = self.target.ours().await {
-            cluster.set_traps(traps);
-        }
-    }
-
-    /// Turns each kill by a trap into a fault, which keeps the member down for a moment. Their numbers start at `first`.
-    async fn follow_traps(&mut self, first: usize) {
-        let trapped = self.target.ours().await.map(|mut it| it.take_trapped());
-        for (node, trap) in trapped.unwrap_or_default() {
-            let who = Who::Node(node);
-            let step = Step {
-                at_ms: 0,
-                for_ms: trap.down_ms,
-                nemesis: AT_MARKS.to_owned(),
-                fault: if trap.cuts_power {
-                    Fault::PowerCut { who }
-                } else {
-                    Fault::Kill { who }
-                },
-                awaits_recovery: false,
-            };
-            let number = first + self.context.recorder.notes().windows.len();
-            let mut window = self.window(number, &step, self.leader.borrow().leader);
-            (window.text, window.struck) = (format!("n{node}: {trap}"), vec![node]);
-            self.strike(number, &step, Roles::in_order(vec![node]), window);
-            // The last act can end this fault at once, and only a member that is known to be down gets restarted.
-            self.enforce().await;
-        }
-    }
-
     /// Makes damaged members read all their data, as an operator would. This exposes latent damage while there is
     /// still time to repair it.
     async fn examine(&mut self) -> Result<()> {
@@ -426,10 +419,18 @@ impl ScheduleRunner {
         let leader = leader.ok().and_then(Result::ok).and_then(|now| now.leader);
         let nodes = self.target.nodes().await;
         let newcomer = self.api_faults.newcomer();
+        let target = newcomer
+            .filter(|_| step.nemesis == AT_NEWCOMER)
+            .or_else(|| {
+                let followers =
+                    Vec::from_iter(nodes.iter().copied().filter(|it| Some(*it) != leader));
+                let needed = recovery::needed_follower(&self.context.recorder.notes(), &followers);
+                needed.filter(|_| step.fault.damages() == Some(Who::One))
+            });
         // A damaged member may begin a repair at any time, so the majority must not depend on it.
         let roles = Roles::new(leader, &nodes, &mut self.random)
             .excluding_from_quorum(|node| self.damaged.contains_key(&node))
-            .aimed_at(newcomer.filter(|_| step.nemesis == AT_NEWCOMER));
+            .aimed_at(target);
         let mut window = self.window(number, step, leader);
         match effect(&step.fault, &roles, 0, step.for_ms) {
             Ok(world) => {

@@ -17,6 +17,7 @@ impl SimDisk {
     /// Damages one file, and describes the damage. Returns `None` if there is no such file or it
     /// can't be read.
     pub fn damage(&self, part: Part, damage: Damage, random: &mut StdRng) -> Option<String> {
+        self.faults().note_damage();
         let done = match part {
             Part::Log => self.damage_in_memory(Path::new("log"), part, damage, random),
             Part::SmallFiles => self.damage_in_memory(Path::new(""), part, damage, random),

@@ -85,6 +85,7 @@ struct State {
     hangs: bool,
     lacks_hard_links: bool,
     bad_sector: Option<BadSector>,
+    was_damaged: bool,
 }
 
 impl DiskFaults {
@@ -104,6 +105,7 @@ impl DiskFaults {
                 hangs: false,
                 lacks_hard_links: false,
                 bad_sector: None,
+                was_damaged: false,
             }),
         }
     }
@@ -188,6 +190,14 @@ impl DiskFaults {
 
     pub(super) fn bad_sector(&self) -> Option<BadSector> {
         self.lock().bad_sector
+    }
+
+    pub(super) fn note_damage(&self) {
+        self.lock().was_damaged = true;
+    }
+
+    pub(super) fn was_damaged(&self) -> bool {
+        self.lock().was_damaged
     }
 
     /// Blocks all operations until the disk is healed.

@@ -94,6 +94,7 @@ impl DiskFile for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        crate::sim::marks::disk_step();
         self.disk.alive()?;
         let admitted = self.disk.inner.faults.inject(Operation::Sync);
         match &self.side {

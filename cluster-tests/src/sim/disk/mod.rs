@@ -48,6 +48,7 @@ mod damage;
 mod faults;
 mod file;
 mod image;
+mod promises;
 mod shadow;
 pub mod syncs;
 #[cfg(test)]
@@ -98,6 +99,7 @@ struct Inner {
     number: u64,
     /// `None` after a crash has passed the contents to the next boot's disk.
     watch: Mutex<Option<Watch>>,
+    rehearsed: Mutex<promises::Rehearsed>,
 }
 
 /// Which side of the disk a path is on.
@@ -130,6 +132,7 @@ impl SimDisk {
             now,
             number,
             watch: Mutex::new(None),
+            rehearsed: Mutex::default(),
         }))
     }
 
@@ -230,6 +233,7 @@ impl SimDisk {
             now: inner.now.clone(),
             number: inner.number,
             watch: Mutex::new(None),
+            rehearsed: Mutex::default(),
         }))
     }
 
@@ -260,6 +264,9 @@ impl SimDisk {
 
     /// Fails if the process has died, or a fault hits this operation.
     fn admit(&self, operation: Operation) -> io::Result<()> {
+        if operation != Operation::Read {
+            super::marks::disk_step();
+        }
         self.alive()?;
         self.inner.faults.inject(operation)
     }

@@ -121,6 +121,20 @@ impl Shadow {
         Ok(())
     }
 
+    /// Whether a power cut would keep the name of `path`, and all bytes of a file.
+    pub(super) fn is_durable(&self, path: &Path) -> io::Result<bool> {
+        let (own, dir) = (fs::metadata(path)?, fs::metadata(path.with_file_name(""))?);
+        let named = self
+            .dirs
+            .get(&dir.ino())
+            .and_then(|it| it.get(&name_of(path)));
+        let synced = self.synced.get(&own.ino()).map_or(0, |it| it.length);
+        Ok(match own.is_dir() {
+            true => named == Some(&Node::Dir(own.ino())),
+            false => named == Some(&Node::File(own.ino())) && synced >= own.len(),
+        })
+    }
+
     /// Saves an error for a caller that can't return it. The next simulated kill or power cut reports it.
     pub(super) fn note(&mut self, done: io::Result<()>) {
         // A missing file is fine: another thread removed it in the meantime.

@@ -15,7 +15,7 @@ mod retry;
 mod streams;
 
 use crate::caller::Caller;
-use crate::history::request::{DEADLINE, Kind, Request};
+use crate::history::request::{DEADLINE, GO_KEY, Kind, Request};
 use crate::workload::client::ClientContext;
 use balancer::Balancer;
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tonic::transport::Channel;
 
-const KEY: Bytes = Bytes::from_static(b"go-client/key");
+const KEY: Bytes = Bytes::from_static(GO_KEY.as_bytes());
 /// The interval between requests, whether or not the previous one has completed.
 const PERIOD: Duration = Duration::from_millis(80);
 // The Go client's defaults. It backs off after it has tried a majority of the endpoints.

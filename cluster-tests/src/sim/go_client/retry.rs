@@ -36,7 +36,7 @@ pub(super) fn resumes_watch(status: &Status) -> bool {
 }
 
 /// Whether the request was never sent, or the server refused its stream or had already sent a GOAWAY.
-fn was_never_processed(status: &Status) -> bool {
+pub(super) fn was_never_processed(status: &Status) -> bool {
     let mut sources = std::iter::successors(status.source(), |error| (*error).source());
     sources.any(|error| {
         let is_refused = |error: &h2::Error| {

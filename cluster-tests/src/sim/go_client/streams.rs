@@ -84,6 +84,7 @@ impl Lease<'_> {
     /// Renews the lease until it is lost, and returns the reason.
     async fn keep_alive(&mut self) -> &'static str {
         const TOO_LATE: &str = "no renewal was answered within the TTL";
+        let mut is_repeat = false;
         // A member that is picked after the TTL has no chance, so it must not be recorded as asked.
         while self.renewed.elapsed() < TTL {
             let picking = tokio::time::timeout_at(self.renewed + TTL, self.client.balancer.pick());
@@ -94,9 +95,15 @@ impl Lease<'_> {
             match self.one_stream(node, channel).await {
                 Ok(why) => return why,
                 Err(_) if self.renewed.elapsed() >= TTL => return TOO_LATE,
-                Err(status) => self.attempts.fail(&status),
+                Err(status) => {
+                    self.attempts.fail(&status);
+                    // gRPC repeats such a stream by itself, once.
+                    is_repeat = !is_repeat && retry::was_never_processed(&status);
+                }
             }
-            sleep(RESEND).await;
+            if !is_repeat {
+                sleep(RESEND).await;
+            }
         }
         TOO_LATE
     }

@@ -223,6 +223,11 @@ impl Fabric {
         drop(gone);
     }
 
+    /// How long `from` takes to look up the name of `to`.
+    pub(super) fn lookup_ms(&self, from: usize, to: usize) -> u64 {
+        self.lock().links.link(from, to).lookup_ms
+    }
+
     pub(super) fn connect(
         &self,
         from: usize,
@@ -231,8 +236,7 @@ impl Fabric {
     ) -> oneshot::Receiver<io::Result<End>> {
         let (waiting, answer) = oneshot::channel();
         let mut state = self.lock();
-        let lookup = state.links.link(from, to).lookup_ms * 1000;
-        let due = state.now + lookup + state.delay(from, to);
+        let due = state.now + state.delay(from, to);
         state.pending_connects.push(PendingConnect {
             from,
             to,

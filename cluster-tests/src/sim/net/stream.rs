@@ -2,11 +2,17 @@
 
 use super::fabric::Fabric;
 use quorate::env::network::BoxFuture;
+use quorate::env::network_dns::{Dialed, SharedLookups};
 use quorate::env::{Listener, Network, Stream};
 use std::io;
+use std::net::Ipv4Addr;
 use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::runtime::Handle;
+use tokio::time::sleep;
 
 /// One end of a connection.
 #[derive(Debug)]
@@ -103,10 +109,12 @@ impl Listener for Listening {
 }
 
 /// The network as a host sees it.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct HostNetwork {
     fabric: Fabric,
     host: usize,
+    /// A member's own code decides what it dials while the name server is slow.
+    lookups: Arc<OnceLock<SharedLookups>>,
 }
 
 impl HostNetwork {
@@ -115,7 +123,14 @@ impl HostNetwork {
         Self {
             fabric: fabric.clone(),
             host,
+            lookups: Arc::default(),
         }
+    }
+
+    async fn dial(&self, to: usize, address: &str) -> io::Result<Stream> {
+        let end = self.fabric.connect(self.host, to, address).await;
+        let end = end.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
+        end.map(End::into_stream)
     }
 }
 
@@ -130,11 +145,21 @@ impl Network for HostNetwork {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let to = host_of(address)?;
-            let answer = self.fabric.connect(self.host, to, address);
-            let end = answer
-                .await
-                .unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
-            end.map(End::into_stream)
+            if self.host == 0 {
+                return self.dial(to, address).await;
+            }
+            let delay = Duration::from_millis(self.fabric.lookup_ms(self.host, to));
+            let lookup = async move {
+                if !delay.is_zero() {
+                    sleep(delay).await;
+                }
+                // A host keeps its address, so `dial` needn't know it.
+                Ok(vec![Ipv4Addr::UNSPECIFIED.into()])
+            };
+            let lookups = (self.lookups).get_or_init(|| SharedLookups::new(Handle::current()));
+            let dialed = lookups.connect(address, lookup, |_| self.dial(to, address));
+            let (Dialed::Current(stream) | Dialed::LastKnown(stream)) = dialed.await?;
+            Ok(stream)
         })
     }
 

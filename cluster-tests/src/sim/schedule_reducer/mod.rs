@@ -8,8 +8,8 @@
 
 use super::world::Setup;
 use crate::report::text::counted;
-use crate::schedule::marks::Trap;
 use crate::schedule::nemesis;
+use crate::schedule::traps::Trap;
 use crate::schedule::{LastAct, Schedule, Step, seconds};
 use crate::shrink::shrink;
 use crate::workload::Workload;

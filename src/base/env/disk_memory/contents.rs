@@ -172,6 +172,18 @@ impl File {
         self.pending.clear();
     }
 
+    pub(super) fn is_dirty(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(super) fn durable_part(&self) -> Self {
+        Self {
+            now: self.durable.clone(),
+            bad: self.bad.clone(),
+            ..Self::default()
+        }
+    }
+
     /// The file after a power cut. Each sector of an unsynced write survives with probability `keep`.
     pub(super) fn after_cut(&self, keep: f64, random: &mut StdRng) -> Self {
         let mut bytes = self.durable.clone();

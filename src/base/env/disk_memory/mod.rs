@@ -26,6 +26,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rustix::io::Errno;
 use state::{State, no_power};
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -120,6 +121,34 @@ impl MemoryDisk {
         };
         after.forget_files();
         Self(Arc::new(Mutex::new(after)))
+    }
+
+    /// The disk after a power cut that loses everything that wasn't synced.
+    pub fn durable_part(&self) -> Self {
+        let state = self.state();
+        let names = drop_orphans(state.durable_names.clone());
+        let files = state.files.iter();
+        Self(Arc::new(Mutex::new(State {
+            files: files
+                .map(|(number, it)| (*number, it.durable_part()))
+                .collect(),
+            durable_names: names.clone(),
+            names,
+            ..State::default()
+        })))
+    }
+
+    /// The paths below `dir` whose names or contents a power cut could change.
+    pub fn unsynced(&self, dir: &Path) -> BTreeSet<PathBuf> {
+        let state = self.state();
+        let all = state.names.iter().chain(&state.durable_names);
+        let differs = |(path, node): &(&PathBuf, &Node)| {
+            let is_dirty = |number| state.files.get(number).is_some_and(|it| it.is_dirty());
+            state.names.get(*path) != state.durable_names.get(*path)
+                || matches!(node, Node::File(number) if is_dirty(number))
+        };
+        let below = all.filter(|(path, _)| path.starts_with(dir));
+        below.filter(differs).map(|it| it.0.clone()).collect()
     }
 
     /// Simulates a process crash without a power cut: unsynced writes stay visible, but still aren't durable. Older

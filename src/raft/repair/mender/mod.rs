@@ -239,6 +239,7 @@ impl Mender {
             .needs_patience
             .then(|| self.links.patient_client(node))
             .flatten();
+        reached("repair-fetches-state");
         let fetched = fetch::state(
             self.sender(node),
             patient.map_or_else(|| self.client(node), Ok)?,
