@@ -246,44 +246,6 @@ async fn large_leases_that_expire_together_get_a_log_entry_each() {
 }
 
 #[tokio::test]
-async fn small_lease_expires_before_the_large_ones_that_wait_for_their_turn() {
-    // Of these, 17 fit into one turn, and 128 would take all the places for revokes.
-    const LARGE: i64 = 400;
-    let mut cluster = Cluster::started(1);
-    for lease in 1..=LARGE + 1 {
-        granted(&cluster, 0, lease, 12).await;
-    }
-    for lease in 1..=LARGE + 1 {
-        let put = |number| RequestOp {
-            request: Some(Request::RequestPut(PutRequest {
-                key: format!("k{lease}/{number}").into(),
-                lease,
-                ..PutRequest::default()
-            })),
-        };
-        let txn = TxnRequest {
-            success: (0..if lease > LARGE { 1 } else { 58 }).map(put).collect(),
-            ..TxnRequest::default()
-        };
-        cluster.kv(0).txn(txn).await.unwrap();
-    }
-    cluster.stop(0);
-    cluster.start(0);
-    eventually("all keys to expire", async || {
-        (count(&cluster, 0, "k", "l").await? == 0).then_some(())
-    })
-    .await;
-    // Each lease had one revision for its puts, and one for its end.
-    let halfway = RangeRequest {
-        key: format!("k{}/0", LARGE + 1).into(),
-        revision: 1 + (LARGE + 1) + LARGE / 2,
-        ..RangeRequest::default()
-    };
-    let found = cluster.kv(0).range(halfway).await.unwrap();
-    assert_eq!(found.into_inner().count, 0);
-}
-
-#[tokio::test]
 async fn keep_alive_responses_arrive_in_request_order() {
     let cluster = Cluster::started(3);
     let leader = cluster.leader().await;

@@ -219,7 +219,7 @@ mod tests {
             size_of::<F>()
         }
         let bytes = size(EtcdService::answer);
-        assert!(bytes <= 3264, "{bytes} bytes");
+        assert!(bytes <= 3312, "{bytes} bytes");
     }
 
     #[test]

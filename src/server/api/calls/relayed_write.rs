@@ -2,30 +2,30 @@
 
 use super::call::Call;
 use crate::api::grpc::encoded::Encoded;
-use crate::api::messages::status;
-use crate::api::services::kv;
+use crate::api::messages::{status, written};
 use bytes::Bytes;
 use http::HeaderMap;
 use prost::Message;
 use quorate_base::types::Revision;
 use quorate_client::Reason;
+use quorate_node::Node;
 use quorate_store::state_machine::Outcome;
 use tonic::Status;
 
 /// The header with the number of the write's [ticket](quorate_node::Ticket).
 pub(super) const TICKET: &str = "quorate-ticket";
 
-type Respond = fn(&Call, (Revision, Outcome)) -> Result<Encoded, Status>;
+type Respond = fn(&Node, (Revision, Outcome)) -> Result<Encoded, Status>;
 
 /// How to build the response, if the call is a single write of keys.
 fn responder(path: &str) -> Option<Respond> {
-    fn encoded(response: impl Message) -> Encoded {
-        Encoded(response.encode_to_vec().into())
+    fn encoded(response: Result<impl Message, Status>) -> Result<Encoded, Status> {
+        response.map(|it| Encoded(it.encode_to_vec().into()))
     }
     Some(match path.strip_prefix("/etcdserverpb.KV/")? {
-        "Put" => |call, done| kv::put_response(call, done).map(encoded),
-        "DeleteRange" => |call, done| kv::delete_range_response(call, done).map(encoded),
-        "Txn" => |call, done| kv::txn_response(call, done).map(encoded),
+        "Put" => |node, done| encoded(written::put(node, done)),
+        "DeleteRange" => |node, done| encoded(written::delete_range(node, done)),
+        "Txn" => |node, done| encoded(written::txn(node, done)),
         _ => return None,
     })
 }
@@ -52,7 +52,7 @@ impl Call {
         };
         tokio::select! {
             biased;
-            done = ticket.applied() => respond(self, done),
+            done = ticket.applied() => respond(node, done),
             answer = relayed => answer,
             () = node.availability.must_restart() => Err(status::connection_lost()),
         }

@@ -136,7 +136,10 @@ impl EtcdService {
             let status = status::no_quorum();
             metered.end(status.code());
             let mut response = framing::refuse(&status);
-            response.extensions_mut().insert(Unserved::RefusedStream);
+            // `KeepAliveOnce` retries without a pause, and gives up if the refusal overtakes its request.
+            response
+                .extensions_mut()
+                .insert(Unserved::RefusedStream(FIXED_DELAY));
             return response;
         }
         let messages = Messages::new(&head.headers, body, limits.receive_bytes_max());

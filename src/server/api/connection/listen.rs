@@ -238,9 +238,10 @@ async fn serve_http2(
                 Some(service) if http_fallback::is_call(&request) => {
                     seat::note_call();
                     let response = service.answer(request).await;
-                    if let Some(form) = response.extensions().get::<Unserved>() {
+                    if let Some(&form) = response.extensions().get::<Unserved>() {
                         entrance.refused.notify_one();
-                        if *form == Unserved::RefusedStream {
+                        if let Unserved::RefusedStream(delay) = form {
+                            Box::pin(tokio::time::sleep(delay)).await;
                             return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
                         }
                     }

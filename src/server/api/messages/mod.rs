@@ -5,6 +5,7 @@
 //! | [`txn_decoding`] | transactions nested deeper than prost allows, bounded |
 //! | [`validate`] [`txn_duplicates`] | etcd's checks before a proposal |
 //! | [`convert`] | requests to commands and queries, outcomes to responses |
+//! | [`written`] | the responses to writes that were applied |
 //! | [`logged`] | requests of etcd's log to commands |
 //! | [`watch_encoding`] | events to bytes, once for all watchers that get them |
 //! | [`credentials`] [`permissions`] | a client's credentials; the permissions of roles |
@@ -23,3 +24,4 @@ pub(super) mod txn_decoding;
 pub(super) mod txn_duplicates;
 pub(super) mod validate;
 pub(super) mod watch_encoding;
+pub(super) mod written;

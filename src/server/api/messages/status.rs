@@ -15,6 +15,7 @@ use quorate_store::auth;
 use quorate_store::state_machine::Refusal;
 use std::error::Error as _;
 use std::sync::Arc;
+use std::time::Duration;
 use tonic::{Code, Status};
 
 const TOO_LARGE: (Code, &str) = (Code::InvalidArgument, "etcdserver: request is too large");
@@ -270,8 +271,8 @@ pub(in crate::api) fn is_unserved(status: &Status) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum Unserved {
     Status,
-    /// HTTP/2's `REFUSED_STREAM` replaces the response.
-    RefusedStream,
+    /// HTTP/2's `REFUSED_STREAM` replaces the response, after this delay.
+    RefusedStream(Duration),
 }
 
 /// The gRPC libraries that retry a refused write if the refusal has the right form.
@@ -315,7 +316,7 @@ pub fn refusal_for(headers: &HeaderMap, status: Status) -> Response<ReplyBody> {
     let library = Library::of(headers);
     let mut response = framing::refuse(&library.unserved(status));
     response.extensions_mut().insert(match library {
-        Library::JavaOrNode => Unserved::RefusedStream,
+        Library::JavaOrNode => Unserved::RefusedStream(Duration::ZERO),
         Library::Go | Library::Other => Unserved::Status,
     });
     response

@@ -1,6 +1,7 @@
 //! `quorate.adoption.v1.Adoption`: fills an empty cluster with another cluster's data.
 
 use crate::api::calls::Call;
+use crate::api::messages::written;
 use crate::api::services::kv;
 use quorate_proto::adoption::{FillRequest, FillResponse, Last, Row};
 use quorate_store::auth::AuthStore;
@@ -24,7 +25,7 @@ pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<Fil
     };
     match kv::propose(&call, Command::Fill(step)).await? {
         (revision, Outcome::Filled) => Ok(FillResponse { revision }),
-        (_, other) => Err(kv::wrong_outcome(&other)),
+        (_, other) => Err(written::wrong_outcome(&other)),
     }
 }
 

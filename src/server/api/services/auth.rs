@@ -4,7 +4,7 @@
 //! instead, but clients can't tell the difference.
 
 use crate::api::calls::Call;
-use crate::api::messages::{header, permissions, status as refusals};
+use crate::api::messages::{header, permissions, status as refusals, written};
 use crate::api::services::kv;
 use bytes::Bytes;
 use quorate_base::types::KeyRange;
@@ -49,7 +49,7 @@ async fn change(call: &Call, change: Change) -> Result<Option<ResponseHeader>, S
         .map_err(|error| refusals::failed(error, call.deadline))?;
     match kv::propose(call, Command::ChangeAuth(change)).await? {
         (revision, Outcome::AuthChanged) => Ok(Some(header::at(node, revision))),
-        (_, other) => Err(kv::wrong_outcome(&other)),
+        (_, other) => Err(written::wrong_outcome(&other)),
     }
 }
 

@@ -5,7 +5,7 @@
 //! is cancelled.
 
 use crate::api::calls::Call;
-use crate::api::messages::{header, status};
+use crate::api::messages::{header, status, written};
 use crate::api::services::kv;
 use quorate_base::config::ETCD_VERSION;
 use quorate_base::types::Revision;
@@ -64,7 +64,7 @@ pub(in crate::api) async fn downgrade(
     let target = target.map(|(major, minor)| format!("{major}.{minor}.0").into());
     match kv::propose(&call, Command::Downgrade { target }).await? {
         (revision, Outcome::DowngradeNoted) => Ok(answer(&call, revision)),
-        (_, other) => Err(kv::wrong_outcome(&other)),
+        (_, other) => Err(written::wrong_outcome(&other)),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
-use crate::api::messages::{convert, header, status, validate};
+use crate::api::messages::{convert, header, status, validate, written};
 use quorate_base::memory::SMALL_BYTES;
 use quorate_base::types::Revision;
 use quorate_node::ReadLimits;
@@ -67,23 +67,10 @@ fn listed_bytes(is_list: bool, response: Option<&RangeResponse>) -> Option<usize
 
 pub(in crate::api) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
     validate::put(&request).map_err(status::invalid)?;
-    put_response(
-        &call,
+    written::put(
+        call.node(),
         propose(&call, Command::Put(convert::put(request))).await?,
     )
-}
-
-pub(in crate::api) fn put_response(
-    call: &Call,
-    (revision, outcome): (Revision, Outcome),
-) -> Result<PutResponse, Status> {
-    match outcome {
-        Outcome::Put { prev_kv } => Ok(PutResponse {
-            header: Some(header::at(call.node(), revision)),
-            prev_kv: prev_kv.map(convert::key_value),
-        }),
-        other => Err(wrong_outcome(&other)),
-    }
 }
 
 pub(in crate::api) async fn delete_range(
@@ -92,21 +79,7 @@ pub(in crate::api) async fn delete_range(
 ) -> Result<DeleteRangeResponse, Status> {
     validate::delete_range(&request).map_err(status::invalid)?;
     let command = Command::DeleteRange(convert::delete_range(request));
-    delete_range_response(&call, propose(&call, command).await?)
-}
-
-pub(in crate::api) fn delete_range_response(
-    call: &Call,
-    (revision, outcome): (Revision, Outcome),
-) -> Result<DeleteRangeResponse, Status> {
-    match outcome {
-        Outcome::DeleteRange { deleted, prev_kvs } => Ok(DeleteRangeResponse {
-            header: Some(header::at(call.node(), revision)),
-            deleted,
-            prev_kvs: convert::key_values(prev_kvs),
-        }),
-        other => Err(wrong_outcome(&other)),
-    }
+    written::delete_range(call.node(), propose(&call, command).await?)
 }
 
 /// A transaction with only ranges is served as a read, without a log entry. A nested transaction counts as a write.
@@ -117,7 +90,7 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
     let read = convert::read_only(&request);
     let txn = convert::txn(request).map_err(status::invalid)?;
     let Some(read) = read else {
-        return txn_response(&call, propose(&call, Command::Txn(txn)).await?);
+        return written::txn(call.node(), propose(&call, Command::Txn(txn)).await?);
     };
     let reads = &call.node().reads;
     // For the gateway, this response is encoded as a whole.
@@ -126,7 +99,7 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
         Ok((reply, reservation)) => {
             call.info.memory.keep(reservation);
             let done = reply.result.map_err(status::refused);
-            done.and_then(|outcome| txn_response(&call, (reply.revision, outcome)))
+            done.and_then(|outcome| written::txn(call.node(), (reply.revision, outcome)))
         }
         Err(error) => Err(status::failed(error, call.deadline)),
     };
@@ -144,19 +117,6 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
     answer
 }
 
-pub(in crate::api) fn txn_response(
-    call: &Call,
-    (revision, outcome): (Revision, Outcome),
-) -> Result<TxnResponse, Status> {
-    match outcome {
-        Outcome::Txn(outcome) => Ok(convert::txn_response(
-            Some(header::at(call.node(), revision)),
-            outcome,
-        )),
-        other => Err(wrong_outcome(&other)),
-    }
-}
-
 /// Ignores `physical`. Compacted revisions become unreadable immediately, and the storage engine frees the space in the
 /// background.
 pub(in crate::api) async fn compact(
@@ -172,7 +132,7 @@ pub(in crate::api) async fn compact(
         Outcome::Compacted => Ok(CompactionResponse {
             header: Some(header::at(call.node(), revision)),
         }),
-        other => Err(wrong_outcome(&other)),
+        other => Err(written::wrong_outcome(&other)),
     }
 }
 
@@ -223,12 +183,6 @@ pub(in crate::api) async fn propose(
         Outcome::Omitted { bytes } => Err(status::answer_too_long(bytes)),
         outcome => Ok((reply.revision, outcome)),
     }
-}
-
-/// The error for an outcome that doesn't match the command. That is a bug, so it must not look like a normal rejection.
-pub(in crate::api) fn wrong_outcome(outcome: &Outcome) -> Status {
-    tracing::error!(?outcome, "unexpected outcome type for request");
-    Status::internal("quorate: unexpected outcome type for this request")
 }
 
 #[cfg(test)]

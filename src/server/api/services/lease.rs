@@ -3,8 +3,7 @@
 use crate::api::calls::Call;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::stream::{Messages, Replies};
-use crate::api::messages::{audited, header, status, validate};
-use crate::api::services::kv;
+use crate::api::messages::{audited, header, status, validate, written};
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesOrdered, StreamExt};
 use quorate_node::NodeError;
@@ -47,7 +46,7 @@ pub(in crate::api) async fn grant(
             ttl,
             error: String::new(),
         }),
-        other => Err(kv::wrong_outcome(&other)),
+        other => Err(written::wrong_outcome(&other)),
     }
 }
 
@@ -82,7 +81,7 @@ pub(in crate::api) async fn revoke(
         Outcome::LeaseRevoked { .. } => Ok(LeaseRevokeResponse {
             header: Some(header::at(call.node(), reply.revision)),
         }),
-        other => Err(kv::wrong_outcome(&other)),
+        other => Err(written::wrong_outcome(&other)),
     }
 }
 

@@ -15,7 +15,7 @@ use crate::api::calls::rpc::Rule;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::convert::queue_range;
 use crate::api::messages::status;
-use crate::api::services::kv;
+use crate::api::messages::written;
 use bytes::Bytes;
 use quorate_base::types::{
     KeyRange, KeyValue, LeaseId, RangeQuery, Revision, SortOrder, SortTarget,
@@ -178,7 +178,7 @@ async fn transact(call: &Call, txn: Txn) -> Result<(Revision, TxnOutcome), Statu
 pub(in crate::api) fn of_txn(done: (Revision, Outcome)) -> Result<(Revision, TxnOutcome), Status> {
     match done {
         (revision, Outcome::Txn(outcome)) => Ok((revision, outcome)),
-        (_, other) => Err(kv::wrong_outcome(&other)),
+        (_, other) => Err(written::wrong_outcome(&other)),
     }
 }
 

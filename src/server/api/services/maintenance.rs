@@ -2,7 +2,7 @@
 //! in `downgrade`, `hashes` and `snapshot`.
 
 use crate::api::calls::Call;
-use crate::api::messages::{header, status as refusals};
+use crate::api::messages::{header, status as refusals, written};
 use crate::api::services::kv;
 use quorate_base::config::{ETCD_STORAGE_VERSION, ETCD_VERSION};
 use quorate_base::types::Revision;
@@ -117,7 +117,7 @@ pub(in crate::api) async fn alarm(
     let command = Command::Alarm(AlarmChange { alarm, on });
     match kv::propose(&call, command).await? {
         (revision, Outcome::Alarm(alarm)) => Ok(answer(&call, revision, alarm)),
-        (_, other) => Err(kv::wrong_outcome(&other)),
+        (_, other) => Err(written::wrong_outcome(&other)),
     }
 }
 
