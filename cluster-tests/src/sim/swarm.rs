@@ -223,12 +223,12 @@ fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
         .collect();
     match focus(streams, &drawn) {
         Some(traps::TRANSFERS) if !drawn.contains(&"isolate-follower") => {
-            drawn.push("isolate-follower")
+            drawn.push("isolate-follower");
         }
         Some(traps::REPAIRS) => {
             drawn.retain(|name| !name.starts_with(DAMAGE));
             drawn.extend(
-                ["damage-log", "damage-log", "damage-state"].choose(&mut streams.of("focus")),
+                ["damage-log", "damage-any", "damage-state"].choose(&mut streams.of("focus")),
             );
         }
         _ => {}

@@ -224,7 +224,7 @@ fn slow_disk_that_a_majority_needs_gets_a_few_syncs_for_a_snapshot() {
     };
     assert!(!is_rejected(33, 101));
     assert!(is_rejected(33, 100));
-    assert!(is_rejected(36, 101));
+    assert!(is_rejected(34, 101));
 }
 
 #[test]

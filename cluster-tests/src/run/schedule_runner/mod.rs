@@ -219,11 +219,7 @@ impl ScheduleRunner {
                 }
             }
             self.reap_roll_call();
-            let is_waiting = steps.peek().is_some_and(|(_, step)| self.must_wait(step));
-            if !is_waiting && steps.peek().is_some_and(|it| it.1.awaits_recovery) {
-                self.check_stragglers().await;
-            }
-            let is_waiting = is_waiting || !self.roll_call.is_empty();
+            let is_waiting = self.holds_back(steps.peek().map(|it| it.1)).await;
             if !has_set_traps && self.has_recovered() {
                 has_set_traps = true;
                 self.prepare(schedule).await;
@@ -254,11 +250,9 @@ impl ScheduleRunner {
                 (has_set_traps, owes_roll_call) = (true, true);
             }
             self.consult_doctor(schedule.steps.len(), interrupted).await;
-            let is_calling = !self.roll_call.is_empty();
-            self.end(|active| {
-                (active.is_over() && !is_calling) || (interrupted && active.may_end())
-            })
-            .await;
+            let is_free = self.roll_call.is_empty();
+            self.end(|it| (it.is_over() && is_free) || (interrupted && it.may_end()))
+                .await;
             if self.active.is_empty() && std::mem::take(&mut owes_roll_call) {
                 self.call_roll(&self.target.nodes().await);
             }
@@ -268,10 +262,10 @@ impl ScheduleRunner {
             self.set_tempo(steps.peek().map(|it| it.1), elapsed);
             let done =
                 self.active.is_empty() && !self.operator.is_busy() && self.roll_call.is_empty();
-            let over = Duration::from_millis(schedule.ends_ms) <= elapsed;
             let all = steps.peek().is_none() && last_act.is_none();
+            let over = all && Duration::from_millis(schedule.ends_ms) <= elapsed;
             // An edited schedule may leave no time after its last fault. A last act ends with a roll call instead.
-            let has_ended = over && all && (schedule.last_act.is_some() || self.has_recovered());
+            let has_ended = over && (schedule.last_act.is_some() || self.has_recovered());
             if done && (interrupted || has_ended) {
                 let since: Instant = *done_since.get_or_insert_with(Instant::now);
                 match self.examine().await {
@@ -308,6 +302,15 @@ impl ScheduleRunner {
             .lulls
             .is_lull(&recorder.notes(), leadership, recorder.now(), quiet_for);
         self.context.tempo.set_lull(is_lull);
+    }
+
+    /// Whether the next step can't begin yet.
+    async fn holds_back(&mut self, next: Option<&Step>) -> bool {
+        let must_wait = next.is_some_and(|it| self.must_wait(it));
+        if !must_wait && next.is_some_and(|it| it.awaits_recovery) {
+            self.check_stragglers().await;
+        }
+        must_wait || !self.roll_call.is_empty()
     }
 
     /// Whether the next step waits for a recovery or for a newcomer.
