@@ -215,7 +215,7 @@ fn commits(samples: &[Sample], at: usize) -> bool {
 /// Whether the sample at index `at` was taken during a snapshot installation. The state is replaced first and the log a
 /// moment later, and on a busy machine several samples can fall in between.
 ///
-/// To confirm this, the next sample that differs must report one more installed snapshot than the previous sample, and
+/// To confirm this, the next sample that differs must report one more installed snapshot than the last one before, and
 /// that snapshot must cover the applied index. If the member restarts first, this sample is accepted, and the new
 /// process's samples are checked instead.
 fn installs(samples: &[Sample], at: usize) -> bool {
@@ -224,17 +224,15 @@ fn installs(samples: &[Sample], at: usize) -> bool {
         return false;
     };
     let own = |other: &&Sample| other.node == sample.node;
-    let before = earlier.iter().rev().find(own);
+    let stage = |it: &Sample| (it.boot, it.applied, it.last_log, it.snapshot);
+    let mut before = earlier.iter().rev().filter(own);
+    let before = before.find(|it| stage(it) != stage(sample));
     let counted = before
         .filter(|before| before.boot == sample.boot)
         .map_or(0, |before| before.snapshots_installed);
+    // The counter changes between the state and the log.
     let is_same = |next: &&Sample| {
-        (
-            next.boot,
-            next.last_log,
-            next.snapshot,
-            next.snapshots_installed,
-        ) == (sample.boot, sample.last_log, sample.snapshot, counted)
+        (next.boot, next.last_log, next.snapshot) == (sample.boot, sample.last_log, sample.snapshot)
     };
     later
         .iter()
@@ -468,6 +466,10 @@ mod tests {
         };
         assert_eq!(
             life(&[(10, 0, 0), (20, 20, 1), (20, 20, 1)]),
+            Verdict::Passed
+        );
+        assert_eq!(
+            life(&[(10, 0, 0), (20, 5, 0), (20, 5, 1), (20, 5, 1), (20, 20, 1)]),
             Verdict::Passed
         );
         // The state has been replaced, but the log hasn't yet.
