@@ -169,8 +169,9 @@ fn writes_needed(recording: &Recording, window: &Window) -> usize {
         ) && it.began < window.began
             && window.ended < it.ended
     });
-    // Another nemesis can take the majority away for most of the window.
-    let is_shared = others_struck(recording, window).any(|it| it.nemesis != window.nemesis);
+    // Another nemesis can take the majority away for most of the window, and so can another trap.
+    let is_shared = others_struck(recording, window)
+        .any(|it| it.nemesis != window.nemesis || it.nemesis == nemesis::AT_MARKS);
     if is_slowed || is_shared {
         1
     } else {
