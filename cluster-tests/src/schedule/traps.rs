@@ -67,7 +67,7 @@ pub enum Strikes {
     /// Kills it, and enough others for a majority.
     Majority,
     All,
-    /// Kills the leader, whoever has reached the mark.
+    /// Kills the leader, no matter which member has reached the mark.
     Leader,
     /// Makes the leader's syncs fail.
     LeadersDisk,

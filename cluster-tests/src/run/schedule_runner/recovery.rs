@@ -28,7 +28,7 @@ pub(super) fn is_over(notes: &Notes, members: &[usize], now: u64, election_timeo
         || windows.all(|it| now > it.ended + bound(it, election_timeout))
 }
 
-/// Whether a member still lacks entries that were committed when the last fault ended. It may serve all the same, through a peer.
+/// Whether a member still lacks entries that were committed when the last fault ended. It can still serve through a peer.
 pub(super) fn has_straggler(notes: &Notes, members: &[usize]) -> bool {
     let since = notes.windows.iter().map(|it| it.ended).max().unwrap_or(0);
     let samples = notes.samples.iter().rev();
