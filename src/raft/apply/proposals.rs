@@ -76,6 +76,8 @@ impl Proposals {
         parts.extend(relayed.map(|(ticket, at)| (key_of(ticket), at..at + 1)));
         parts.retain(|(stamp, _)| waiting.contains_key(stamp));
         parts.sort_by_key(|(_, part)| part.start);
+        // A reply can be taken only once, even if a peer repeats its ticket.
+        parts.dedup_by_key(|(_, part)| part.start);
         parts
     }
 
