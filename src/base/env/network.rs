@@ -59,6 +59,9 @@ pub trait Network: Send + Sync + 'static {
     ) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
+    /// Says that the caller will dial `address`, and checks by itself whom it has reached. So a guess at the host's address
+    /// will do while the name is looked up.
+    fn allow_guess(&self, _address: &str) {}
     /// Whether [`Self::verify`] can succeed.
     fn can_verify(&self) -> bool {
         false

@@ -46,6 +46,15 @@ impl Network for Tcp {
         })
     }
 
+    fn allow_guess(&self, address: &str) {
+        if network_unix::path_of(address).is_none()
+            && address.parse::<SocketAddr>().is_err()
+            && let Ok((host, _)) = host_and_port(address)
+        {
+            tokio::spawn(network_dns::guess(host.to_owned()));
+        }
+    }
+
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             if let Some(path) = network_unix::path_of(address) {

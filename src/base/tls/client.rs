@@ -210,6 +210,11 @@ impl Network for SecureNetwork {
         }
     }
 
+    fn allow_guess(&self, address: &str) {
+        self.network
+            .allow_guess(without_security(address).unwrap_or(address));
+    }
+
     fn can_verify(&self) -> bool {
         self.tls.verifies
     }

@@ -418,6 +418,10 @@ impl Links {
         let _on_rafts_loop = inner.runtime.enter();
         let meter = inner.peers.of(node);
         let network = inner.network.clone();
+        // Each call names the cluster and the member that it is meant for.
+        for address in &addresses {
+            network.allow_guess(address);
+        }
         let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic)
             .or_reversed(self.reversed_network(node));
         let health: [Arc<LinkHealth>; 3] = Default::default();

@@ -89,6 +89,21 @@ pub(crate) struct SnapshotReceiver {
     current: Arc<Mutex<Option<Receiving>>>,
     expected: Arc<SyncMutex<Option<ExpectedConnection>>>,
     newest: Arc<watch::Sender<OfferNumber>>,
+    last_stall: Arc<SyncMutex<Option<Stall>>>,
+}
+
+/// A transfer that was given up because nothing arrived.
+#[derive(Clone, Copy)]
+struct Stall {
+    /// The bytes that were on disk before it.
+    held: u64,
+    waited: Duration,
+}
+
+/// How long a transfer may be silent. If the last one stalled before its first byte, the sender's disk may just be slow.
+fn patience(usual: Duration, held: u64, last: Option<Stall>) -> Duration {
+    let fruitless = last.filter(|it| it.held == held);
+    usual.max(fruitless.map_or(usual, |it| CONNECT_TIMEOUT.min(it.waited * 2)))
 }
 
 /// Identifies the newest snapshot offer.
@@ -150,6 +165,7 @@ impl SnapshotReceiver {
             current: Arc::default(),
             expected: Arc::default(),
             newest: Arc::default(),
+            last_stall: Arc::default(),
         }
     }
 
@@ -303,8 +319,10 @@ impl SnapshotReceiver {
             .map(|(file, _)| file.clone())
             .collect();
         let disk = (self.snapshots.disk().clone(), self.snapshots.worker());
+        let held = receiving.held.iter().sum();
+        let waited = patience(stall, held, self.last_stall.lock().take());
         let received = receive_files(
-            (stream, stall),
+            (stream, waited),
             &files,
             &receiving.held,
             &receiving.dir,
@@ -314,6 +332,7 @@ impl SnapshotReceiver {
         received.map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => {
                 reached("snapshot-stalled");
+                *self.last_stall.lock() = Some(Stall { held, waited });
                 Status::deadline_exceeded("the snapshot sender has stalled")
             }
             io::ErrorKind::UnexpectedEof => Status::unavailable("the snapshot sender disconnected"),

@@ -80,6 +80,30 @@ async fn interrupted_transfer_resumes_where_it_stopped() {
     assert!(0 < rest && rest < whole, "{rest} of {whole}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn sender_whose_first_read_is_always_slow_gets_through() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
+    let sent = leader.built(4).await;
+    let receiver = SnapshotReceiver::new(follower.snapshots.clone());
+    let (label, traffic) = (Label::of(&sent.meta), Arc::default());
+    let mut outcomes = Vec::new();
+    for _ in 0..3 {
+        let offer = offer(&sent.snapshot, &label, vote_of(1, 1, true));
+        let offered = receiver.offered(1, offer.await.unwrap(), Purpose::Snapshot);
+        let (held, ticket) = offered.await.unwrap();
+        let (near, far) = duplex(1000);
+        receiver.connected(ticket, Stream::new(far, "test".to_owned()));
+        let sends = async {
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            let near = Stream::new(near, "test".to_owned());
+            send_files(&sent.snapshot, &held, near, STALL).await
+        };
+        let receives = receiver.receive(ticket, &traffic, Duration::from_secs(1));
+        outcomes.push(tokio::join!(receives, sends).0.is_ok());
+    }
+    assert_eq!(outcomes, [false, false, true]);
+}
+
 #[tokio::test]
 async fn interrupted_transfer_is_removed_once_the_member_has_passed_it() {
     let leader = Fixture::new();

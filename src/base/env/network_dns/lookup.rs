@@ -10,6 +10,7 @@ use super::resolv_conf::ResolvConf;
 use super::servers::NameServers;
 use super::shared::{Dialed, LookupResult, SharedLookups, addresses};
 use super::transport::exchange;
+use crate::env::race::HEAD_START;
 use futures_util::future::join_all;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -56,6 +57,18 @@ pub(in crate::env) async fn connect<T, F: Future<Output = io::Result<T>>>(
     lookups.connect(host, lookup, dial).await
 }
 
+/// If the first name server is slow, takes the others' answer as the host's last known address. A process that has just
+/// started knows none, and would wait for that server's whole timeout.
+pub(in crate::env) async fn guess(host: String) -> io::Result<()> {
+    let mut conf = resolv_conf().await?;
+    if conf.servers.len() > 1 && timeout(HEAD_START, addresses_of(&host)).await.is_err() {
+        conf.servers.remove(0);
+        let found = resolver(conf).addresses(&host).await?;
+        lookups().await?.suggest(&host, found);
+    }
+    Ok(())
+}
+
 async fn local_addresses(host: &str) -> io::Result<Vec<IpAddr>> {
     let name = host.to_owned();
     Ok(spawn_blocking(move || hosts::addresses(&read(HOSTS), &name)).await?)
@@ -69,8 +82,12 @@ async fn prepare(
 )> {
     let (resolver, name) = (resolver(resolv_conf().await?), host.to_owned());
     let lookup = async move { resolver.addresses(&name).await.map_err(|it| it.to_string()) };
+    Ok((lookups().await?, lookup))
+}
+
+async fn lookups() -> io::Result<&'static SharedLookups> {
     let start = async || start_thread().await.map(SharedLookups::new);
-    Ok((LOOKUPS.get_or_try_init(start).await?, lookup))
+    LOOKUPS.get_or_try_init(start).await
 }
 
 /// Starts looking up hosts, and waits until they are resolved or an unresponsive first name server has timed out.

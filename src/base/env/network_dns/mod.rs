@@ -26,7 +26,7 @@ mod shared;
 mod tests;
 mod transport;
 
-pub(super) use lookup::connect;
 pub use lookup::{addresses_of, local_names_of, look_up_ahead, names_of, services, silent_servers};
+pub(super) use lookup::{connect, guess};
 pub use query::Service;
 pub use shared::{Dialed, SharedLookups};

@@ -76,6 +76,14 @@ impl SharedLookups {
         select_ok(attempts).await.map(|(dialed, _)| dialed)
     }
 
+    /// Gives a host a last known address, unless it has one.
+    pub(super) fn suggest(&self, host: &str, found: Vec<IpAddr>) {
+        if (1..=REMEMBERED_MAX).contains(&found.len()) {
+            let mut last_known = self.last_known.lock();
+            last_known.entry(host.to_owned()).or_insert(found);
+        }
+    }
+
     /// Runs `lookup`, unless there already is one for this host.
     pub(super) async fn get(
         &self,
@@ -172,5 +180,16 @@ mod tests {
         ] {
             assert_eq!(connect(&lookups, lookup, listening).await, expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn suggestion_counts_only_until_a_lookup_has_ended() {
+        let lookups = SharedLookups::new(Handle::current());
+        let suggest = |last| lookups.suggest("peer", vec![IpAddr::from([10, 0, 0, last])]);
+        suggest(1);
+        assert_eq!(connect(&lookups, (4000, Ok(&[2])), 1).await, (Some(1), 50));
+        sleep(LIFETIME_MAX).await;
+        suggest(1);
+        assert_eq!(connect(&lookups, (4000, Ok(&[2])), 2).await, (Some(2), 50));
     }
 }
