@@ -16,6 +16,16 @@ pub static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descri
 
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
+
+    impl KeyValue {
+        pub fn key_str(&self) -> Result<&str, std::str::Utf8Error> {
+            str::from_utf8(&self.key)
+        }
+
+        pub fn value_str(&self) -> Result<&str, std::str::Utf8Error> {
+            str::from_utf8(&self.value)
+        }
+    }
 }
 
 pub mod authpb {

@@ -1,5 +1,6 @@
 //! The unary calls, and which of them can be retried.
 
+use super::channel::Channel;
 use super::error::ClientError;
 use super::retry::{Client, Repeat};
 use quorate_base::types::REPORTS_PARTIAL;
@@ -17,7 +18,6 @@ use quorate_proto::quorate::upgrade_client::UpgradeClient;
 use quorate_proto::quorate::{TimesRequest, TimesResponse};
 use quorate_proto::{adoption, quorate};
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
 use tonic::{Code, Response};
 
 /// Defines a function that creates a service's gRPC client, and a method of [`Client`] for each of its calls.

@@ -1,81 +1,69 @@
-//! Channels to endpoints, opened when first needed.
+//! The connection to one endpoint, which is opened when first needed, and avoided after it has failed.
 
 use super::endpoint::address;
 use super::error::{ClientError, ENDPOINT};
-use http::Uri;
-use hyper_util::rt::TokioIo;
+use super::link::Link;
 use parking_lot::Mutex;
 use quorate_base::env::Network;
-use quorate_base::env::network::without_security;
-use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
-use tonic::transport::{Channel, Endpoint};
-use tower::service_fn;
 
-/// Tells members that this client retries a rejected call, so they needn't hold it.
-pub const USER_AGENT: &str = "quorate-client";
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
-/// The largest window that HTTP/2 allows. Unread streams must not block the other calls. h2 also closes the connection
-/// once its unread messages, at 256 bytes each, add up to half of this.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// An endpoint that is avoided is tested at most this often, and only while the client makes calls.
+const TEST_PAUSE: Duration = Duration::from_millis(250);
 
-/// One endpoint and the channel to it, if there is one.
+/// One endpoint and the link to it, if there is one.
 pub(super) struct Connection {
     pub(super) address: String,
-    network: Arc<dyn Network>,
+    pub(super) network: Arc<dyn Network>,
     dial_timeout: Duration,
-    channel: Mutex<Option<Channel>>,
+    /// Whether the client has other endpoints. Otherwise there is nothing better to do than to wait for this one.
+    pub(super) has_alternatives: bool,
+    link: Mutex<Option<Link>>,
+    is_avoided: AtomicBool,
+    is_tested: AtomicBool,
+    /// Why the latest dial or test has failed.
+    failure: Mutex<Option<String>>,
 }
 
 impl Connection {
     /// `endpoint` is in any form that [`address`] accepts. An invalid one is only reported when it is dialed.
-    pub(super) fn new(network: Arc<dyn Network>, endpoint: &str, dial_timeout: Duration) -> Self {
+    pub(super) fn new(
+        network: Arc<dyn Network>,
+        endpoint: &str,
+        dial_timeout: Duration,
+        has_alternatives: bool,
+    ) -> Self {
         Self {
             address: address(endpoint).unwrap_or_else(|_| endpoint.to_owned()),
             network,
             dial_timeout,
-            channel: Mutex::new(None),
+            has_alternatives,
+            link: Mutex::new(None),
+            is_avoided: AtomicBool::new(false),
+            is_tested: AtomicBool::new(false),
+            failure: Mutex::new(None),
         }
     }
 
-    /// Returns the channel, and dials first if needed. An error means that nothing was sent.
-    pub(super) async fn channel(&self) -> Result<Channel, String> {
-        if let Some(channel) = self.channel.lock().clone() {
-            return Ok(channel);
+    /// Returns the link, and dials first if needed. `None` means that nothing was sent.
+    pub(super) async fn link(self: &Arc<Self>) -> Option<Link> {
+        if let Some(link) = self.link.lock().clone()
+            && !link.channel.is_closed()
+        {
+            return Some(link);
         }
-        // The HTTP/2 authority for requests. A Unix socket has none, so use a placeholder.
-        let place = without_security(&self.address).unwrap_or(&self.address);
-        let authority = match place.starts_with("unix:") {
-            true => "localhost",
-            false => place,
-        };
-        let uri = format!("http://{authority}");
-        let endpoint = Endpoint::from_shared(uri)
-            .and_then(|it| it.user_agent(USER_AGENT))
-            .map_err(|error| error.to_string())?
-            .connect_timeout(self.dial_timeout)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // By default, the connection closes after 1,024 responses to calls that were already canceled.
-            .http2_max_local_error_reset_streams(None)
-            .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-            .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
-        let network = Arc::clone(&self.network);
-        let address = self.address.clone();
-        let connect = service_fn(move |_: Uri| {
-            let network = Arc::clone(&network);
-            let address = address.clone();
-            async move { Ok::<_, io::Error>(TokioIo::new(network.connect(&address).await?)) }
-        });
-        let connecting = endpoint.connect_with_connector(connect);
-        let channel = tokio::time::timeout(self.dial_timeout, connecting)
-            .await
-            .map_err(|_| "dial timed out".to_owned())?
-            .map_err(|error| error.to_string())?;
-        *self.channel.lock() = Some(channel.clone());
-        Ok(channel)
+        // Boxed, because few calls dial.
+        let dialed = timeout(self.dial_timeout, Box::pin(Link::dial(self))).await;
+        let dialed = dialed.unwrap_or_else(|_| Err("dial timed out".to_owned()));
+        *self.failure.lock() = dialed.as_ref().err().cloned();
+        match &dialed {
+            Ok(link) => *self.link.lock() = Some(link.clone()),
+            Err(_) => self.is_avoided.store(true, Relaxed),
+        }
+        dialed.ok()
     }
 
     /// Converts an error status for the caller, and tags it so that [`ClientError::endpoint`] returns this endpoint.
@@ -86,8 +74,44 @@ impl Connection {
         status.into()
     }
 
-    /// Drops the channel, so that the next call dials again.
+    /// Drops the link. Calls prefer the other endpoints until this one has passed a [test](Self::test).
     pub(super) fn forget(&self) {
-        *self.channel.lock() = None;
+        *self.link.lock() = None;
+        self.is_avoided.store(true, Relaxed);
+    }
+
+    /// Whether calls should go elsewhere. If so, it tests the endpoint in the background. A dial would prove nothing, because
+    /// the kernel accepts connections for a frozen process too.
+    pub(super) fn is_avoided(self: &Arc<Self>) -> bool {
+        let is_avoided = self.has_alternatives && self.is_avoided.load(Relaxed);
+        if is_avoided && !self.is_tested.swap(true, Relaxed) {
+            let connection = self.clone();
+            tokio::spawn(async move {
+                if !connection.test().await {
+                    sleep(TEST_PAUSE).await;
+                }
+                connection.is_tested.store(false, Relaxed);
+            });
+        }
+        is_avoided
+    }
+
+    /// Whether the member responds to a call.
+    pub(super) async fn test(self: &Arc<Self>) -> bool {
+        let Some(link) = self.link().await else {
+            return false;
+        };
+        let failure = link.probe(self.dial_timeout).await.err();
+        let has_passed = failure.is_none();
+        match has_passed {
+            true => self.is_avoided.store(false, Relaxed),
+            false => self.forget(),
+        }
+        *self.failure.lock() = failure;
+        has_passed
+    }
+
+    pub(super) fn failure(&self) -> Option<String> {
+        self.failure.lock().clone()
     }
 }

@@ -6,7 +6,7 @@ use tonic::{Code, Status};
 /// The metadata key under which a status keeps the endpoint that returned it.
 pub(super) const ENDPOINT: &str = "endpoint";
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
     /// An error from the member or from the transport.
     #[error("{}", message(.0))]
@@ -37,6 +37,11 @@ impl ClientError {
         }
     }
 
+    /// Whether the revision that a list or a watch needs is gone.
+    pub fn is_compacted(&self) -> bool {
+        self.reason() == Reason::Compacted
+    }
+
     /// Whether the call could succeed on another member, or later.
     pub fn is_passing(&self) -> bool {
         match self {
@@ -44,6 +49,29 @@ impl ClientError {
             Self::TimedOut => true,
             Self::Canceled(_) => false,
         }
+    }
+}
+
+/// Why a write failed, and whether it may have been applied anyway.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum WriteError {
+    /// It had no effect, and never will. It is safe to repeat.
+    #[error("the write was not applied: {0}")]
+    NotApplied(ClientError),
+    /// It may have been applied, or may still be. Repeating it can apply it twice.
+    #[error("the write may have been applied: {0}")]
+    Unknown(ClientError),
+}
+
+impl WriteError {
+    pub fn cause(&self) -> &ClientError {
+        let (Self::NotApplied(cause) | Self::Unknown(cause)) = self;
+        cause
+    }
+
+    pub(super) fn into_cause(self) -> ClientError {
+        let (Self::NotApplied(cause) | Self::Unknown(cause)) = self;
+        cause
     }
 }
 

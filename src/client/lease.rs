@@ -4,11 +4,14 @@ use super::calls::lease;
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member};
+use super::link::{Link, unless};
 use super::reason::Reason;
 use super::retry::{Client, Repeat};
 use super::watch::require_leader;
 use quorate_base::types::LeaseId;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -48,22 +51,25 @@ impl Client {
 }
 
 /// Keeps one lease alive for as long as [`KeepAlive::next`] is awaited. It sends a renewal a third of the TTL after
-/// the last one that succeeded, and fails over to the next member if one doesn't respond.
+/// the last one that succeeded, and fails over to the next member if one doesn't respond. It borrows nothing, so its
+/// lifetime can be `'static`.
 pub struct KeepAlive<'c> {
-    client: &'c Client,
+    client: Client,
+    lifetime: PhantomData<&'c ()>,
     id: LeaseId,
-    open: Option<Open<'c>>,
+    open: Option<Open>,
     /// When the next renewal is due.
     due: Instant,
     /// How long to wait for a response before trying another member.
     answer_max: Duration,
     /// When the lease counts as expired, unless a response arrives first.
-    deadline: Instant,
+    pub(super) deadline: Instant,
     refusal: Option<ClientError>,
 }
 
-struct Open<'c> {
-    connection: &'c Connection,
+struct Open {
+    connection: Arc<Connection>,
+    link: Link,
     identity: Identity,
     questions: mpsc::Sender<LeaseKeepAliveRequest>,
     answers: Streaming<LeaseKeepAliveResponse>,
@@ -73,11 +79,12 @@ struct Open<'c> {
     asked_at: Instant,
 }
 
-impl<'c> KeepAlive<'c> {
-    pub fn new(client: &'c Client, id: LeaseId) -> Self {
+impl KeepAlive<'_> {
+    pub fn new(client: &Client, id: LeaseId) -> Self {
         let first = client.dial_timeout() + FIRST_ANSWER_MAX;
         Self {
-            client,
+            client: client.clone(),
+            lifetime: PhantomData,
             id,
             open: None,
             due: Instant::now(),
@@ -87,10 +94,15 @@ impl<'c> KeepAlive<'c> {
         }
     }
 
-    /// For a lease that has just been granted. Its TTL is known, so the first renewal has time to fail over too.
-    pub(super) fn of_new_lease(client: &'c Client, id: LeaseId, ttl_seconds: i64) -> Self {
+    /// For a lease that was `asked` for just now. Its TTL is known, so the first renewal has time to fail over too.
+    pub(super) fn of_new_lease(
+        client: &Client,
+        id: LeaseId,
+        ttl_seconds: i64,
+        asked: Instant,
+    ) -> Self {
         let mut keep_alive = Self::new(client, id);
-        keep_alive.renewed(ttl_seconds, Instant::now());
+        keep_alive.renewed(ttl_seconds, asked);
         keep_alive
     }
 
@@ -122,7 +134,10 @@ impl<'c> KeepAlive<'c> {
     async fn answer(&mut self) -> Option<LeaseKeepAliveResponse> {
         loop {
             tokio::time::sleep_until(self.due).await;
-            let waiting = tokio::time::timeout(self.answer_max, self.ask());
+            // A caller that keeps canceling must not keep putting the failover off.
+            let asked = self.open.as_ref().filter(|it| it.is_asked);
+            let asked_at = asked.map_or_else(Instant::now, |it| it.asked_at);
+            let waiting = tokio::time::timeout_at(asked_at + self.answer_max, self.ask());
             match waiting.await {
                 Ok(Ok(Some(answer))) if answer.ttl <= 0 => return None,
                 Ok(Ok(Some(answer))) => {
@@ -152,7 +167,7 @@ impl<'c> KeepAlive<'c> {
         let question = LeaseKeepAliveRequest { id: self.id };
         let open = match &mut self.open {
             Some(open) => open,
-            None => match open(self.client, question).await? {
+            None => match open(&self.client, question).await? {
                 Some(open) => self.open.insert(open),
                 None => return Ok(None),
             },
@@ -163,12 +178,12 @@ impl<'c> KeepAlive<'c> {
             }
             (open.is_asked, open.asked_at) = (true, Instant::now());
         }
-        match open.answers.message().await {
+        match unless(open.link.fails_call(), open.answers.message()).await {
             Ok(answer) => {
                 open.is_asked = false;
                 Ok(answer)
             }
-            Err(status) => judge(self.client, status, open.connection, &open.identity),
+            Err(status) => judge(&self.client, status, &open.connection, &open.identity),
         }
     }
 }
@@ -177,23 +192,26 @@ impl<'c> KeepAlive<'c> {
 async fn open(
     client: &Client,
     question: LeaseKeepAliveRequest,
-) -> Result<Option<Open<'_>>, ClientError> {
+) -> Result<Option<Open>, ClientError> {
     let identity = client.wait_for_identity().await?;
-    let (connection, channel) = client.reach().await;
+    let (connection, link) = client.reach().await;
     let (questions, messages) = mpsc::channel(1);
     questions.try_send(question).unwrap_or_default();
     let request = require_leader(identity.signed(ReceiverStream::new(messages)));
     let asked_at = Instant::now();
-    match lease(channel).lease_keep_alive(request).await {
+    let mut lease = lease(link.channel.clone());
+    let opened = unless(link.fails_call(), lease.lease_keep_alive(request)).await;
+    match opened {
         Ok(response) => Ok(Some(Open {
             connection,
+            link,
             identity,
             questions,
             answers: response.into_inner(),
             is_asked: true,
             asked_at,
         })),
-        Err(status) => judge(client, status, connection, &identity),
+        Err(status) => judge(client, status, &connection, &identity),
     }
 }
 

@@ -1,53 +1,78 @@
-//! A client of the etcd API.
+//! A client of the etcd API, for Quorate and etcd. `docs/rust-client.md` is its manual.
 //!
-//! [`Client`] tries its endpoints in turn. It retries a read after `Unavailable`, but a write only if the write was
-//! never sent or certainly had no effect. Any other outcome of a write, including a timeout, goes to the caller.
+//! [`Client`] tries its endpoints in turn, and avoids those that fail or go silent. It retries a read after `Unavailable`, but a write
+//! only if the write was never sent or certainly had no effect. Any other outcome of a write, including a timeout, goes to the caller.
 //!
-//! | file | what |
+//! | file | for applications |
 //! |---|---|
-//! | [`endpoint`] [`connection`] | parsing endpoints; dialing them through the environment's network |
-//! | [`retry`] [`calls`] | the client and its retry rules; the table of unary calls |
+//! | [`options`] | connecting |
+//! | [`keys`] [`transaction`] [`update`] | calls in one line; the builder; a read-modify-write |
+//! | [`feed`] [`mirror`] | lists and changes as streams; a local copy of a prefix |
+//! | [`lock`] [`election`] | locks and elections that renew themselves |
+//!
+//! | file | below them |
+//! |---|---|
+//! | [`endpoint`] [`connection`] [`channel`] [`link`] | parsing endpoints; dialing them through the environment's network; HTTP/2; silence |
+//! | [`retry`] [`calls`] [`outcome`] | the client and its retry rules; the table of unary calls; whether a write was applied |
 //! | [`error`] [`reason`] | why a call failed |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
-//! | [`session`] [`place`] | locks and elections, built on keys alone so that they work with any etcd |
+//! | [`session`] [`place`] | the queue of a lock, built on keys alone so that it works with any etcd |
 //!
 //! [`Watch`] and [`KeepAlive`] fail over to the next member when they lose their connection. They have no task of their
 //! own, so they only make progress while they are awaited.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 mod calls;
+mod channel;
 mod connection;
 mod credentials;
+mod election;
 mod endpoint;
 mod error;
+mod feed;
+mod keys;
 mod lease;
+mod link;
+mod lock;
 mod login;
+mod mirror;
+mod options;
+mod outcome;
 mod place;
 mod reason;
 mod retry;
 mod session;
 mod snapshot;
+mod transaction;
+mod update;
 mod watch;
 
 pub use quorate_base::{env, tls, types};
 pub use quorate_proto as proto;
 
 #[doc(hidden)]
-pub use connection::USER_AGENT;
+pub use channel::USER_AGENT;
 pub use credentials::Credentials;
+pub use election::Leader;
 pub use endpoint::{address, with_scheme};
-pub use error::ClientError;
+pub use error::{ClientError, WriteError};
+pub use feed::{Change, Feed};
 pub use lease::KeepAlive;
+pub use lock::Lock;
+pub use mirror::{Mirror, Snapshot};
+pub use options::{CALL_TIMEOUT, DIAL_TIMEOUT, Options};
 pub use place::{Place, by_age};
 pub use quorate_base::types::NOT_SERVING;
 pub use quorate_base::types::prefix_end;
+pub use quorate_proto::mvccpb::KeyValue;
 #[doc(hidden)]
 pub use reason::{BEHIND, Reason};
 pub use retry::Client;
 pub use session::Session;
 #[doc(hidden)]
 pub use snapshot::STALE_BACKUP;
+pub use transaction::{Check, Committed, Is, Op, Transaction};
 pub use watch::Watch;
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! password changes, and in etcd also when the member that issued it stops. A member that rejects a token hasn't
 //! executed anything yet, so the client logs in again and repeats the call, even a write.
 
+use super::channel::Channel;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
 use super::reason::Reason;
@@ -11,7 +12,6 @@ use super::retry::{Client, READ_TRIES_MAX, Repeat};
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 impl Client {

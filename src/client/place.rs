@@ -20,27 +20,29 @@
 use super::error::ClientError;
 use super::retry::Client;
 use super::session::Session;
+use super::transaction::{Check, Is, Op};
 use super::watch::Watch;
 use bytes::Bytes;
 use quorate_base::lock_claim::{Claim, SESSION_EXPIRED, Seen, Step, Withdrawal};
 use quorate_base::types::{HexId, LeaseId, Revision, prefix_end};
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, TxnResponse, WatchCreateRequest,
+    LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest,
 };
+use std::marker::PhantomData;
 use std::time::Duration;
 
 /// The pause before a holder checks its key again after an error.
 const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// A contender's key in the queue of a lock or an election.
+/// A contender's key in the queue of a lock or an election. It borrows nothing, so its lifetime can be `'static`.
 pub struct Place<'c> {
-    client: &'c Client,
+    client: Client,
+    lifetime: PhantomData<&'c ()>,
     /// The prefix of all contenders' keys.
     prefix: Bytes,
     pub key: Bytes,
@@ -85,24 +87,34 @@ impl View {
     }
 }
 
-impl<'c> Place<'c> {
+impl Place<'_> {
     /// Puts the session's key into the queue `name`. If it is already there, it gets this value, and keeps its place and
     /// its create revision.
     pub async fn join(
-        session: &Session<'c>,
+        session: &Session<'_>,
+        name: &[u8],
+        value: Bytes,
+    ) -> Result<Self, ClientError> {
+        Self::enter(&session.client, session.lease, name, value).await
+    }
+
+    pub(super) async fn enter(
+        client: &Client,
+        lease: LeaseId,
         name: &[u8],
         value: Bytes,
     ) -> Result<Self, ClientError> {
         let prefix = Bytes::from([name, b"/"].concat());
-        let id = HexId(session.lease.cast_unsigned()).to_string();
+        let id = HexId(lease.cast_unsigned()).to_string();
         let mut place = Self {
-            client: session.client,
+            client: client.clone(),
+            lifetime: PhantomData,
             key: Bytes::from([&prefix, id.as_bytes()].concat()),
             prefix,
             create_revision: 0,
             held_since: 0,
-            lease: session.lease,
-            claim: Claim::new(session.lease),
+            lease,
+            claim: Claim::new(lease),
             view: View::default(),
             has_won: false,
         };
@@ -176,12 +188,7 @@ impl<'c> Place<'c> {
     /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise gives up the place, unless the session has
     /// another one in this queue. If it has had one, the key takes a few seconds to go.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        let delete = || {
-            Request::RequestDeleteRange(DeleteRangeRequest {
-                key: self.key.clone(),
-                ..DeleteRangeRequest::default()
-            })
-        };
+        let delete = || Op::delete(&self.key).0;
         if self.has_won {
             // Each delete names the write that it follows, so one that arrives late can't hit a later join.
             let mut own = self.view.own;
@@ -212,11 +219,7 @@ impl<'c> Place<'c> {
             keys_only: true,
             ..by_age(&self.prefix, SortOrder::Descend)
         };
-        let own = RangeRequest {
-            key: self.key.clone(),
-            ..RangeRequest::default()
-        };
-        vec![Request::RequestRange(ahead), Request::RequestRange(own)]
+        vec![Request::RequestRange(ahead), Op::get(&self.key).0]
     }
 
     async fn look(&self) -> Result<View, ClientError> {
@@ -261,13 +264,7 @@ impl<'c> Place<'c> {
         mod_revision: Revision,
         then: Vec<Request>,
     ) -> Result<TxnResponse, ClientError> {
-        let unchanged = Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: self.key.clone(),
-            target_union: Some(TargetUnion::ModRevision(mod_revision)),
-            ..Compare::default()
-        };
+        let Check(unchanged) = Check::mod_revision(&self.key, Is::Equal, mod_revision);
         let request = TxnRequest {
             compare: vec![unchanged],
             success: operations(then),
@@ -291,7 +288,7 @@ impl<'c> Place<'c> {
         };
         let event = || {
             Box::pin(async {
-                let mut watch = Watch::new(self.client, request.clone());
+                let mut watch = Watch::new(&self.client, request.clone());
                 while let Some(answer) = watch.next().await
                     && answer?.events.is_empty()
                 {}

@@ -1,21 +1,22 @@
 //! The client and its retry rules.
 
+use super::channel::Channel;
 use super::connection::Connection;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
+use super::link::Link;
 use super::reason::Reason;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use quorate_base::env::Network;
 use quorate_base::types::HAS_ALTERNATIVES;
-use std::future::Future;
+use std::future::{Future, pending};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::metadata::MetadataValue;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 /// The pause between two rounds over all endpoints. Matches etcd's client.
@@ -24,27 +25,29 @@ const BACKOFF: Duration = Duration::from_millis(25);
 pub(super) const READ_TRIES_MAX: usize = 100;
 /// A call that members keep rejecting gives up this long before its deadline, so that it reports their error instead of
 /// a timeout.
-const LAST_TRY: Duration = Duration::from_secs(1);
+pub(super) const LAST_TRY: Duration = Duration::from_secs(1);
+const TIMEOUT_STEP_NANOS: u32 = 5_000_000;
 
 /// How long [`Client::hedged`] waits for one member before it also asks the next.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
-/// Talks to a cluster through any of its members.
+/// Talks to a cluster through any of its members. Clones are cheap, and share their connections and their login.
+#[derive(Clone)]
 pub struct Client {
-    connections: Vec<Connection>,
+    connections: Arc<[Arc<Connection>]>,
     /// The endpoint that the next call tries first.
-    next: AtomicUsize,
+    next: Arc<AtomicUsize>,
     /// If set, every unary call tries this endpoint first instead.
-    preferred: parking_lot::Mutex<Option<usize>>,
+    preferred: Arc<parking_lot::Mutex<Option<usize>>>,
     dial_timeout: Duration,
-    timeout: Duration,
+    pub(super) timeout: Duration,
     pub(super) credentials: Option<Credentials>,
     observer: Option<Observer>,
     request_bytes_max: usize,
     pub(super) response_bytes_max: usize,
 }
 
-type Observer = Box<dyn Fn(&str, &str) + Send + Sync>;
+type Observer = Arc<dyn Fn(&str, &str) + Send + Sync>;
 
 /// When a call can be retried. The calls are classified as in etcd's own client.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,14 +67,16 @@ impl Client {
         timeout: Duration,
     ) -> Self {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
+        let has_several = endpoints.len() > 1;
         let connections = endpoints
             .iter()
-            .map(|endpoint| Connection::new(Arc::clone(network), endpoint, dial_timeout))
+            .map(|it| Connection::new(Arc::clone(network), it, dial_timeout, has_several))
+            .map(Arc::new)
             .collect();
         Self {
             connections,
-            next: AtomicUsize::new(0),
-            preferred: parking_lot::Mutex::new(None),
+            next: Arc::default(),
+            preferred: Arc::default(),
             dial_timeout,
             timeout,
             credentials: None,
@@ -92,7 +97,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn with_observer(mut self, observer: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
-        self.observer = Some(Box::new(observer));
+        self.observer = Some(Arc::new(observer));
         self
     }
 
@@ -122,6 +127,19 @@ impl Client {
         {
             observer(&connection.address, status.message());
         }
+    }
+
+    pub(super) fn connections(&self) -> &[Arc<Connection>] {
+        &self.connections
+    }
+
+    /// The first endpoint from `next` on that isn't avoided, unless all are. Moves `next` past it.
+    fn pick(&self, next: &mut usize) -> &Arc<Connection> {
+        let (first, count) = (*next % self.connections.len(), self.connections.len());
+        let mut turns = (first..count).chain(0..first);
+        let picked = turns.find(|at| !self.connections[*at].is_avoided());
+        *next = picked.unwrap_or(first) + 1;
+        &self.connections[*next - 1]
     }
 
     pub(super) fn endpoint_count(&self) -> usize {
@@ -162,27 +180,34 @@ impl Client {
     /// Repeats a slow call at the next endpoints, and returns the first result. A frozen member keeps its connections
     /// open, so it would otherwise cost a whole timeout. `call` must be harmless even if it is executed twice, or late.
     pub(super) async fn hedged<F: Future>(&self, call: impl Fn() -> F) -> F::Output {
-        let mut calls = FuturesUnordered::from_iter([call()]);
-        loop {
-            tokio::select! {
-                biased;
-                Some(result) = calls.next() => return result,
-                () = tokio::time::sleep(HEDGE_AFTER), if calls.len() < self.endpoint_count() => calls.push(call()),
+        let more = async {
+            let mut calls = FuturesUnordered::new();
+            loop {
+                tokio::select! {
+                    biased;
+                    Some(result) = calls.next() => return result,
+                    () = tokio::time::sleep(HEDGE_AFTER), if calls.len() + 1 < self.endpoint_count() => calls.push(call()),
+                    else => pending().await,
+                }
             }
+        };
+        tokio::select! {
+            biased;
+            result = call() => result,
+            result = more => result,
         }
     }
 
     /// Connects to the next reachable member, in order to open a stream. Keeps trying for as long as the caller waits.
-    pub(super) async fn reach(&self) -> (&Connection, Channel) {
-        let first = self.next.fetch_add(1, Ordering::Relaxed);
+    pub(super) async fn reach(&self) -> (Arc<Connection>, Link) {
+        let mut next = self.next.fetch_add(1, Ordering::Relaxed);
         for attempt in 0_usize.. {
             if attempt > 0 && attempt.is_multiple_of(self.connections.len()) {
                 tokio::time::sleep(BACKOFF).await;
             }
-            let connection =
-                &self.connections[first.wrapping_add(attempt) % self.connections.len()];
-            if let Ok(channel) = connection.channel().await {
-                return (connection, channel);
+            let connection = self.pick(&mut next);
+            if let Some(link) = connection.link().await {
+                return (connection.clone(), link);
             }
         }
         unreachable!("the attempts do not end")
@@ -202,26 +227,41 @@ impl Client {
         Answering: Future<Output = Result<Response<A>, Status>>,
     {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
-        let first = self.preferred.lock().unwrap_or(first);
+        let mut next = self.preferred.lock().unwrap_or(first);
         let mut sent = 0;
         for attempt in 0.. {
             if attempt > 0 && attempt % self.connections.len() == 0 {
                 tokio::time::sleep(BACKOFF).await;
             }
-            let connection =
-                &self.connections[first.wrapping_add(attempt) % self.connections.len()];
+            let connection = self.pick(&mut next);
             // If dialing fails, nothing was sent, so any call can move to the next endpoint.
-            let Ok(channel) = connection.channel().await else {
+            let Some(link) = connection.link().await else {
                 continue;
             };
             let mut request = identity.signed(question.clone());
-            request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+            // Rounded up, so that most calls send the same header, which HTTP/2 compresses to one byte.
+            let left = deadline.saturating_duration_since(Instant::now());
+            let part = Duration::from_nanos((left.subsec_nanos() % TIMEOUT_STEP_NANOS).into());
+            request.set_timeout(left - part + Duration::from_nanos(TIMEOUT_STEP_NANOS.into()));
             if attempt + 1 < self.endpoint_count() {
                 request
                     .metadata_mut()
                     .insert(HAS_ALTERNATIVES, MetadataValue::from_static("true"));
             }
-            match send(channel, request).await {
+            let silence = async {
+                let status = link.fails_call().await;
+                // Only this member can still say what has become of a write. Later calls avoid it.
+                match repeat {
+                    Repeat::WhileUnavailable => status,
+                    Repeat::UnlessSent => pending().await,
+                }
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = send(link.channel.clone(), request) => outcome,
+                status = silence => Err(status),
+            };
+            match outcome {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if was_never_sent(&status) => connection.forget(),
                 Err(status) => {
@@ -256,11 +296,8 @@ impl Client {
 
 /// Whether the connection failed before it accepted the request. This happens, for example, when the server rejects the
 /// client's certificate just after the TLS handshake appeared to succeed.
-fn was_never_sent(status: &Status) -> bool {
+pub(super) fn was_never_sent(status: &Status) -> bool {
     let first = std::error::Error::source(status);
     let mut sources = std::iter::successors(first, |error| error.source());
-    sources.any(|error| {
-        error.is::<tonic::ConnectError>()
-            || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
-    })
+    sources.any(|error| error.downcast_ref().is_some_and(hyper::Error::is_canceled))
 }

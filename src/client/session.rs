@@ -7,25 +7,31 @@ use super::retry::Client;
 use quorate_base::types::LeaseId;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::time::Instant;
 
-/// A lease that is kept alive while [`Session::expired`] is awaited.
+/// A lease that is kept alive while [`Session::expired`] is awaited. It borrows nothing, so its lifetime can be `'static`.
 pub struct Session<'c> {
-    pub(super) client: &'c Client,
+    pub(super) client: Client,
     pub(super) lease: LeaseId,
-    keep_alive: KeepAlive<'c>,
+    pub(super) keep_alive: KeepAlive<'c>,
 }
 
-impl<'c> Session<'c> {
-    pub async fn begin(client: &'c Client, ttl_seconds: i64) -> Result<Self, ClientError> {
+impl Session<'_> {
+    pub async fn begin(client: &Client, ttl_seconds: i64) -> Result<Self, ClientError> {
         let request = LeaseGrantRequest {
             ttl: ttl_seconds,
             id: 0,
         };
-        let granted = client.lease_grant(request).await?;
+        // The countdown may begin as soon as the request is sent. A slow attempt's lease has no keys, and expires.
+        let grant = || async {
+            let asked = Instant::now();
+            client.lease_grant(request).await.map(|it| (it, asked))
+        };
+        let (granted, asked) = client.hedged(grant).await?;
         Ok(Self {
-            client,
+            client: client.clone(),
             lease: granted.id,
-            keep_alive: KeepAlive::of_new_lease(client, granted.id, granted.ttl),
+            keep_alive: KeepAlive::of_new_lease(client, granted.id, granted.ttl, asked),
         })
     }
 

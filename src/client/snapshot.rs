@@ -32,7 +32,7 @@ impl Client {
         let mut refusals = 0;
         loop {
             let identity = self.wait_for_identity().await?;
-            let (connection, channel) = self.reach().await;
+            let (connection, link) = self.reach().await;
             let mut request = identity.signed(SnapshotRequest {});
             for (key, is_set) in [(OWN_FORMAT, is_own), (STALE_BACKUP, accepts_stale)] {
                 if is_set {
@@ -40,7 +40,7 @@ impl Client {
                     metadata.insert(key, MetadataValue::from_static("1"));
                 }
             }
-            match maintenance(channel)
+            match maintenance(link.channel)
                 .max_decoding_message_size(self.response_bytes_max)
                 .snapshot(request)
                 .await
@@ -48,7 +48,7 @@ impl Client {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if !is_from_member(&status) => connection.forget(),
                 Err(status) => {
-                    self.observe(connection, &status);
+                    self.observe(&connection, &status);
                     refusals += 1;
                     let may_pass = status.code() == Code::Unavailable
                         || self.has_another(&identity, Reason::parse(status.message()));

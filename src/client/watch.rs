@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member, is_passing};
+use super::link::{Link, unless};
 use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX};
 use quorate_base::types::Revision;
@@ -11,6 +12,8 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -26,40 +29,51 @@ const SAME_OUTAGE: Duration = Duration::from_secs(120);
 const EVERY_WATCHER: i64 = -1;
 
 /// A single watcher. It only connects to members that have a leader, and fails once every endpoint has reported that it
-/// has no leader.
+/// has no leader. It borrows nothing, so its lifetime can be `'static`.
 pub struct Watch<'c> {
-    client: &'c Client,
+    client: Client,
+    lifetime: PhantomData<&'c ()>,
     /// The create request for the next stream. Its start revision is updated so that the watch resumes where it left
     /// off. A start revision of 0 means the current revision.
     request: WatchCreateRequest,
-    open: Option<Open<'c>>,
+    open: Option<Open>,
     /// The fragments received so far of an incomplete response.
     parts: Option<WatchResponse>,
     /// How many times in a row the watch was rejected.
     refusals: usize,
     /// When members reported that they have no leader.
     leaderless: Vec<Instant>,
+    waits_for_leader: bool,
     has_ended: bool,
 }
 
-struct Open<'c> {
-    connection: &'c Connection,
+struct Open {
+    connection: Arc<Connection>,
+    link: Link,
     identity: Identity,
     questions: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
 }
 
-impl<'c> Watch<'c> {
-    pub fn new(client: &'c Client, request: WatchCreateRequest) -> Self {
+impl Watch<'_> {
+    pub fn new(client: &Client, request: WatchCreateRequest) -> Self {
         Self {
-            client,
+            client: client.clone(),
+            lifetime: PhantomData,
             request,
             open: None,
             parts: None,
             refusals: 0,
             leaderless: Vec::new(),
+            waits_for_leader: false,
             has_ended: false,
         }
+    }
+
+    /// Makes it outlast the times without a leader.
+    pub(super) fn waiting_for_leader(mut self) -> Self {
+        self.waits_for_leader = true;
+        self
     }
 
     /// Returns the next response, which has events or reports progress. If a compaction cancels the watch, that is
@@ -101,20 +115,21 @@ impl<'c> Watch<'c> {
                 self.open.insert(opened)
             }
         };
-        let heard = open.answers.message().await;
-        let (connection, identity) = (open.connection, open.identity.clone());
+        let heard = match unless(open.link.fails_watch(), open.answers.message()).await {
+            Ok(Some(answer)) if !(answer.created && answer.canceled) => return Ok(Some(answer)),
+            heard => heard,
+        };
+        let (connection, identity) = (open.connection.clone(), open.identity.clone());
         match heard {
-            Ok(Some(answer)) => {
-                let is_refused = answer.created && answer.canceled;
-                if !is_refused || !self.has_another(&identity, Reason::parse(&answer.cancel_reason))
-                {
-                    return Ok(Some(answer));
+            Ok(Some(refusal)) => {
+                if !self.has_another(&identity, Reason::parse(&refusal.cancel_reason)) {
+                    return Ok(Some(refusal));
                 }
             }
             Ok(None) => {}
             Err(status) => {
                 self.open = None;
-                self.judge(status, connection, &identity)?;
+                self.judge(status, &connection, &identity)?;
             }
         }
         self.open = None;
@@ -123,29 +138,31 @@ impl<'c> Watch<'c> {
     }
 
     /// Opens a stream and sends the create request on it.
-    async fn open(&mut self) -> Result<Open<'c>, ClientError> {
+    async fn open(&mut self) -> Result<Open, ClientError> {
         loop {
             let identity = self.client.wait_for_identity().await?;
-            let (connection, channel) = self.client.reach().await;
+            let (connection, link) = self.client.reach().await;
             let (questions, messages) = mpsc::channel(QUESTIONS_MAX);
             let create = WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
             };
             self.client.check_size(&create)?;
             questions.try_send(create).unwrap_or_default();
-            let mut client_of_one =
-                WatchClient::new(channel).max_decoding_message_size(self.client.response_bytes_max);
+            let mut client_of_one = WatchClient::new(link.channel.clone())
+                .max_decoding_message_size(self.client.response_bytes_max);
             let request = require_leader(identity.signed(ReceiverStream::new(messages)));
-            match client_of_one.watch(request).await {
+            let opened = unless(link.fails_call(), client_of_one.watch(request)).await;
+            match opened {
                 Ok(response) => {
                     return Ok(Open {
                         connection,
+                        link,
                         identity,
                         questions,
                         answers: response.into_inner(),
                     });
                 }
-                Err(status) => self.judge(status, connection, &identity)?,
+                Err(status) => self.judge(status, &connection, &identity)?,
             }
             self.client.pause().await;
         }
@@ -164,7 +181,9 @@ impl<'c> Watch<'c> {
         }
         self.client.observe(connection, &status);
         let reason = Reason::parse(status.message());
-        let has_no_leader = status.code() == Code::Unavailable && reason == Reason::NoLeader;
+        let has_no_leader = !self.waits_for_leader
+            && status.code() == Code::Unavailable
+            && reason == Reason::NoLeader;
         self.leaderless.retain(|at| at.elapsed() < SAME_OUTAGE);
         self.leaderless.extend(has_no_leader.then(Instant::now));
         let may_pass = is_passing(&status) && self.leaderless.len() < self.client.endpoint_count();

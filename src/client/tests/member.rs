@@ -31,6 +31,8 @@ pub(super) struct Scene {
     pub(super) acts: VecDeque<Act>,
     pub(super) heard: Vec<Bytes>,
     pub(super) tokens: Vec<Option<String>>,
+    /// Health checks are not part of the script.
+    pub(super) ignores_probes: bool,
 }
 
 pub(super) type Stage = Arc<Mutex<Scene>>;
@@ -68,6 +70,7 @@ async fn first_message(mut body: Incoming) -> (Bytes, Incoming) {
 async fn perform(stage: Stage, request: http::Request<Incoming>) -> http::Response<Body> {
     let token = request.headers().get("token");
     let token = token.map(|token| token.to_str().unwrap().to_owned());
+    let is_probe = request.uri().path().starts_with("/grpc.health.");
     let (message, questions) = first_message(request.into_body()).await;
     // Keep the request body alive, because dropping it would reset the stream.
     tokio::spawn(async move {
@@ -76,9 +79,16 @@ async fn perform(stage: Stage, request: http::Request<Incoming>) -> http::Respon
     });
     let act = {
         let mut scene = stage.lock().unwrap();
-        scene.heard.push(message);
-        scene.tokens.push(token);
-        scene.acts.pop_front()
+        if is_probe {
+            (!scene.ignores_probes).then(|| Act {
+                answers: vec![Vec::new()],
+                ending: Some((0, "")),
+            })
+        } else {
+            scene.heard.push(message);
+            scene.tokens.push(token);
+            scene.acts.pop_front()
+        }
     };
     let Some(act) = act else {
         return std::future::pending().await;

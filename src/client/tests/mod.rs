@@ -2,5 +2,6 @@
 
 mod credentials;
 mod member;
+mod outcomes;
 mod retries;
 mod streams;

@@ -1,0 +1,104 @@
+//! The calls on one key, in one line each. Keys and values are strings or bytes.
+
+use super::channel::Channel;
+use super::error::{ClientError, WriteError};
+use super::retry::{Client, Repeat};
+use super::transaction::{Check, Is, Op};
+use bytes::Bytes;
+use quorate_base::types::{Revision, prefix_end};
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
+};
+use quorate_proto::mvccpb::KeyValue;
+
+impl Client {
+    /// Puts a key, and returns the write's revision. [`Self::put`] takes a whole request instead.
+    pub async fn set(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<Revision, WriteError> {
+        let request = PutRequest {
+            key: copy(key),
+            value: copy(value),
+            ..PutRequest::default()
+        };
+        let send = async |mut kv: KvClient<Channel>, request| kv.put(request).await;
+        let response = self.persist(Repeat::UnlessSent, request, send).await?;
+        Ok(revision_of(response.header))
+    }
+
+    /// Reads a key's latest value, or `None` if it doesn't exist.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, ClientError> {
+        Ok(self.read_key(copy(key)).await?.kvs.pop())
+    }
+
+    pub(super) async fn read_key(&self, key: Bytes) -> Result<RangeResponse, ClientError> {
+        let request = RangeRequest {
+            key,
+            ..RangeRequest::default()
+        };
+        self.hedged(|| self.read(request.clone())).await
+    }
+
+    /// Deletes a key, and returns whether it existed.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, WriteError> {
+        Ok(self.delete_span((copy(key), Bytes::new())).await? > 0)
+    }
+
+    /// Deletes all keys with a prefix, and returns their number.
+    pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<i64, WriteError> {
+        self.delete_span(span(prefix)).await
+    }
+
+    async fn delete_span(&self, (key, range_end): (Bytes, Bytes)) -> Result<i64, WriteError> {
+        let request = DeleteRangeRequest {
+            key,
+            range_end,
+            ..DeleteRangeRequest::default()
+        };
+        let send = async |mut kv: KvClient<Channel>, request| kv.delete_range(request).await;
+        Ok(self
+            .persist(Repeat::UnlessSent, request, send)
+            .await?
+            .deleted)
+    }
+
+    /// Puts a key unless it exists, and returns whether it did.
+    pub async fn create(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl AsRef<[u8]>,
+    ) -> Result<bool, WriteError> {
+        let create = self.transaction().when(Check::missing(&key));
+        Ok(create.then(Op::put(key, value)).commit().await?.succeeded)
+    }
+
+    /// Replaces a key's value if it is `old`, and returns whether it did. The key keeps its lease.
+    pub async fn compare_and_swap(
+        &self,
+        key: impl AsRef<[u8]>,
+        old: impl AsRef<[u8]>,
+        new: impl AsRef<[u8]>,
+    ) -> Result<bool, WriteError> {
+        let swap = self.transaction().when(Check::value(&key, Is::Equal, old));
+        Ok(swap.then(Op::replace(key, new)).commit().await?.succeeded)
+    }
+}
+
+pub(super) fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}
+
+/// The `key` and the `range_end` that cover a prefix. The protocol has no empty key.
+pub(super) fn span(prefix: impl AsRef<[u8]>) -> (Bytes, Bytes) {
+    match prefix.as_ref() {
+        [] => (copy([0]), copy([0])),
+        prefix => (copy(prefix), prefix_end(prefix)),
+    }
+}
+
+pub(super) fn revision_of(header: Option<ResponseHeader>) -> Revision {
+    header.map_or(0, |header| header.revision)
+}

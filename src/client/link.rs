@@ -1,0 +1,161 @@
+//! An open HTTP/2 connection to a member, and how the client notices that the member has gone silent.
+//!
+//! A frozen process or a dead machine closes no connection. Pings would find that out too late, because etcd disconnects a client that
+//! pings more often than every five seconds. So a caller that has heard nothing for a while makes a health check instead.
+
+use super::channel::Channel;
+use super::connection::Connection;
+use super::error::is_from_member;
+use http::uri::Authority;
+use parking_lot::Mutex;
+use quorate_base::env::ConnectionTraffic;
+use quorate_base::env::network::without_security;
+use quorate_proto::health::HealthCheckRequest;
+use quorate_proto::health::health_client::HealthClient;
+use std::error::Error;
+use std::future::pending;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::Status;
+
+/// How long a connection may be quiet while a response is due.
+const QUIET_CALL: Duration = Duration::from_millis(400);
+/// How long it may be quiet while a watch waits. This is also how often an idle watcher's connection is probed.
+const QUIET_WATCH: Duration = Duration::from_millis(2500);
+/// A member is silent if not one byte arrives for this long after a probe.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+const NO_RESPONSE: &str = "the member doesn't respond";
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Link {
+    pub(super) channel: Channel,
+    pulse: Arc<Pulse>,
+}
+
+struct Pulse {
+    connection: Weak<Connection>,
+    is_followed: bool,
+    traffic: Arc<ConnectionTraffic>,
+    /// The bytes received, and when that number was first seen.
+    heard: Mutex<(u64, Instant)>,
+    is_probed: AtomicBool,
+    is_silent: watch::Sender<bool>,
+}
+
+impl Link {
+    pub(super) async fn dial(connection: &Arc<Connection>) -> Result<Self, String> {
+        // The HTTP/2 authority for requests. A Unix socket has none, so use a placeholder.
+        let place = without_security(&connection.address).unwrap_or(&connection.address);
+        let authority = match place.starts_with("unix:") {
+            true => "localhost",
+            false => place,
+        };
+        let authority = authority.parse::<Authority>().map_err(|it| cause(&it))?;
+        let stream = connection.network.connect(&connection.address).await;
+        let traffic = Arc::<ConnectionTraffic>::default();
+        let stream = stream.map_err(|it| cause(&it))?.counted(traffic.clone());
+        let channel = Channel::over(stream, authority).await;
+        Ok(Self {
+            channel: channel.map_err(|error| cause(&error))?,
+            pulse: Arc::new(Pulse {
+                connection: Arc::downgrade(connection),
+                is_followed: connection.has_alternatives,
+                traffic,
+                heard: Mutex::new((0, Instant::now())),
+                is_probed: AtomicBool::new(false),
+                is_silent: watch::Sender::new(false),
+            }),
+        })
+    }
+
+    /// Succeeds if the member responds, even with an error.
+    pub(super) async fn probe(&self, limit: Duration) -> Result<(), String> {
+        let mut health = HealthClient::new(self.channel.clone());
+        match timeout(limit, health.check(HealthCheckRequest::default())).await {
+            Ok(Err(status)) if !is_from_member(&status) => Err(cause(&status)),
+            Ok(_) => Ok(()),
+            Err(_) => Err(NO_RESPONSE.to_owned()),
+        }
+    }
+
+    /// Returns when a member that owes a response has gone silent. The error looks like that of a lost connection.
+    pub(super) async fn fails_call(&self) -> Status {
+        if !self.pulse.is_followed {
+            return pending().await;
+        }
+        sleep(QUIET_CALL).await;
+        Box::pin(self.silence(QUIET_CALL)).await
+    }
+
+    /// Like [`Self::fails_call`], for a member that may have nothing to say. Canceling it doesn't restart the wait.
+    pub(super) async fn fails_watch(&self) -> Status {
+        if !self.pulse.is_followed {
+            return pending().await;
+        }
+        self.silence(QUIET_WATCH).await
+    }
+
+    async fn silence(&self, quiet_max: Duration) -> Status {
+        let mut verdict = self.pulse.is_silent.subscribe();
+        loop {
+            let (now, mut due) = (Instant::now(), self.quiet_since() + quiet_max);
+            if due <= now {
+                due = now + quiet_max;
+                if !self.pulse.is_probed.swap(true, Relaxed) {
+                    tokio::spawn(self.clone().check());
+                }
+            }
+            if timeout_at(due, verdict.wait_for(|it| *it)).await.is_ok() {
+                let mut status = Status::unavailable(NO_RESPONSE);
+                status.set_source(Arc::new(io::Error::from(io::ErrorKind::TimedOut)));
+                return status;
+            }
+        }
+    }
+
+    fn quiet_since(&self) -> Instant {
+        let (mut heard, bytes) = (self.pulse.heard.lock(), self.pulse.traffic.bytes_received());
+        if heard.0 != bytes {
+            *heard = (bytes, Instant::now());
+        }
+        heard.1
+    }
+
+    /// Any bytes count, because on a slow link the probe's response can wait behind a large one.
+    async fn check(self) {
+        let before = self.quiet_since();
+        if self.probe(PROBE_TIMEOUT).await.is_err() && self.quiet_since() == before {
+            // This link is done for, so it stays marked as probed.
+            self.pulse.is_silent.send_replace(true);
+            if let Some(connection) = self.pulse.connection.upgrade() {
+                connection.forget();
+            }
+        } else {
+            self.quiet_since();
+            self.pulse.is_probed.store(false, Relaxed);
+        }
+    }
+}
+
+/// Waits for `wanted`, unless `failure` comes first.
+pub(super) async fn unless<T>(
+    failure: impl Future<Output = Status>,
+    wanted: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    tokio::select! {
+        biased;
+        outcome = wanted => outcome,
+        status = failure => Err(status),
+    }
+}
+
+/// The innermost error. The outer ones only say "transport error".
+fn cause(error: &(dyn Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |it| (*it).source());
+    causes.last().unwrap_or(error).to_string()
+}

@@ -1,0 +1,129 @@
+//! Calls that outlast an election, and know whether a write that failed may have been applied.
+
+use super::calls::kv;
+use super::channel::Channel;
+use super::error::{ClientError, WriteError, is_from_member};
+use super::reason::Reason;
+use super::retry::{Client, LAST_TRY, Repeat, was_never_sent};
+use super::watch::require_leader;
+use parking_lot::Mutex;
+use prost::Message;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use std::future::pending;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Code, Request, Response, Status};
+
+/// What has become of a call's latest attempt.
+enum Attempt {
+    None,
+    InDoubt,
+    Rejected(Box<Status>),
+}
+
+impl Client {
+    /// Repeats a call while the cluster rejects it for a passing reason. A member without a leader is told to reject it, because
+    /// etcd would otherwise hold it until its deadline.
+    pub(super) async fn persist<Q, A, Answering>(
+        &self,
+        repeat: Repeat,
+        question: Q,
+        send: impl Fn(KvClient<Channel>, Request<Q>) -> Answering,
+    ) -> Result<A, WriteError>
+    where
+        Q: Clone + Message,
+        Answering: Future<Output = Result<Response<A>, Status>>,
+    {
+        self.check_size(&question).map_err(WriteError::NotApplied)?;
+        let latest = &Mutex::new(Attempt::None);
+        let (deadline, send) = (self.deadline(), &send);
+        let last_try = deadline - LAST_TRY.min(self.timeout / 5);
+        let send = |channel, request| async move {
+            // An attempt that the deadline cuts short would turn a certain outcome into an unknown one.
+            let was_rejected = matches!(*latest.lock(), Attempt::Rejected(_));
+            if was_rejected && Instant::now() > last_try {
+                pending::<()>().await;
+            }
+            *latest.lock() = Attempt::InDoubt;
+            let kv = kv(channel).max_decoding_message_size(self.response_bytes_max);
+            let outcome = send(kv, require_leader(request)).await;
+            if let Err(status) = &outcome
+                && had_no_effect(status)
+            {
+                *latest.lock() = Attempt::Rejected(Box::new(status.clone()));
+            }
+            outcome
+        };
+        let tries = async {
+            loop {
+                let outcome = self.tries_as_caller(repeat, &question, &send, deadline);
+                let outcome = outcome.await;
+                let is_harmless = || {
+                    repeat == Repeat::WhileUnavailable
+                        || !matches!(*latest.lock(), Attempt::InDoubt)
+                };
+                match outcome {
+                    Err(error) if will_pass(&error) && is_harmless() => self.pause().await,
+                    outcome => return outcome,
+                }
+            }
+        };
+        let outcome = timeout_at(deadline, tries).await;
+        let outcome = outcome.unwrap_or(Err(ClientError::TimedOut));
+        outcome.map_err(|error| match (&*latest.lock(), error) {
+            (Attempt::InDoubt, error) => WriteError::Unknown(error),
+            (Attempt::Rejected(why), ClientError::TimedOut) if is_from_member(why) => {
+                WriteError::NotApplied(ClientError::Status(why.clone()))
+            }
+            (_, ClientError::TimedOut) => WriteError::NotApplied(self.unreachable()),
+            (_, error) => WriteError::NotApplied(error),
+        })
+    }
+
+    pub(super) async fn read(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
+        let send = async |mut kv: KvClient<Channel>, request| kv.range(request).await;
+        let outcome = self.persist(Repeat::WhileUnavailable, request, send).await;
+        outcome.map_err(WriteError::into_cause)
+    }
+
+    /// Says why the endpoints can't be reached.
+    pub(super) fn unreachable(&self) -> ClientError {
+        let failures = self.connections().iter().filter_map(|connection| {
+            Some(format!("{}: {}", connection.address, connection.failure()?))
+        });
+        match Vec::from_iter(failures).join("; ") {
+            failures if failures.is_empty() => ClientError::TimedOut,
+            failures => {
+                Status::unavailable(format!("cannot reach the cluster ({failures})")).into()
+            }
+        }
+    }
+}
+
+fn will_pass(error: &ClientError) -> bool {
+    let is_refused = matches!(error.reason(), Reason::NoLeader | Reason::TooManyRequests);
+    matches!(error, ClientError::Status(_)) && (is_refused || error.is_passing())
+}
+
+/// Whether a write that ends with this status was certainly not applied. The list is closed, because some errors that sound final
+/// aren't: etcd applies the write that exceeds its quota, and a response can be too large to send or to read.
+fn had_no_effect(status: &Status) -> bool {
+    if !is_from_member(status) {
+        return was_never_sent(status);
+    }
+    let reason = Reason::parse(status.message());
+    reason.is_unserved()
+        || reason.is_about_one_member()
+        || matches!(reason, Reason::Compacted | Reason::FutureRevision)
+        || status
+            .message()
+            .contains("received message larger than max")
+        || matches!(
+            status.code(),
+            Code::InvalidArgument
+                | Code::NotFound
+                | Code::PermissionDenied
+                | Code::Unauthenticated
+                | Code::Unimplemented
+        )
+}
