@@ -26,7 +26,8 @@ pub use quorate_proto as proto;
 
 pub mod program;
 
-/// Runs a member inside your program.
+/// Runs a member inside your program. `docs/embedding.md` is the manual.
 pub mod server {
+    pub use quorate_server::embedded::{Leadership, Member, start, start_with_flags};
     pub use quorate_server::{run, serve};
 }

@@ -10,9 +10,9 @@ use quorate_ctl as ctl;
 use quorate_dev as dev;
 use quorate_init as init;
 use quorate_kubectl as kubectl;
-use quorate_node::data_dir::Contents;
 use quorate_server as server;
 use quorate_server::diagnosis::runs::record_failure;
+use quorate_server::start::has_member;
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::Path;
@@ -158,15 +158,6 @@ fn environment() -> Vec<(String, String)> {
     let all = std::env::vars_os();
     all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
-}
-
-/// Whether the data directory already holds a member. An unusable directory counts too, so that startup reports what is
-/// wrong with it.
-fn has_member(data_dir: &Path) -> bool {
-    matches!(
-        Contents::of(data_dir, Env::real().disk.as_ref()),
-        Ok(Contents::Member { .. } | Contents::Restored(Some(_))) | Err(_)
-    )
 }
 
 /// Like [`fail`], but also records the error for `quorate doctor --data-dir`.

@@ -17,11 +17,11 @@ use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
+use quorate_base::env::tasks::TaskSet;
 use quorate_raft::PeerTable;
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// A running member, as the API sees it. Each component only depends on the components listed before it.
 pub struct Node {
@@ -33,7 +33,7 @@ pub struct Node {
     pub watches: Watches,
     pub compactor: Compactor,
     /// The components' tasks, which are aborted when the node is dropped. No task may hold a reference to the node.
-    _tasks: JoinSet<()>,
+    _tasks: TaskSet<()>,
     pub membership: Membership,
     pub auth: Authenticator,
     pub upgrade: Arc<Upgrade>,
@@ -76,7 +76,7 @@ impl Node {
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
         // Start the background tasks of those components.
-        let mut tasks = JoinSet::new();
+        let mut tasks = TaskSet::new();
         let leases = Leases::start(writes.clone(), links.clone(), peers, &mut tasks);
         let leases = Arc::new(leases);
         let leader_changes = replica.meters.leader_changes.clone();

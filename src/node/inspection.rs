@@ -10,6 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use quorate_base::commit;
 use quorate_base::config::QUORATE_VERSION;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
@@ -20,7 +21,6 @@ use quorate_store::watch::Hub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Request;
 
@@ -40,7 +40,7 @@ pub trait Reporter: Send + Sync {
 /// The unanswered calls of [`Inspector::ask_others`], at most one per member.
 #[derive(Default)]
 pub struct PendingInspections {
-    calls: JoinSet<(Observation, Duration)>,
+    calls: TaskSet<(Observation, Duration)>,
     members: BTreeSet<NodeId>,
 }
 

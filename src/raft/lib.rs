@@ -41,6 +41,7 @@ mod formats;
 pub mod log;
 mod peer;
 mod repair;
+mod runtime;
 mod snapshot;
 mod stopwatch;
 mod ticker;

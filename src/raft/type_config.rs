@@ -1,7 +1,7 @@
 //! The types that openraft is configured with, and conversions to our own. [`super::wire`] encodes them.
 
 use bytes::Bytes;
-use openraft::impls::{BoxedErrorSource, ChangeMembers, InlineBatch, TokioRuntime, leader_id_std};
+use openraft::impls::{BoxedErrorSource, ChangeMembers, InlineBatch, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
@@ -25,7 +25,7 @@ impl RaftTypeConfig for TypeConfig {
     type MembershipEdit = ChangeMembers<NodeId, MemberNode>;
     type Payload = EntryPayload<Batch, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = crate::runtime::Runtime;
     type Responder<T>
         = OnComplete<T>
     where

@@ -11,6 +11,7 @@ use anyhow::Context;
 use futures_util::future::OptionFuture;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_base::types::{HexId, NodeId};
 use quorate_node::{
@@ -22,7 +23,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How often a running member updates the advice on `/readyz`.
@@ -45,7 +45,7 @@ pub(super) struct ApiSide<'a> {
     service: EtcdService,
     site: Site,
     pub(super) archive: ArchiveTask,
-    _tasks: JoinSet<()>,
+    _tasks: TaskSet<()>,
 }
 
 impl<'a> ApiSide<'a> {
@@ -70,7 +70,7 @@ impl<'a> ApiSide<'a> {
             audit.transpose()?.map(Arc::new),
         );
         let Running { peers, .. } = running;
-        let mut tasks = JoinSet::new();
+        let mut tasks = TaskSet::new();
         // These can be all of another member's calls.
         tasks.spawn_on(service.clone().answer_relayed(peers.relayed_calls()), &main);
         let monitor = Monitor::new(
@@ -101,12 +101,12 @@ impl<'a> ApiSide<'a> {
     pub(super) async fn serve(
         &self,
         mut front: Front,
-        progress_log: JoinSet<()>,
+        progress_log: TaskSet<()>,
         mut stop: watch::Receiver<bool>,
         mut over: watch::Receiver<bool>,
     ) -> anyhow::Result<Option<Front>> {
         let (config, env, node) = (self.config, self.env, &self.node);
-        let mut tasks = JoinSet::new();
+        let mut tasks = TaskSet::new();
         let background = BackgroundTasks::new(node.clone(), config, env)
             .context("cannot start the background tasks")?;
         tasks.spawn_on(background.run(), &self.raft_loop.runtime);
@@ -166,7 +166,7 @@ impl<'a> ApiSide<'a> {
         let password = self.config.root_password.as_ref();
         let (mut before, mut shows_data) = (Availability::Starting, false);
         let (advise, size_advice) = watch::channel(None);
-        let mut advisor = JoinSet::new();
+        let mut advisor = TaskSet::new();
         if Deployment::of(self.config).stateful_set().is_some() {
             let (config, env) = (self.config.clone(), self.env.clone());
             // If this fails, so does `follow_set`, which logs the reason.

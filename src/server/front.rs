@@ -7,6 +7,7 @@ use crate::http::{Site, Starting};
 use crate::loops::raft_loop::RaftLoop;
 use quorate_base::config::Config;
 use quorate_base::env::local_members::ADMIN_SOCKET;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Listener};
 use quorate_base::memory::Budget;
 use quorate_node::{Node, Progress};
@@ -14,7 +15,6 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 /// The cores reserved for work that all clients depend on: Raft's loop, and applying.
@@ -31,7 +31,7 @@ pub(super) struct Front {
     progress: Progress,
     threads: ServingThreads,
     closing: watch::Sender<bool>,
-    tasks: JoinSet<()>,
+    tasks: TaskSet<()>,
 }
 
 impl Front {
@@ -59,7 +59,7 @@ impl Front {
             progress: progress.clone(),
             threads: ServingThreads::start(threads, env.threads.as_ref(), raft_loop).await?,
             closing: watch::Sender::new(false),
-            tasks: JoinSet::new(),
+            tasks: TaskSet::new(),
         };
         let ports = [
             (ports.grpc, "serving client traffic"),

@@ -15,6 +15,7 @@
 //! | file | what |
 //! |---|---|
 //! | [`mod@run`] | the process |
+//! | [`embedded`] | the handle of a member inside another program |
 //! | [`signals`] | SIGTERM and SIGINT, and the shutdown deadline |
 //! | [`next_step`] | what to do about a fatal error |
 //! | [`report`] | reports the member's status to systemd |
@@ -34,6 +35,7 @@
 
 pub mod api;
 pub mod diagnosis;
+pub mod embedded;
 pub mod http;
 pub mod start;
 pub mod undo;

@@ -3,6 +3,7 @@
 use crate::loops::raft_loop::RaftLoop;
 use anyhow::Context;
 use quorate_base::config::Config;
+use quorate_base::env::tasks::spawn_on;
 use quorate_base::env::{Env, Listener};
 use quorate_node::{self as node, Ended, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
@@ -40,7 +41,7 @@ impl RaftSide {
             end.send(life.await).ok();
         };
         // The task's handle isn't needed, because the `ended` channel reports when the task ends.
-        drop(raft_loop.runtime.spawn(life));
+        drop(spawn_on(&raft_loop.runtime, life));
         Self {
             halt,
             started,

@@ -5,6 +5,7 @@ use super::report::Vitals;
 use crate::diagnosis::runs::Recorder;
 use parking_lot::Mutex;
 use quorate_base::env::Worker;
+use quorate_base::env::tasks::spawn;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -24,7 +25,7 @@ pub(super) struct Recording {
 impl Recording {
     pub(super) fn start(recorder: Recorder, worker: Worker, vitals: Vitals) -> Self {
         let recorder = Arc::new(Mutex::new(recorder));
-        let task = tokio::spawn(follow(recorder.clone(), worker.clone(), vitals));
+        let task = spawn(follow(recorder.clone(), worker.clone(), vitals));
         Self {
             recorder,
             worker,

@@ -6,6 +6,7 @@ use super::{open_files, serve, signals};
 use crate::diagnosis::runs::Recorder;
 use anyhow::Context;
 use quorate_base::config::Config;
+use quorate_base::env::tasks::spawn;
 use quorate_base::env::{Env, Supervisor, process};
 use std::path::Path;
 use std::sync::Arc;
@@ -41,12 +42,12 @@ pub fn run_with_snapshot(config: Config, snapshot: Option<&Path>, env: Env) -> a
         let worker = threads.worker("process").context("cannot start a thread")?;
         let connections = vitals.process.connections.clone();
         // This task ends with the runtime.
-        tokio::spawn(open_files::follow(connections, worker));
+        spawn(open_files::follow(connections, worker));
         // A separate thread, because the disk can hang.
         let worker = threads.worker("runs").context("cannot start a thread")?;
         let recording = Recording::start(recorder, worker, vitals.clone());
         let manager = supervisor.clone();
-        let reports = manager.map(|manager| tokio::spawn(report::run(manager, vitals.clone())));
+        let reports = manager.map(|manager| spawn(report::run(manager, vitals.clone())));
         let served = serve::member(config, snapshot, env, vitals, stopping).await;
         recording.end(&served).await;
         if let Some(reports) = reports {

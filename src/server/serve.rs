@@ -11,13 +11,13 @@ use crate::start::from_archive::repair;
 use crate::start::{DirectoryId, Start, decide, prepare_to_join, stateful_set};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
+use quorate_base::env::tasks::TaskSet;
 use quorate_node::Deployment;
 use quorate_node::{self as node, ClusterExists, Ended, Running, StartMode, Startup};
 use quorate_store::archive::{Bucket, Keys};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 /// How long an interrupted restore gets to clean up. The next start removes anything that is left.
@@ -87,7 +87,7 @@ pub(super) async fn member(
         raft_loop: &raft_loop,
         peers: Some(peers),
         front: Some(front),
-        progress_log: JoinSet::new(),
+        progress_log: TaskSet::new(),
         alone: None,
         failure: None,
     };
@@ -121,7 +121,7 @@ struct Member<'a> {
     peers: Option<SharedPorts>,
     /// `None` once the member was asked to stop.
     front: Option<Front>,
-    progress_log: JoinSet<()>,
+    progress_log: TaskSet<()>,
     /// The directory of a member that has run alone. Nobody would keep it from starting empty without that.
     alone: Option<DirectoryId>,
     /// Why the API's side has ended, if that wasn't asked for.

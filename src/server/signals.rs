@@ -4,6 +4,7 @@
 //! exactly when an operator needs to stop it.
 
 use anyhow::Context;
+use quorate_base::env::tasks::spawn;
 use quorate_base::env::threads::exit_after;
 use quorate_base::env::{Supervisor, Threads, log_file};
 use std::io;
@@ -70,7 +71,7 @@ pub(super) async fn listen(
             Err(error) => return listens.send(Err(error)).unwrap_or_default(),
         };
         // This task ends when this thread's runtime is dropped.
-        tokio::spawn(reopen_logs(hang_up));
+        spawn(reopen_logs(hang_up));
         if listens.send(Ok(())).is_err() {
             return;
         }

@@ -22,6 +22,7 @@ mod dev;
 mod doctor;
 mod doctor_data_dir;
 mod durability;
+mod embedded;
 mod failover;
 mod fatal_errors;
 mod forwarding;

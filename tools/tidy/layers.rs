@@ -92,6 +92,33 @@ fn io_and_system_apis_are_used_only_in_their_designated_modules() {
 }
 
 /// The simulator replaces libc's symbols, and the supervisor calls seccomp. The compiler denies `unsafe` everywhere else.
+/// A member inside another program learns of a panic only from `env::tasks`.
+#[test]
+fn members_start_their_tasks_in_one_place() {
+    let crates = ["base", "store", "raft", "node", "server"].map(|it| root().join(it));
+    let mut files = production();
+    files.retain(|path| {
+        crates.iter().any(|it| path.starts_with(it)) && !path.ends_with("env/tasks.rs")
+    });
+    for path in files {
+        for (number, line) in code(&path) {
+            for name in [
+                "tokio::spawn",
+                "task::spawn;",
+                "runtime.spawn(",
+                "JoinSet",
+                "TokioExecutor",
+            ] {
+                assert!(
+                    !line.contains(name),
+                    "{}:{number}: use env::tasks, not {name}",
+                    path.display()
+                );
+            }
+        }
+    }
+}
+
 #[test]
 fn only_two_files_in_the_test_harness_allow_unsafe_code() {
     let lint = concat!("unsafe", "_code");

@@ -27,6 +27,7 @@
 //! | `log_file` | log files and their rotation |
 //! | [`mirrored_file`] | small files with a checksum and a second copy |
 //! | `settings_file` | reads configuration and certificate files |
+//! | [`tasks`] | starts tasks, and stops an embedded member when one panics |
 //! | [`threads`] | threads that run blocking jobs in order, and the runtimes |
 //!
 //! | only with the feature `in-memory` | |
@@ -67,6 +68,8 @@ mod race;
 mod send_file;
 pub mod settings_file;
 pub mod supervisor;
+#[doc(hidden)]
+pub mod tasks;
 pub mod threads;
 mod traffic;
 pub mod user;

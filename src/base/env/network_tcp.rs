@@ -14,6 +14,7 @@ use super::network::{BoxFuture, Listener, Network, Stream};
 use super::network_dns::Dialed;
 use super::race::first_success;
 use super::{network_dns, network_unix};
+use crate::env::tasks::spawn;
 use rustix::net::sockopt;
 use socket2::SockRef;
 use std::io;
@@ -51,7 +52,7 @@ impl Network for Tcp {
             && address.parse::<SocketAddr>().is_err()
             && let Ok((host, _)) = host_and_port(address)
         {
-            tokio::spawn(network_dns::guess(host.to_owned()));
+            spawn(network_dns::guess(host.to_owned()));
         }
     }
 
@@ -78,7 +79,7 @@ async fn connect_by_name(address: &str) -> io::Result<TcpStream> {
             let (socket, reached) = (SockRef::from(&stream).try_clone()?, stream.peer_addr()?);
             let host = host.to_owned();
             // Otherwise a connection to the address's new owner could stay open, and never reach the host.
-            tokio::spawn(async move {
+            spawn(async move {
                 let found = network_dns::addresses_of(&host).await;
                 if found.is_ok_and(|it| !it.contains(&reached.ip())) {
                     socket.shutdown(Shutdown::Both).ok();

@@ -3,6 +3,7 @@
 //! duration there ([`Threads::later`], [`Worker::paused`]).
 #![allow(clippy::disallowed_methods, reason = "env is the one home of threads")]
 
+use super::tasks::{Fused, blown, is_blown, spawn, start_thread};
 use futures_util::future::BoxFuture;
 use rustix::process::setpriority_process;
 use std::io;
@@ -139,7 +140,7 @@ impl Worker {
             RunsOn::Thread(jobs) => jobs.send(Box::new(job)).unwrap_or_default(),
             RunsOn::Paused(pause, turn) => {
                 let (pause, turn) = (pause.clone(), turn.clone());
-                drop(tokio::spawn(async move {
+                drop(spawn(async move {
                     let _turn = turn.lock().await;
                     pause().await;
                     job();
@@ -217,20 +218,18 @@ pub struct RealThreads;
 impl Threads for RealThreads {
     fn worker(&self, name: &str) -> io::Result<Worker> {
         let (jobs, queue) = mpsc::channel::<Job>();
-        thread::Builder::new()
-            .name(name.to_owned())
-            .spawn(move || {
-                while let Ok(job) = queue.recv() {
-                    job();
-                }
-            })?;
+        start_thread(name, move || {
+            while let Ok(job) = queue.recv()
+                && !is_blown()
+            {
+                job();
+            }
+        })?;
         Ok(Worker::new(RunsOn::Thread(jobs)))
     }
 
     fn spawn(&self, name: &str, body: Job) -> io::Result<Joiner> {
-        Ok(Joiner(Some(
-            thread::Builder::new().name(name.to_owned()).spawn(body)?,
-        )))
+        Ok(Joiner(Some(start_thread(name, body)?)))
     }
 
     fn cores(&self) -> usize {
@@ -245,8 +244,14 @@ impl Threads for RealThreads {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let body = move || runtime.block_on(future);
-        thread::Builder::new().name(name.to_owned()).spawn(body)?;
+        let main = async {
+            tokio::select! {
+                biased;
+                () = Fused { task: future } => {}
+                () = blown() => {}
+            }
+        };
+        start_thread(name, move || runtime.block_on(main))?;
         Ok(())
     }
 }

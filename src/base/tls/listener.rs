@@ -5,12 +5,12 @@
 
 use super::server::ServerTls;
 use crate::env::network::{BoxFuture, Handshake};
+use crate::env::tasks::TaskSet;
 use crate::env::{Listener, Stream};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// The handshake timeout, as in etcd.
@@ -30,7 +30,7 @@ pub struct SecureListener {
     listener: Box<dyn Listener>,
     tls: ServerTls,
     takes_plain: bool,
-    handshakes: JoinSet<Option<Stream>>,
+    handshakes: TaskSet<Option<Stream>>,
     handshakes_max: usize,
     next_reload: Instant,
 }
@@ -43,7 +43,7 @@ impl SecureListener {
             listener,
             tls,
             takes_plain,
-            handshakes: JoinSet::new(),
+            handshakes: TaskSet::new(),
             handshakes_max,
             next_reload: Instant::now() + RELOAD_INTERVAL,
         }

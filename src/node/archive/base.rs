@@ -2,9 +2,9 @@
 
 use crate::Backup;
 use bytes::Bytes;
+use quorate_base::env::tasks::TaskSet;
 use quorate_raft::RateLimit;
 use quorate_store::archive::{ArchiveLine, Bucket, Encryptor, Keys, Point, names};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
 /// S3 allows 10,000 parts per upload, so a base backup can be up to 160 GB. Some object stores require all parts but
@@ -16,7 +16,7 @@ const BYTES_PER_SECOND: u64 = 32 << 20;
 /// The base that is being uploaded in the background, if any. Dropping this cancels it.
 #[derive(Default)]
 pub(super) struct Upload {
-    task: JoinSet<anyhow::Result<u64>>,
+    task: TaskSet<anyhow::Result<u64>>,
     is_urgent: bool,
 }
 

@@ -3,11 +3,11 @@
 //! The bucket itself shows which of them a base has answered, so a leader change neither loses nor repeats one.
 
 use super::archiver::{Archiver, DAY};
+use quorate_base::env::tasks::TaskSet;
 use quorate_store::archive::{ArchiveLine, BucketError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// The bucket is asked once per this many upload intervals, within the limits below. An operator waits for the answer,
@@ -29,7 +29,7 @@ pub(super) enum Wanted {
 pub(super) struct Requests {
     poll_pause: Duration,
     /// At most one listing. It has its own task, so that a slow one delays no upload.
-    poll: JoinSet<Result<BTreeSet<String>, BucketError>>,
+    poll: TaskSet<Result<BTreeSet<String>, BucketError>>,
     /// The listed requests for which this leader has already started a base.
     answered: BTreeSet<String>,
     /// When a failed proof last started a base, and the pause before another one can.
@@ -40,7 +40,7 @@ impl Requests {
     pub(super) fn new(interval: Duration) -> Self {
         Self {
             poll_pause: (interval * POLL_INTERVALS).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX),
-            poll: JoinSet::new(),
+            poll: TaskSet::new(),
             answered: BTreeSet::new(),
             last_proof: None,
         }
@@ -71,7 +71,7 @@ impl Requests {
 
     /// Discards a listing that is under way, because the base that starts now makes it stale.
     pub(super) fn cancel(&mut self) {
-        self.poll = JoinSet::new();
+        self.poll = TaskSet::new();
     }
 
     fn accept(&mut self, listed: BTreeSet<String>, now: Instant) -> Option<Wanted> {

@@ -9,13 +9,13 @@ use super::{entries, origin};
 use crate::{Backup, NodeError};
 use anyhow::{Context, ensure};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::mark::reached;
 use quorate_store::archive::{ArchiveLine, Keys, Point, retention};
 use quorate_store::mvcc::{Archived, Head};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -52,7 +52,7 @@ pub(super) struct Sender {
     /// Whether the next base is more than routine: the first one, a requested one, or one for new keys.
     is_base_urgent: bool,
     requests: Requests,
-    retention: JoinSet<()>,
+    retention: TaskSet<()>,
 }
 
 /// When the next base is due.
@@ -103,7 +103,7 @@ impl Sender {
             base_keys: found.map_or_else(|| archiver.keys(), |it| it.keys.clone()),
             is_base_urgent: found.is_none(),
             requests: Requests::new(archiver.settings.interval),
-            retention: JoinSet::new(),
+            retention: TaskSet::new(),
             archiver,
         }
     }

@@ -9,13 +9,13 @@ use crate::{Node, NodeError, Running};
 use anyhow::Context;
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
+use quorate_base::env::tasks::TaskSet;
 use quorate_raft::LeaderHint;
 use quorate_store::archive::BucketError;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 /// How often a member checks whether it leads.
@@ -25,7 +25,7 @@ const SURVEY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Runs until it is dropped. It must outlive consensus, because it uploads the last entries after that has stopped.
 pub struct ArchiveTask {
     archiver: Option<Arc<Archiver>>,
-    _tasks: JoinSet<()>,
+    _tasks: TaskSet<()>,
     _thread: oneshot::Sender<()>,
 }
 
@@ -39,7 +39,7 @@ impl ArchiveTask {
         env: &Env,
     ) -> anyhow::Result<Self> {
         let (thread, dropped) = oneshot::channel();
-        let (mut tasks, monitored) = (JoinSet::new(), node.clone());
+        let (mut tasks, monitored) = (TaskSet::new(), node.clone());
         tasks.spawn(async move { monitored.archive.run().await });
         let archiver = match &config.archive {
             Archive::Unset => None,

@@ -13,6 +13,7 @@ use crate::read::{Reads, unreadable};
 use crate::replica::Replica;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
+use quorate_base::env::tasks::TaskSet;
 use quorate_store::auth::{AuthStore, Password, Refusal, User};
 use quorate_store::mvcc::{TokenId, feature_level};
 use quorate_store::state_machine::{Caller, Command};
@@ -20,7 +21,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// How long a member tries to catch up before it rejects an unknown token or denies a request.
@@ -63,7 +63,7 @@ impl Authenticator {
         writes: Arc<Writes>,
         config: &Config,
         env: &Env,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut TaskSet<()>,
     ) -> io::Result<Self> {
         let auth = Self {
             replica: writes.reads.replica.clone(),

@@ -12,6 +12,7 @@ use crate::replica::Replica;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::config::request_timeout;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::memory::Reservation;
 use quorate_base::types::{Lease, LeaseId, Position, Revision};
 use quorate_raft::{LeaderHint, Links, PeerService};
@@ -21,7 +22,6 @@ use quorate_store::state_machine::{Caller, Command, Refusal, Reply, verdict};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 /// Our default election timeout. It is shorter than etcd's, but with this timeout we still use etcd's default minimum
@@ -56,7 +56,7 @@ impl Leases {
         writes: Arc<Writes>,
         links: Links,
         peers: &PeerService,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut TaskSet<()>,
     ) -> Self {
         let (reads, replica) = (writes.reads.clone(), writes.reads.replica.clone());
         let keeper = Arc::new(Keeper::new(replica.meters.clone()));

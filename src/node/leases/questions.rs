@@ -6,6 +6,7 @@ use super::keeper::{LeaseStatus, Question};
 use super::shared::Shared;
 use crate::NodeError;
 use crate::rounds::{Questions, Round, Rounds};
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::{LeaseMark, NodeId, Position};
 use quorate_proto::peer;
 use quorate_proto::peer::lease_answer::State;
@@ -17,7 +18,6 @@ use quorate_store::lease::{Left, Renewal};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// Maximum number of questions that can be queued, and that go into one message. Further ones are rejected with "too
@@ -199,7 +199,7 @@ impl PeerQuestions {
     }
 
     pub(super) async fn run(mut self) {
-        let mut answering = JoinSet::new();
+        let mut answering = TaskSet::new();
         while let Some(call) = self.calls.recv().await {
             while answering.len() >= PEER_BATCHES_MAX {
                 answering.join_next().await;

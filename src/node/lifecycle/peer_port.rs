@@ -8,9 +8,10 @@ use http::header::{ALLOW, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_base::config::version_json;
 use quorate_base::env::network::Handshake;
+use quorate_base::env::tasks::{Executor, TaskSet};
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
 use quorate_base::memory::Budget;
@@ -25,7 +26,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
 use tonic::codegen::Service;
@@ -43,7 +43,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves peers until it is dropped, which also closes its connections.
 pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService, budget: Budget) {
-    let mut connections = JoinSet::new();
+    let mut connections = TaskSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
@@ -68,7 +68,7 @@ pub(super) async fn serve_reversed(
     service: PeerService,
     budget: Budget,
 ) {
-    let mut connections = JoinSet::new();
+    let mut connections = TaskSet::new();
     while let Some(Reversed { stream, is_secure }) = opened.recv().await {
         while connections.try_join_next().is_some() {}
         let suitable = handshakes.iter().find(|it| it.is_some() == is_secure);
@@ -122,7 +122,7 @@ async fn serve_connection(stream: Stream, service: PeerService, budget: Budget) 
         // A member's relayed streams and lists share one connection.
         Either::Right(response.map_ok(|it| it.map(Coalesced::new)))
     });
-    let mut builder = http2::Builder::new(TokioExecutor::new());
+    let mut builder = http2::Builder::new(Executor);
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(None)

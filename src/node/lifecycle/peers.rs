@@ -3,6 +3,7 @@
 use super::data_dir::DataDir;
 use super::peer_port;
 use quorate_base::config::Config;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Listener};
 use quorate_base::memory::Budget;
 use quorate_base::shell::Target;
@@ -13,7 +14,6 @@ use quorate_raft::{
 use std::collections::BTreeSet;
 use std::io;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
 pub(super) struct Peers {
     pub(super) pins: Pins,
@@ -24,7 +24,7 @@ pub(super) struct Peers {
 pub(super) struct Listening {
     pub(super) service: PeerService,
     pub(super) locator: Locator,
-    pub(super) tasks: JoinSet<()>,
+    pub(super) tasks: TaskSet<()>,
 }
 
 impl Peers {
@@ -72,7 +72,7 @@ impl Peers {
             env.threads.worker("inspect")?,
             halt,
         );
-        let mut tasks = JoinSet::new();
+        let mut tasks = TaskSet::new();
         tasks.spawn(locating);
         let handshakes = listeners.iter().map(|it| it.handshake()).collect();
         let reversed = self.links.reversal().to_serve();

@@ -26,6 +26,7 @@ use crate::upgrade::UpgradeNotes;
 use crate::upkeep::{Compactor, Housekeeping, LogLimits};
 use anyhow::Context;
 use quorate_base::config::Config;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::memory::{Budget, Memory};
 use quorate_base::shell::Target;
@@ -41,7 +42,6 @@ use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -388,7 +388,7 @@ impl OpenMember {
     }
 
     /// Keeps the files up to date that tell the next start what was committed.
-    fn keep_notes(&self, tasks: &mut JoinSet<()>, data_dir: &DataDir, consensus: &Consensus) {
+    fn keep_notes(&self, tasks: &mut TaskSet<()>, data_dir: &DataDir, consensus: &Consensus) {
         let (disk, dir) = (&self.env.disk, &data_dir.member_dir);
         tasks.spawn(commit_mark::keep(
             consensus.clone(),
@@ -669,7 +669,7 @@ impl OpenMember {
 
     fn start_tasks(
         &self,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut TaskSet<()>,
         consensus: &Consensus,
         reconfigurer: &Reconfigurer,
         snapshots: &Snapshots,
@@ -718,7 +718,7 @@ impl OpenMember {
     /// Ends the tasks and consensus, lets the archive upload the rest, and flushes the state.
     async fn close(
         &self,
-        mut tasks: JoinSet<()>,
+        mut tasks: TaskSet<()>,
         consensus: &Consensus,
         uploads_rest: bool,
     ) -> anyhow::Result<()> {

@@ -7,11 +7,12 @@
 use super::batch::Batch;
 use super::lost_batch::TURN_WAIT;
 use super::scheduler::Opening;
+use quorate_base::env::tasks::TaskSet;
 use quorate_raft::LeaderHint;
 use std::collections::BTreeMap;
 use std::future::{Future, pending};
 use std::time::Duration;
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinError;
 use tokio::time::Instant;
 
 /// Maximum number of batches in flight from a follower to the leader. More than one is allowed because commands that
@@ -103,7 +104,7 @@ pub(super) struct InFlight {
     /// The last known leader.
     leader: LeaderHint,
     /// The tasks of all batches. Each returns the number of its batch.
-    batches: JoinSet<u64>,
+    batches: TaskSet<u64>,
     /// The batches for the last known leader, by number.
     current: BTreeMap<u64, Flight>,
     last_number: u64,
@@ -115,7 +116,7 @@ impl Default for InFlight {
     fn default() -> Self {
         Self {
             leader: LeaderHint::Unknown,
-            batches: JoinSet::new(),
+            batches: TaskSet::new(),
             current: BTreeMap::new(),
             last_number: 0,
             last_busy_cost: 0,

@@ -4,6 +4,7 @@
 //! batches, whose outcome would stay unknown. Until they are sent, their clients can still be sent to another member.
 
 use super::lost_batch::TURN_WAIT;
+use quorate_base::env::tasks::spawn;
 use quorate_proto::peer::HelloRequest;
 use quorate_raft::{Client, padded, was_never_sent};
 use tokio::sync::watch;
@@ -47,7 +48,7 @@ impl LinkCheck {
             |state| matches!(state, State::Running(other) if other < term) || state == State::Due;
         if self.replace(is_due, running) {
             let (this, check) = (self.clone(), check());
-            tokio::spawn(async move {
+            spawn(async move {
                 let next = match check.await {
                     Outcome::Answered | Outcome::Lost => State::Done,
                     Outcome::NotSent => State::Due,

@@ -11,6 +11,7 @@ use crate::rounds::next_leader;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::env::tasks::spawn;
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
@@ -58,7 +59,7 @@ impl Router {
     /// Proposes the batch, and answers its callers. Returns once the next batch can take its place in flight.
     pub(super) async fn propose(self, batch: Batch) {
         if let Some(doubt) = self.deliver(batch).await {
-            tokio::spawn(Box::pin(self.settle(doubt)));
+            spawn(Box::pin(self.settle(doubt)));
         }
     }
 
@@ -157,7 +158,7 @@ impl Router {
                         let deadline = batch.deadline;
                         reached("large-reply-built-by-follower");
                         let left = batch.answer_in_part(done.replies);
-                        tokio::spawn(self.clone().answer_from_own_log(left, receipt, deadline));
+                        spawn(self.clone().answer_from_own_log(left, receipt, deadline));
                         return None;
                     }
                     Some(_) | None => break Ok(done),
@@ -288,7 +289,7 @@ impl Router {
             }
             () = outruns_leader => {
                 // Under load, the response is often just behind the entry, and it carries the leader's batch limit.
-                tokio::spawn(timeout(self.consensus.timers().heartbeat, call));
+                spawn(timeout(self.consensus.timers().heartbeat, call));
                 Attempt::Unknown
             }
         };

@@ -9,6 +9,7 @@ use crate::propose::Writes;
 use crate::replica::Replica;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::UpgradeReport;
 use quorate_raft::{Links, MemberNode, supported_level};
@@ -18,7 +19,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 
@@ -60,7 +60,7 @@ impl Upgrade {
         writes: &Arc<Writes>,
         links: &Links,
         notes: &Arc<UpgradeNotes>,
-        tasks: &mut JoinSet<()>,
+        tasks: &mut TaskSet<()>,
     ) -> Arc<Self> {
         let upgrade = Arc::new(Self {
             replica: writes.reads.replica.clone(),

@@ -2,6 +2,7 @@
 
 use crate::NodeError;
 use crate::read::{Reads, unreadable};
+use quorate_base::env::tasks::spawn;
 use quorate_base::memory::Pool;
 use quorate_base::types::Revision;
 use quorate_store::mvcc::{HeldView, Refusal};
@@ -29,7 +30,7 @@ impl KeptView {
             view: Arc::downgrade(&view),
             _alive: alive,
         };
-        tokio::spawn(async move {
+        spawn(async move {
             timeout(VIEW_IDLE_TIMEOUT, dropped).await.ok();
             drop(view);
         });

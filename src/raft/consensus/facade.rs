@@ -34,6 +34,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::raft::{AppendEntriesRequest, ClientWriteResult};
 use openraft::{Raft, ServerState};
+use quorate_base::env::tasks::spawn;
 use quorate_base::env::{Randomness, Worker};
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{NodeId, Position};
@@ -213,7 +214,7 @@ impl Consensus {
         }
         debug_assert!(consensus.term() >= stored_term, "Raft reports an old term");
         consensus.ask_about_torn_write();
-        tokio::spawn(ElectionTask::run(consensus.downgrade(), randomness));
+        spawn(ElectionTask::run(consensus.downgrade(), randomness));
         Ok(consensus)
     }
 
@@ -551,7 +552,7 @@ fn follow_changes(
     links: Links,
 ) -> watch::Receiver<()> {
     let (metrics, (sender, changes)) = (raft.server_metrics(), watch::channel(()));
-    tokio::spawn(announce_changes(
+    spawn(announce_changes(
         metrics,
         election,
         sender,

@@ -17,6 +17,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload};
+use quorate_base::env::tasks::spawn_on;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_store::history::{Account, History};
 use quorate_store::state_machine::StateMachine;
@@ -205,7 +206,7 @@ impl Consensus {
         let at = outcome(changed)?;
         if let Some(leaver) = leaver {
             // Notify the removed member in the background, so that the client doesn't wait if that member is down.
-            self.inner.runtime.spawn(notify_removed(leaver.control));
+            spawn_on(&self.inner.runtime, notify_removed(leaver.control));
         }
         Ok(at)
     }

@@ -18,6 +18,7 @@ use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::env::tasks::spawn_on;
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use std::collections::BTreeSet;
@@ -57,7 +58,7 @@ impl Consensus {
     pub async fn read_index_for(&self, asker: Option<Asker>) -> Result<Position, ReadFailure> {
         // Run on Raft's runtime, with openraft and the connections, so that there is only one thread hop each way.
         let this = self.clone();
-        let confirmed = self.inner.runtime.spawn(async move {
+        let confirmed = spawn_on(&self.inner.runtime, async move {
             // The order matters: read the vote, then the position, then ask the quorum. A member that still follows
             // this vote afterward cannot have followed a newer leader when the position was read.
             // This member counts itself, because `read_position` fails unless openraft still leads, and the term is
@@ -95,15 +96,18 @@ impl Consensus {
         limit: Duration,
     ) -> bool {
         let this = self.clone();
-        let answered = self.inner.runtime.spawn(timeout(limit, async move {
-            let Ok(mut round) = this.quorum_round(None).await else {
-                return false;
-            };
-            round.deadline = limit;
-            round
-                .gets_answers_from(&nodes, needed, &this.inner.links)
-                .await
-        }));
+        let answered = spawn_on(
+            &self.inner.runtime,
+            timeout(limit, async move {
+                let Ok(mut round) = this.quorum_round(None).await else {
+                    return false;
+                };
+                round.deadline = limit;
+                round
+                    .gets_answers_from(&nodes, needed, &this.inner.links)
+                    .await
+            }),
+        );
         matches!(answered.await, Ok(Ok(true)))
     }
 

@@ -5,6 +5,7 @@
 //! caller gets its connection. Each caller also makes an attempt of its own, which is the faster one after a partition.
 
 use futures_util::future::{FusedFuture, FutureExt};
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{ConnectionTraffic, Network, Stream, Traffic};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind::TimedOut};
@@ -12,7 +13,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 /// The timeout for a connection attempt that continues after its caller has given up. It covers two name servers that
@@ -34,7 +34,7 @@ pub(super) struct Attempts {
     reversed: ByAddress,
 }
 
-type ByAddress = BTreeMap<usize, JoinSet<Attempt>>;
+type ByAddress = BTreeMap<usize, TaskSet<Attempt>>;
 
 #[derive(Clone)]
 pub(crate) struct Dialler {
@@ -158,7 +158,7 @@ impl Dialler {
         &self,
         network: &Arc<dyn Network>,
         address: &str,
-        attempts: &mut JoinSet<Attempt>,
+        attempts: &mut TaskSet<Attempt>,
     ) -> io::Result<Stream> {
         while let Some(attempt) = attempts.try_join_next() {
             if let Ok((Ok(stream), ended)) = attempt

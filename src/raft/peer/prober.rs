@@ -8,11 +8,11 @@ use crate::consensus::facade::Consensus;
 use crate::consensus::membership::Member;
 use crate::stopwatch::timed;
 use futures_util::future::join_all;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
     let mut reachability: HashMap<NodeId, Reachability> = HashMap::new();
     let mut ticks = links.ticker().interval(PROBE_INTERVAL);
     // A silent peer must not delay the probes of the others, whose reports show a way around it.
-    let (mut probes, mut awaited) = (JoinSet::new(), HashSet::new());
+    let (mut probes, mut awaited) = (TaskSet::new(), HashSet::new());
     ticks.tick().await;
     loop {
         let membership = consensus.effective_membership().membership;

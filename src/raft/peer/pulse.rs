@@ -13,6 +13,7 @@ use super::meters::PeerMeter;
 use super::reversal::{GREETING, ORDERS_MAX, Reversal, Reversed};
 use crate::ticker::Ticker;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{ConnectionTraffic, Stream};
 use quorate_base::types::NodeId;
 use quorate_proto::peer::{PulseRequest, PulseResponse};
@@ -23,7 +24,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Status;
 
@@ -96,7 +96,7 @@ pub(super) fn with_orders(
 impl Links {
     /// Keeps the connections to every member open, until it is dropped.
     pub async fn keep_open(self) {
-        let mut kept: BTreeMap<NodeId, (PeerLinks, JoinSet<()>)> = BTreeMap::new();
+        let mut kept: BTreeMap<NodeId, (PeerLinks, TaskSet<()>)> = BTreeMap::new();
         let mut changes = self.changes();
         loop {
             let peers = self.to_keep_open();
@@ -104,7 +104,7 @@ impl Links {
             for (node, links) in peers {
                 kept.entry(node).or_insert_with(|| {
                     let meter = self.peers().of(node);
-                    let mut tasks = JoinSet::new();
+                    let mut tasks = TaskSet::new();
                     for lane in [Lane::Control, Lane::Entries, Lane::Relay] {
                         let reversal = self.is_main(lane).then(|| self.reversal().clone());
                         let (links, opened) = (links.clone(), Arc::new(Notify::new()));
@@ -146,7 +146,7 @@ async fn keep_open(
             Ok(pulses) => {
                 opened.notify_one();
                 let mut pulses = pulses.into_inner();
-                let mut orders = JoinSet::new();
+                let mut orders = TaskSet::new();
                 while let Ok(Some(order)) = pulses.message().await {
                     while orders.try_join_next().is_some() {}
                     if let Some(reversal) = &reversal

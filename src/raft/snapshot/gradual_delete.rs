@@ -10,6 +10,7 @@ use super::file::{DATA, SnapshotFile};
 use super::resources::Resources;
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::Disk;
+use quorate_base::env::tasks::spawn_on;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -51,7 +52,7 @@ pub(super) fn delete(
         purpose: Purpose::SlowDeletion { capacity },
         bytes,
     };
-    resources.runtime.spawn(async move {
+    spawn_on(&resources.runtime, async move {
         if let Err(error) = deletion.run(files).await {
             let dir = deletion.dir.display();
             tracing::warn!(%dir, %error, "cannot remove old snapshot");

@@ -7,6 +7,7 @@
 use crate::loops::raft_loop::RaftLoop;
 use futures_util::future::{BoxFuture, Either};
 use parking_lot::Mutex;
+use quorate_base::env::tasks::{TaskSet, spawn};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -14,7 +15,7 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 /// Connections leave once Raft's loop has worked for half of this time.
@@ -128,7 +129,7 @@ impl Seat {
     /// Runs `task` to its end, wherever the seat is. Dropping the future cancels the task.
     pub(crate) async fn carry(self, mut task: Task) {
         while let Some(moving) = self.clone().run_here(task).await {
-            let mut away = JoinSet::new();
+            let mut away = TaskSet::new();
             away.spawn_on(self.clone().run_here(moving), self.runtime());
             let Some(Ok(Some(returned))) = away.join_next().await else {
                 return;
@@ -185,7 +186,7 @@ pub(crate) struct Executor;
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, task: F) {
-        tokio::spawn(with_connection(task));
+        spawn(with_connection(task));
     }
 }
 
@@ -259,9 +260,11 @@ mod tests {
             }
         };
         let connection = async {
-            let mut streams = JoinSet::new();
+            let mut streams = TaskSet::new();
             streams.spawn(with_connection(stream));
-            streams.join_all().await;
+            while let Some(ended) = streams.join_next().await {
+                ended.unwrap();
+            }
         };
         let connection =
             own.spawn(Seat::new(own.clone(), shared.clone()).carry(Box::pin(connection)));

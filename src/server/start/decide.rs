@@ -30,11 +30,12 @@ use super::staging::Staging;
 use super::{Start, discovery, from_etcd, join, restore, stateful_set};
 use anyhow::{Context, bail, ensure};
 use quorate_base::config::{ClusterState, Config};
-use quorate_base::env::Listener;
+use quorate_base::env::{Env, Listener};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_node::Deployment;
 use quorate_node::data_dir::{self, Contents};
 use quorate_node::{InitialCluster, NewCluster, StartMode};
+use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -296,4 +297,13 @@ fn check_restored_for(
         listed.members.len()
     );
     Ok(())
+}
+
+/// Whether the data directory already holds a member. An unusable directory counts too, so that startup reports what is
+/// wrong with it.
+pub fn has_member(data_dir: &Path) -> bool {
+    matches!(
+        Contents::of(data_dir, Env::real().disk.as_ref()),
+        Ok(Contents::Member { .. } | Contents::Restored(Some(_))) | Err(_)
+    )
 }

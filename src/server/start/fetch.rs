@@ -8,13 +8,13 @@ use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate_base::env::Stream;
-use tokio::task::JoinSet;
+use quorate_base::env::tasks::TaskSet;
 
 /// A response. Dropping it closes the connection.
 pub(super) struct Fetched {
     pub status: StatusCode,
     pub body: Incoming,
-    _connection: JoinSet<hyper::Result<()>>,
+    _connection: TaskSet<hyper::Result<()>>,
 }
 
 pub(super) async fn fetch(
@@ -22,7 +22,7 @@ pub(super) async fn fetch(
     request: Request<Empty<Bytes>>,
 ) -> hyper::Result<Fetched> {
     let (mut sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
-    let mut connection = JoinSet::new();
+    let mut connection = TaskSet::new();
     connection.spawn(driver);
     let (head, body) = sender.send_request(request).await?.into_parts();
     Ok(Fetched {

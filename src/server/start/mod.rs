@@ -36,5 +36,5 @@ mod staging;
 pub mod stateful_set;
 
 pub use context::Start;
-pub use decide::{decide, prepare_to_join};
+pub use decide::{decide, has_member, prepare_to_join};
 pub use lost_directory::DirectoryId;

@@ -13,6 +13,7 @@ use http_body_util::{BodyExt, Empty, Full};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Listener, Stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,7 +23,6 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 /// The timeout for connecting, for a response, and for each piece of a body.
@@ -69,7 +69,7 @@ pub(super) async fn serve(
 }
 
 async fn accept(listener: &mut dyn Listener, pages: Arc<impl Pages>) {
-    let mut connections = JoinSet::new();
+    let mut connections = TaskSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {

@@ -6,6 +6,7 @@
 use super::resolv_conf::ResolvConf;
 use super::servers::{DnsRecord, Name, NameServers, QueryResult, Question, is_timeout};
 use crate::env::race::HEAD_START;
+use crate::env::tasks::spawn;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
 use std::io;
@@ -114,8 +115,7 @@ impl Resolver {
         skips_silent: bool,
     ) -> QueryResult {
         let Self { conf, servers } = self.clone();
-        let mut query =
-            tokio::spawn(async move { servers.ask(&conf, server, &name, question).await });
+        let mut query = spawn(async move { servers.ask(&conf, server, &name, question).await });
         if let Ok(answer) = timeout(HEAD_START, &mut query).await {
             return answer?;
         }

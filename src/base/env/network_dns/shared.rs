@@ -3,6 +3,7 @@
 //! A member gives up on a connection after two election timeouts, which is much less than a lookup can take. Its next
 //! attempt joins the same lookup, or finds its result. Meanwhile it dials the address that the host had before.
 
+use crate::env::tasks::spawn_on;
 use futures_util::future::{Either, FutureExt, TryFutureExt, select_ok};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -108,7 +109,7 @@ impl SharedLookups {
         let (sender, receiver) = watch::channel(None);
         let (lookups, host) = (self.lookups.clone(), host.to_owned());
         let last_known = self.last_known.clone();
-        self.runtime.spawn(async move {
+        spawn_on(&self.runtime, async move {
             let start = Instant::now();
             let found = lookup.await;
             let is_kept = found.as_ref().is_ok_and(|it| !it.is_empty());

@@ -9,6 +9,7 @@ use crate::repair::fetch::newest_holding;
 use crate::repair::plan;
 use crate::wire::position_from_proto;
 use futures_util::future::join_all;
+use quorate_base::env::tasks::spawn;
 use quorate_base::mark::reached;
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
@@ -28,7 +29,7 @@ impl Consensus {
     pub(in crate::consensus) fn ask_about_torn_write(&self) {
         if self.log().is_end_in_doubt() {
             *self.election().log_floor.lock() = UNKNOWN;
-            tokio::spawn(follow_peers(self.downgrade()));
+            spawn(follow_peers(self.downgrade()));
         }
     }
 

@@ -12,6 +12,7 @@ use crate::wire;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use quorate_base::env::tasks::spawn;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use std::collections::{BTreeSet, HashMap};
@@ -81,7 +82,7 @@ impl QuorumRound {
         }
         // Let the slower calls finish. Canceling one takes more frames, and frees its permit while the voter still has it.
         if !calls.is_empty() {
-            tokio::spawn(async move { while calls.next().await.is_some() {} });
+            spawn(async move { while calls.next().await.is_some() {} });
         }
         true
     }

@@ -20,6 +20,7 @@ use futures_util::{Stream, stream};
 use http::HeaderMap;
 use http::uri::PathAndQuery;
 use hyper::body::Incoming;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_base::types::{NodeId, OWN_FORMAT, PRIVATE_TOKEN};
@@ -29,7 +30,6 @@ use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
 use std::error::Error;
 use std::sync::Arc;
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -128,7 +128,7 @@ impl EtcdService {
 
     /// Answers the calls that other members relay, until this future is dropped.
     pub async fn answer_relayed(self, mut calls: mpsc::Receiver<RelayedCall>) {
-        let mut running = JoinSet::new();
+        let mut running = TaskSet::new();
         while let Some(RelayedCall {
             request,
             mut answer,

@@ -21,6 +21,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_base::connections::{Connection, Connections};
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
 use quorate_node::Coalesced;
@@ -31,7 +32,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 const TIMEOUTS: Timeouts = Timeouts {
     // As in etcd.
@@ -82,7 +82,7 @@ pub async fn serve(
 ) {
     // Connections learn of the stop only once the port is closed. A client that reconnected sooner would be accepted and then
     // reset, and couldn't tell whether its call had run.
-    let (mut connections, closed) = (JoinSet::new(), watch::Sender::new(false));
+    let (mut connections, closed) = (TaskSet::new(), watch::Sender::new(false));
     let shared = gate.connections.clone();
     let slots = shared.unwrap_or_else(|| Connections::limited_to(listener.connections_max()));
     loop {

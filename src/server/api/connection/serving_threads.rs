@@ -7,13 +7,13 @@
 use crate::loops::raft_loop::{RaftLoop, start_thread};
 use crate::loops::seat::{Seat, SharedLoop};
 use anyhow::Context as _;
+use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Stream, Threads};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinSet;
 
 /// Cheap to clone. The threads exit when the last clone and the last connection are dropped. The default value has no
 /// threads.
@@ -70,7 +70,7 @@ impl ServingThreads {
     /// Gives a connection to the thread with the fewest connections, or to the current thread if there are no others.
     pub(super) fn spawn<F>(
         &self,
-        connections: &mut JoinSet<()>,
+        connections: &mut TaskSet<()>,
         stream: Stream,
         serve: impl FnOnce(Stream) -> F,
     ) where
@@ -109,7 +109,7 @@ mod tests {
         let threads = ServingThreads::start(3, &RealThreads, &raft_loop)
             .await
             .unwrap();
-        let mut connections = JoinSet::new();
+        let mut connections = TaskSet::new();
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let (hold, held) = watch::channel(());
         let mut connect = || {
@@ -141,7 +141,7 @@ mod tests {
     #[tokio::test]
     async fn without_threads_connections_run_on_the_current_thread() {
         let threads = ServingThreads::default();
-        let mut connections = JoinSet::new();
+        let mut connections = TaskSet::new();
         let (_client, server) = tokio::io::duplex(16);
         let (sender, receiver) = oneshot::channel();
         let stream = Stream::new(server, "test".to_owned());

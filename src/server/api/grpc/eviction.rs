@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
+use quorate_base::env::tasks::spawn;
 use quorate_base::memory::{Memory, Pool, Reservation};
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -89,7 +90,7 @@ impl Evictable {
             reservation: Some(reservation),
             due: Some(Instant::now() + GRACE),
         }));
-        let watchdog = tokio::spawn(watch(Arc::downgrade(&state), memory, pool, client));
+        let watchdog = spawn(watch(Arc::downgrade(&state), memory, pool, client));
         Self {
             state,
             watchdog: watchdog.abort_handle(),

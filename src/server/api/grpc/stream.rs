@@ -17,6 +17,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use http::header::{HeaderMap, HeaderValue};
 use http_body::Body;
 use prost::Message;
+use quorate_base::env::tasks::spawn;
 use quorate_base::memory::Reservation;
 use std::future::Future;
 use std::sync::Arc;
@@ -161,7 +162,7 @@ where
         queue: queue.clone(),
         free_bytes: free_bytes.clone(),
     });
-    let task = tokio::spawn(with_connection(async move {
+    let task = spawn(with_connection(async move {
         if let Err(status) = serving.await {
             // This fails only if the client is gone.
             queue.send(Err(status)).await.ok();

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::env::tasks::{spawn, spawn_on};
 use quorate_base::lock_claim::{Claim, SESSION_EXPIRED, Seen, Step, Withdrawal};
 use quorate_base::types::{KeyRange, LeaseId, RangeQuery, Revision};
 use quorate_node::{Node, NodeError};
@@ -169,7 +170,7 @@ impl QueuedKey {
             let remote = call.remote().unwrap_or("").to_owned();
             let deadline = call.next_deadline();
             // A separate task records the write, so that it is withdrawn even if the client disconnects meanwhile.
-            let write = tokio::spawn(async move {
+            let write = spawn(async move {
                 let (node, caller) = (&queued.node, &queued.caller);
                 let done = lock_queue::propose(node, &remote, caller, command, deadline).await?;
                 let (revision, outcome) = lock_queue::of_txn(done)?;
@@ -220,10 +221,11 @@ impl Drop for QueuedKey {
             return;
         };
         let (node, caller, key) = (self.node.clone(), self.caller.clone(), self.key.clone());
-        runtime.spawn(async move {
+        spawn_on(&runtime, async move {
             // A key that stayed would block the queue for as long as its lease is renewed.
             while let Err(error) = withdraw(&node, &caller, &key, claim, withdrawal).await {
-                let is_final = matches!(error, NodeError::Refused(why) if why != Refusal::LeaseNotFound);
+                let is_final =
+                    matches!(error, NodeError::Refused(why) if why != Refusal::LeaseNotFound);
                 if is_final || timeout(WITHDRAW_PAUSE, node.streams_end()).await.is_ok() {
                     tracing::debug!(%error, "cannot leave lock queue; the key stays until its lease expires");
                     return;

@@ -25,7 +25,7 @@ use http::header::{
 use http::{Method, Response, StatusCode, Uri};
 use http_body_util::BodyExt;
 use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
@@ -36,6 +36,7 @@ use progress::{SILENCE_MAX, Watched};
 use proxy::Proxy;
 use quorate_base::env::Network;
 use quorate_base::env::network::{BoxFuture, secure_address, without_security};
+use quorate_base::env::tasks::Executor;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::{fmt, io};
@@ -80,7 +81,7 @@ impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let allows_http = options.get_config_value(&ClientConfigKey::AllowHttp);
         Ok(HttpClient::new(Service {
-            client: Client::builder(TokioExecutor::new()).build(self.clone()),
+            client: Client::builder(Executor).build(self.clone()),
             connector: self.clone(),
             allows_http: allows_http.is_some_and(|it| it.eq_ignore_ascii_case("true") || it == "1"),
         }))
