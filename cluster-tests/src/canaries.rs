@@ -439,7 +439,7 @@ async fn control(seed: u64) -> Result<Row> {
     let arguments = command::Arguments {
         workload: workloads.into_iter().collect(),
         nemesis: nemeses.into_iter().map(str::to_owned).collect(),
-        time: Duration::from_secs(60),
+        time: None,
         // An empty name plants nothing.
         canary: Some(String::new()),
         ..of_quorate(seed)
@@ -469,8 +469,8 @@ async fn hunt_down(hunt: &Hunt, wanted: &Arguments) -> Result<Row> {
         let arguments = command::Arguments {
             workload: hunt.workloads.to_vec(),
             nemesis: hunt.nemeses.iter().map(|it| (*it).to_owned()).collect(),
-            time: Duration::from_secs(hunt.seconds),
-            rate: hunt.rate,
+            time: Some(Duration::from_secs(hunt.seconds)),
+            rate: Some(hunt.rate),
             canary: Some(hunt.canary.to_owned()),
             ..of_quorate(seed)
         };
@@ -494,8 +494,9 @@ fn of_quorate(seed: u64) -> command::Arguments {
         nodes: 3,
         workload: Vec::new(),
         nemesis: Vec::new(),
-        time: Duration::from_secs(60),
-        rate: 400,
+        time: None,
+        fault: Vec::new(),
+        rate: None,
         seed: Some(seed),
         schedule: None,
         report: None,

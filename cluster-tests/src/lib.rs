@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`trial`] | `quorate-lab judge`, which applies everything below to any store |
+//! | [`application`] | runs a user's program under faults, and reports what it saw |
 //! | [`partition`] | the commands that `cluster-tests` and `quorate-lab` share |
 //! | [`cluster`] | the cluster under test: real processes, a simulation, or only endpoints |
 //! | [`supervisor`] | intercepts a member's file system calls to list, delay, fail or undo them |
@@ -29,6 +30,7 @@
 #![allow(clippy::print_stdout, reason = "the laboratory talks to a terminal")]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
+pub mod application;
 #[cfg(feature = "product")]
 pub mod bench;
 pub mod caller;

@@ -4,7 +4,7 @@
 use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::judge::judge;
-use crate::schedule::nemesis::{CATALOGUE, COMBINED, Nemesis};
+use crate::schedule::nemesis::{COMBINED, FOR_PROGRAMS, Nemesis, fitting};
 use crate::script::STORIES;
 use crate::workload::Workload;
 use anyhow::Result;
@@ -15,12 +15,15 @@ use std::fmt::Write as _;
 /// A name and its description.
 type Entry = (String, String);
 
-/// Formats the whole list.
-pub fn text() -> Result<String> {
+/// Formats the whole list, with the faults that either a simulation or a real run can inject.
+pub fn text(for_simulation: bool) -> Result<String> {
     let mut text = String::new();
     let sections = [
         ("Features (--require)", described::<Feature>()),
-        ("Faults (--nemesis), with sample values", faults()),
+        (
+            "Faults (--fault, --nemesis), with sample values",
+            faults(for_simulation),
+        ),
         ("Workloads (--workload)", described::<Workload>()),
         ("Judges of a run with faults", judges()),
         ("Stories (cluster-tests/golden/*.script)", stories()),
@@ -37,17 +40,23 @@ pub fn text() -> Result<String> {
     Ok(text)
 }
 
-fn faults() -> Vec<Entry> {
+fn faults(for_simulation: bool) -> Vec<Entry> {
     let describe = |nemesis: &Nemesis| {
         let fault = (nemesis.make)(&mut StdRng::seed_from_u64(0));
-        let what = format!("{fault} [{}]", conditions(nemesis));
+        let also = match FOR_PROGRAMS.contains(nemesis) {
+            true => ", and your program's links too",
+            false => "",
+        };
+        let what = format!("{fault}{also} [{}]", conditions(nemesis));
         (nemesis.name.to_owned(), what)
     };
     let combined = (
         COMBINED.to_owned(),
         "two to four of these at once [safety]".to_owned(),
     );
-    CATALOGUE.iter().map(describe).chain([combined]).collect()
+    let for_programs = FOR_PROGRAMS.iter().filter(|_| !for_simulation);
+    let all = fitting(usize::MAX, for_simulation).chain(for_programs);
+    all.map(describe).chain([combined]).collect()
 }
 
 /// Describes what must hold under a fault, and which clusters support it.
@@ -107,7 +116,8 @@ mod tests {
     #[test]
     fn every_list_entry_appears_once_with_a_description() {
         for (entries, at_least) in [
-            (faults(), CATALOGUE.len() + 1),
+            (faults(true), crate::schedule::nemesis::CATALOGUE.len() + 1),
+            (faults(false), 50),
             (described::<Workload>(), Workload::ALL.len()),
             (judges(), 35),
             (stories(), 25),
@@ -117,5 +127,6 @@ mod tests {
             assert_eq!(names.len(), entries.len(), "{entries:?}");
             assert!(entries.iter().all(|(_, what)| !what.is_empty()));
         }
+        assert!(!text(false).unwrap().contains("clock-jump"));
     }
 }

@@ -81,7 +81,11 @@ enum Command {
     #[command(flatten)]
     Partition(partition::Command),
     /// List the available faults, workloads, judges and scripted scenarios.
-    List,
+    List {
+        /// List the faults of scripts/simulate instead.
+        #[arg(long)]
+        simulation: bool,
+    },
     /// Judge a recorded run again.
     Check {
         dir: PathBuf,
@@ -223,8 +227,8 @@ fn run(arguments: Arguments) -> Result<()> {
             anyhow::ensure!(passed, "not every seed passed");
             Ok(())
         }
-        Command::List => {
-            print!("{}", list::text()?);
+        Command::List { simulation } => {
+            print!("{}", list::text(simulation)?);
             Ok(())
         }
         Command::Check { dir, control } => passed(command::check(&dir, control.as_deref())?),

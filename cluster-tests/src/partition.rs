@@ -1,6 +1,7 @@
 //! The commands of `scripts/partition` that need none of Quorate's code. `cluster-tests` and `quorate-lab` both have
 //! them, so the script builds no server if it is given one.
 
+use crate::application;
 use crate::cluster::access::Access;
 use crate::cluster::program::{self, Program};
 use crate::cluster::warden;
@@ -18,6 +19,8 @@ pub enum Command {
     ///
     /// It starts a Quorate cluster on loopback addresses, or tests a running cluster (--cluster endpoints:...). The exit
     /// status is 0 only if every judge passed, including those of availability, and the run was a meaningful test.
+    ///
+    /// To test your own program: quorate-lab run --fault 'isolate-leader at 5s for 10s' -- ./my-service
     Run(Box<Run>),
     /// Replay stories: scripted partitions, whose output must match the recorded one
     Script {
@@ -43,7 +46,7 @@ pub struct Run {
     #[command(flatten)]
     arguments: command::Arguments,
     /// Run once for each applicable fault, and write a matrix of the results.
-    #[arg(long, conflicts_with_all = ["schedule", "time", "nemesis"])]
+    #[arg(long, conflicts_with_all = ["schedule", "time", "nemesis", "fault"])]
     all: bool,
     /// The time budget for --all.
     #[arg(long, default_value = "40m", value_parser = command::duration)]
@@ -52,6 +55,8 @@ pub struct Run {
     server: Server,
     #[command(flatten)]
     access: Access,
+    #[command(flatten)]
+    application: application::Arguments,
 }
 
 #[derive(clap::Args)]
@@ -111,7 +116,7 @@ impl Run {
         if self.all {
             Box::pin(matrix::run(&arguments, self.budget)).await
         } else {
-            Box::pin(command::run(&arguments)).await
+            Box::pin(command::run(&arguments, &self.application)).await
         }
     }
 }

@@ -5,6 +5,7 @@ lint_rust() {
     cargo clippy --locked --workspace --all-targets --features quorate/canaries -- -D warnings
     # What ships has no planted bugs, and quorate-lab ships without the product.
     cargo clippy --locked --workspace --no-default-features --bin quorate --bin quorate-lab -- -D warnings
+    cargo clippy --locked --package quorate-client-bench --features compare -- -D warnings
     # The comments at the top of modules link to private items.
     RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
         cargo doc --locked --workspace --no-deps --document-private-items

@@ -113,6 +113,13 @@ part manual ci alone "runs the tutorial, and the production and Fix pages with T
 prepare_manual() { needs_machines; }
 part_manual() { "$ROOT/scripts/lib/manual"; }
 
+part services ci alone "runs the manual's Rust and Go services through a killed, an isolated and a silent leader, and a careless client"
+prepare_services() { needs_etcd; needs_go "the Go service"; }
+part_services() {
+    build --example service --example put_and_watch
+    test_services
+}
+
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }
 

@@ -16,6 +16,8 @@ use tokio::signal::unix::{SignalKind, signal};
 /// Tells whether a store that speaks etcd v3 keeps its promises.
 ///
 /// Start with: quorate-lab judge -- ./my-store --data {data} --listen {client}
+///
+/// Or test a client: quorate-lab run --fault 'isolate-leader at 5s for 10s' -- ./my-service
 #[derive(Parser)]
 #[command(name = "quorate-lab", version)]
 enum Command {
@@ -62,7 +64,7 @@ fn main() -> ExitCode {
         }),
         Command::Export { dir } => export(&dir).map_err(|error| (Exit::Usage, error)),
         Command::List => {
-            print!("{}", list::text().unwrap_or_default());
+            print!("{}", list::text(false).unwrap_or_default());
             Ok(Exit::Kept)
         }
     };

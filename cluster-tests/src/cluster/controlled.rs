@@ -61,6 +61,11 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
     /// The program's display name: "quorate", "etcd".
     fn program(&self) -> String;
 
+    /// The release, if the version in a member's status is only that of the API: "0.1.0 (3b66a21)".
+    fn release(&self) -> Option<String> {
+        None
+    }
+
     /// The numbers of the current members.
     fn nodes(&self) -> Vec<usize>;
 

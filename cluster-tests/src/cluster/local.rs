@@ -229,6 +229,25 @@ impl Cluster {
         )
     }
 
+    /// Quorate's version and commit, as its program prints them.
+    pub fn release(&self) -> Option<String> {
+        let usual = self
+            .spec
+            .binary
+            .clone()
+            .or_else(|| self.program().binary().ok());
+        let binary = usual.filter(|_| self.program() == Program::Quorate)?;
+        let output = std::process::Command::new(binary)
+            .arg("--version")
+            .output()
+            .ok()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let field = |name| text.lines().find_map(|line| line.strip_prefix(name));
+        let commit = field("Git SHA: ").filter(|it| it.chars().all(|c| c.is_ascii_hexdigit()));
+        let commit = commit.map(|it| format!(" ({it})")).unwrap_or_default();
+        Some(format!("{}{commit}", field("Quorate Version: ")?))
+    }
+
     /// The numbers of the current members.
     pub fn nodes(&self) -> impl Iterator<Item = usize> + use<> {
         let retired = self.retired.clone();

@@ -17,6 +17,10 @@ impl ControlledCluster for Cluster {
         self.name()
     }
 
+    fn release(&self) -> Option<String> {
+        self.release()
+    }
+
     fn nodes(&self) -> Vec<usize> {
         self.nodes().collect()
     }

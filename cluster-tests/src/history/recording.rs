@@ -92,11 +92,21 @@ pub struct About {
     /// Set if the cluster can have other clients. The recording has only the keys under the prefix, without it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Namespace>,
+    /// The load of the machine at the end of a run with real processes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load: Option<MachineLoad>,
     /// The run was interrupted, and is judged up to that point.
     pub interrupted: bool,
     /// Failures of the run itself rather than wrong responses, such as a member that didn't start or a final state that
     /// couldn't be read.
     pub trouble: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MachineLoad {
+    /// The average number of threads that were running, or waiting for a processor or a disk, times 100.
+    pub hundredths: u64,
+    pub processors: u64,
 }
 
 /// A member's state at the end of the run.

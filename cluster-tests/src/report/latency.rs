@@ -29,23 +29,52 @@ const DECADES: [&str; 8] = [
 const CLASSES: [&str; 3] = ["rejected", "answered", "unanswered"];
 
 pub(super) const LEGEND: &str = "<p><small>Each mark is a request, at the time when it was sent: \
-    <span class=answered>●</span>&nbsp;succeeded, <span class=rejected>●</span>&nbsp;rejected (some workloads provoke this), \
+    <span class=answered>●</span>&nbsp;succeeded, <span class=rejected>●</span>&nbsp;rejected, \
     <span class=unanswered>■</span>&nbsp;timed out or failed with an unknown outcome. Faults are shaded.</small></p>\n";
 
-pub(super) fn draw(picture: &mut Picture, recording: &Recording) {
-    let decades = recording
-        .operations
-        .iter()
-        .map(|it| row(latency(it)) / ROWS_PER_DECADE);
+/// One request. Times are in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Mark {
+    pub sent: u64,
+    pub latency: u64,
+    pub is_read: bool,
+    pub result: Drawn,
+}
+
+/// How a request ended, in the order of `CLASSES`.
+#[derive(Clone, Copy, Debug)]
+pub enum Drawn {
+    Rejected,
+    Answered,
+    Unanswered,
+}
+
+impl Mark {
+    pub(super) fn of(operation: &Operation) -> Self {
+        Self {
+            sent: operation.invoked,
+            latency: latency(operation),
+            is_read: matches!(operation.call, Call::Range(_) | Call::Txn(_))
+                && !operation.call.writes(),
+            result: match operation.outcome {
+                Outcome::Refused(_) => Drawn::Rejected,
+                Outcome::Ok { .. } => Drawn::Answered,
+                Outcome::Unknown(_) => Drawn::Unanswered,
+            },
+        }
+    }
+}
+
+pub(super) fn draw(picture: &mut Picture, recording: &Recording, marks: &[Mark]) {
+    let decades = marks.iter().map(|it| row(it.latency) / ROWS_PER_DECADE);
     let (Some(lowest), Some(highest)) = (decades.clone().min(), decades.max()) else {
         return;
     };
     for (title, reads) in [("Latency of reads", true), ("Latency of writes", false)] {
         picture.text((0, picture.top + 16), "heading", title);
         picture.top += 24;
-        let operations = recording.operations.iter();
-        let operations = operations.filter(|it| is_read(it) == reads);
-        plot(picture, recording, operations, lowest..=highest + 1);
+        let marks = marks.iter().filter(|it| it.is_read == reads);
+        plot(picture, recording, marks, lowest..=highest + 1);
         picture.time_axis();
     }
 }
@@ -54,7 +83,7 @@ pub(super) fn draw(picture: &mut Picture, recording: &Recording) {
 fn plot<'a>(
     picture: &mut Picture,
     recording: &Recording,
-    operations: impl Iterator<Item = &'a Operation>,
+    marks: impl Iterator<Item = &'a Mark>,
     decades: RangeInclusive<u64>,
 ) {
     let (top, highest) = (picture.top, *decades.end());
@@ -71,15 +100,10 @@ fn plot<'a>(
         picture.margin(y + 4, label);
     }
     let mut cells: [BTreeMap<u64, BTreeSet<u64>>; 3] = Default::default();
-    for operation in operations {
-        let columns = &mut cells[match operation.outcome {
-            Outcome::Refused(_) => 0,
-            Outcome::Ok { .. } => 1,
-            Outcome::Unknown(_) => 2,
-        }];
-        let rows = columns.entry(picture.column(operation.invoked));
+    for mark in marks {
+        let rows = cells[mark.result as usize].entry(picture.column(mark.sent));
         rows.or_default()
-            .insert(highest * ROWS_PER_DECADE - row(latency(operation)));
+            .insert(highest * ROWS_PER_DECADE - row(mark.latency));
     }
     let paths = CLASSES.iter().zip(&cells).filter(|it| !it.1.is_empty());
     let paths: String = paths
@@ -107,8 +131,4 @@ fn row(latency_us: u64) -> u64 {
     let digits = latency_us / 10_u64.pow(decade);
     let within = ROW_STARTS.partition_point(|start| *start <= digits) - 1;
     u64::from(decade) * ROWS_PER_DECADE + within as u64
-}
-
-fn is_read(operation: &Operation) -> bool {
-    matches!(operation.call, Call::Range(_) | Call::Txn(_)) && !operation.call.writes()
 }

@@ -3,7 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | [`page`] [`timeline`] | the report's files; the page's chart |
-//! | `latency` `picture` | the chart's latency plots; drawing along a time axis |
+//! | [`latency`] `picture` | the chart's latency plots; drawing along a time axis |
 //! | [`groups`] | the order and the headings of groups of findings |
 //! | [`tree`] | findings as ✔ and ✘ |
 //! | [`verdict`] | the one-sentence verdict on a run, and its terminal output |
@@ -14,7 +14,7 @@
 pub mod coverage;
 pub mod figures;
 pub mod groups;
-mod latency;
+pub mod latency;
 pub mod page;
 mod picture;
 pub mod recovery;

@@ -34,6 +34,8 @@ pub struct Report<'a> {
     pub control: Option<&'a [Finding]>,
     /// The recording that the violations point into.
     pub run: Option<&'a Recording>,
+    /// The HTML that shows what a tested program saw. It replaces the chart of the laboratory's own clients.
+    pub program: Option<String>,
     /// More fields for `report.json`.
     pub more: Value,
 }
@@ -102,8 +104,13 @@ impl Report<'_> {
         let sections = [
             section("What went wrong", causes),
             section(
+                "What your program saw",
+                self.program.clone().unwrap_or_default(),
+            ),
+            section(
                 "The run with faults",
                 self.run
+                    .filter(|_| self.program.is_none())
                     .map(|run| timeline(run, self.findings))
                     .unwrap_or_default(),
             ),

@@ -26,6 +26,7 @@ fn report<'a>(findings: &'a [Finding], run: &'a Recording) -> Report<'a> {
         findings,
         control: Some(findings),
         run: Some(run),
+        program: None,
         more: serde_json::json!({}),
     }
 }
@@ -250,5 +251,45 @@ fn stale_read_is_explained_without_a_workload_key_in_the_headline() {
     assert!(
         sentence.starts_with("A read of a key returned old"),
         "{sentence}"
+    );
+}
+
+#[test]
+fn safety_comes_first_and_load_is_blamed_only_for_an_outage_on_a_busy_machine() {
+    use crate::history::recording::{About, MachineLoad};
+    let said = |failing: &str, hundredths| {
+        let mut findings = ["set", "liveness-during"]
+            .map(|it| Finding::passed(it, "", 1, ""))
+            .to_vec();
+        findings.push(failed(failing, "Wrong"));
+        let load = Some(MachineLoad {
+            hundredths,
+            processors: 2,
+        });
+        verdict::first_things(
+            &findings,
+            &About {
+                load,
+                ..About::default()
+            },
+        )
+    };
+    let available = "The cluster was available whenever the faults allowed it.";
+    assert_eq!(
+        said("coverage-load", 900),
+        format!("Safety held. {available}")
+    );
+    assert_eq!(
+        said("raft-one-leader", 900),
+        format!("Safety was violated. {available}")
+    );
+    assert_eq!(
+        said("liveness-members", 150),
+        "Safety held. The cluster was not always available."
+    );
+    let busy = said("liveness-members", 920);
+    assert!(
+        busy.contains("load of 9.2 on 2 processors") && busy.contains("--patience"),
+        "{busy}"
     );
 }

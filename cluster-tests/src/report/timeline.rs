@@ -1,7 +1,7 @@
 //! Draws a run as one chart: its faults, latencies, members' roles, acknowledged writes and violations.
 
 use super::figures::{Acknowledged, SECOND, end_of};
-use super::latency;
+use super::latency::{self, Mark};
 use super::picture::{COLUMNS, Picture};
 use super::recovery::{family, label};
 use super::text::{escaped, in_seconds};
@@ -20,18 +20,43 @@ const LETTER: u64 = 11;
 /// If a member doesn't respond for this long, its lane in the chart shows a gap.
 const SILENCE: u64 = SECOND / 2;
 
+/// A row's label, and its periods with their tooltips.
+pub type Lane = (&'static str, Vec<(u64, u64, String)>);
+
+/// The chart of the laboratory's own clients.
 pub fn timeline(recording: &Recording, findings: &[Finding]) -> String {
+    let marks = Vec::from_iter(recording.operations.iter().map(Mark::of));
+    chart(recording, &marks, |picture| {
+        throughput(picture, recording);
+        violations(picture, findings);
+    })
+}
+
+/// The chart of a tested program's calls, with a row for each kind of trouble.
+pub fn program_timeline(recording: &Recording, marks: &[Mark], lanes: &[Lane]) -> String {
+    let chart = chart(recording, marks, |picture| {
+        for (label, periods) in lanes {
+            picture.margin(picture.top + 14, label);
+            for (from, to, title) in periods {
+                picture.bar((*from, *to), (picture.top, BAR), "violation", title);
+            }
+            picture.top += LANE;
+        }
+    });
+    chart.replacen("<details>", "<p><small>The last rows show writes with an unknown outcome, leases that expired, and gaps in watches.</small></p>\n<details>", 1)
+}
+
+fn chart(recording: &Recording, marks: &[Mark], last_rows: impl FnOnce(&mut Picture)) -> String {
     let mut picture = Picture::new(end_of(recording));
     let windows = recording.windows.iter();
     let windows: Vec<&Window> = windows.filter(|it| it.skipped.is_none()).collect();
     faults(&mut picture, &windows);
-    latency::draw(&mut picture, recording);
+    latency::draw(&mut picture, recording, marks);
     let nodes: BTreeSet<usize> = recording.samples.iter().map(|it| it.node).collect();
     for node in nodes {
         member(&mut picture, recording, node);
     }
-    throughput(&mut picture, recording);
-    violations(&mut picture, findings);
+    last_rows(&mut picture);
     picture.time_axis();
     let rows = windows.iter().map(|window| {
         let (began, ended) = (in_seconds(window.began), in_seconds(window.ended));

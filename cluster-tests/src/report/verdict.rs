@@ -4,8 +4,9 @@ use super::coverage::coverage;
 use super::groups::{broken, headline};
 use super::summary::{Summary, summary};
 use super::text::{counted, grouped, in_seconds, roughly};
-use crate::history::recording::Recording;
-use crate::judge::finding::{Finding, Verdict};
+use crate::history::recording::{About, Recording};
+use crate::judge::cause::Cause;
+use crate::judge::finding::{DIFFERS, Finding, Verdict};
 use serde::{Deserialize, Serialize};
 
 /// The combined verdict of all judges.
@@ -50,8 +51,71 @@ pub fn overall(findings: &[Finding], is_troubled: bool) -> Overall {
     }
 }
 
-/// The verdict on a run, and the sentence that explains it.
-pub fn sentence(summary: &Summary, findings: &[Finding]) -> (Overall, String) {
+/// Whether the judge checks that something happens in time. The others check that nothing wrong happens.
+fn is_about_availability(finding: &Finding) -> bool {
+    let judge = finding.judge.as_str();
+    judge.starts_with("liveness") || ["lease-late", "raft-leader-settles"].contains(&judge)
+}
+
+fn is_about_safety(finding: &Finding) -> bool {
+    let cause = Cause::of(finding);
+    let is_difference = cause == Cause::Api && finding.title().starts_with(DIFFERS);
+    cause != Cause::Coverage && !is_difference && !is_about_availability(finding)
+}
+
+pub fn breaks_safety(finding: &Finding) -> bool {
+    finding.verdict.is_violation() && is_about_safety(finding)
+}
+
+/// What every report says first: whether safety held, and then whether the cluster was available.
+pub fn first_things(findings: &[Finding], about: &About) -> String {
+    let worst = |is_wanted: fn(&Finding) -> bool| {
+        let verdicts = findings
+            .iter()
+            .filter(|it| is_wanted(it))
+            .map(|it| it.verdict);
+        verdicts.filter(|it| *it != Verdict::NotApplicable).max()
+    };
+    let safety = match worst(is_about_safety) {
+        Some(Verdict::Failed) => "Safety was violated.",
+        Some(Verdict::Unknown) => "Safety is undecided.",
+        Some(_) => "Safety held.",
+        None => "Safety was not judged.",
+    };
+    let availability = match worst(is_about_availability) {
+        Some(Verdict::Passed) => {
+            "The cluster was available whenever the faults allowed it.".to_owned()
+        }
+        Some(Verdict::Failed | Verdict::Known) => {
+            format!(
+                "The cluster was not always available.{}",
+                blame_on_load(about)
+            )
+        }
+        _ => "Availability was not judged.".to_owned(),
+    };
+    format!("{safety} {availability}")
+}
+
+fn blame_on_load(about: &About) -> String {
+    let overload = about.load.filter(|it| it.hundredths > it.processors * 100);
+    overload.map_or_else(String::new, |load| {
+        format!(
+            " The likely cause is this machine's load of {}.{} on {}: repeat the run with a higher --patience, such as 5.",
+            load.hundredths / 100,
+            load.hundredths % 100 / 10,
+            counted(load.processors, "processor", "processors")
+        )
+    })
+}
+
+/// The verdict on a run, and the sentences that explain it.
+pub fn sentences(about: &About, summary: &Summary, findings: &[Finding]) -> (Overall, String) {
+    let (overall, rest) = sentence(summary, findings);
+    (overall, format!("{} {rest}", first_things(findings, about)))
+}
+
+pub(super) fn sentence(summary: &Summary, findings: &[Finding]) -> (Overall, String) {
     let overall = overall(findings, !summary.trouble.is_empty() || summary.interrupted);
     let scene = format!(
         "During {} in {}, clients got {}",
@@ -105,7 +169,7 @@ fn recovery(summary: &Summary) -> String {
 /// recovery.
 pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String> {
     let summary = summary(recording);
-    let (overall, sentence) = sentence(&summary, findings);
+    let (overall, sentence) = sentences(&recording.about, &summary, findings);
     let mut lines = vec![format!("{}: {sentence}", overall.word())];
     for finding in findings.iter().filter(|f| f.verdict.fails_run()) {
         let explanation = Some(finding.explanation()).filter(|it| !it.is_empty());
@@ -135,14 +199,15 @@ pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String>
         .iter()
         .filter(|f| f.verdict != Verdict::NotApplicable);
     lines.push(format!(
-        "  {} judged; {} of {} faults done, {}; a write was acknowledged in {} of {} s, {} at most between two",
+        "  {} judged; {} of {} faults done, {}; a write was acknowledged in {} of {} s, after a wait of at most {}",
         counted(applied.count() as u64, "promise", "promises"),
         summary.struck().count(),
         summary.faults.len(),
         counted(summary.elections, "change of leader", "changes of leader"),
         grouped(summary.availability.served),
         grouped(summary.availability.of),
-        in_seconds(summary.silence),
+        // During a fault, the judges count only the writes that were sent after it began.
+        in_seconds(summary.struck().map(|it| it.silence).fold(summary.silence, u64::max)),
     ));
     if let Some((fault, recovered)) = summary.slowest_recovery() {
         let took = match recovered {

@@ -1,16 +1,29 @@
 //! The command line of a run.
 
-use super::plan::{Kind, Plan, usual_workloads};
+use super::plan::{Kind, Plan, invocation, usual_workloads};
 use super::verdict;
+use crate::application;
+use crate::cluster::store::shell_line;
 use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::schedule::Schedule;
 use crate::schedule::generate::ScheduleSpec;
-use crate::schedule::nemesis::{self, COMBINED};
+use crate::schedule::nemesis::{self, COMBINED, FOR_PROGRAMS};
+use crate::schedule::written;
+pub use crate::schedule::written::duration;
 use crate::workload::Workload;
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
+
+const TIME: Duration = Duration::from_secs(60);
+const RATE: u32 = 400;
+/// Beside a program, the laboratory's own clients only give the judges something to check.
+const WORKLOADS_BESIDE_PROGRAM: [Workload; 3] =
+    [Workload::Register, Workload::Set, Workload::Watch];
+const RATE_BESIDE_PROGRAM: u32 = 40;
+/// About how long it takes to start the members, to stop them, and to judge a run.
+const OVERHEAD_SECONDS: u64 = 5;
 
 /// The command-line arguments of a run.
 #[derive(Clone, Debug, clap::Args)]
@@ -31,12 +44,16 @@ pub struct Arguments {
         default_value = "isolate-leader,kill-leader,bridge,pause-leader,combined"
     )]
     pub nemesis: Vec<String>,
-    /// The length of the run, such as 60s or 5m. It is extended until every fault has occurred and can be judged.
-    #[arg(long, default_value = "60s", value_parser = duration)]
-    pub time: Duration,
-    /// Operations per second, across all clients.
-    #[arg(long, default_value_t = 400)]
-    pub rate: u32,
+    /// A fault at a time that you choose, such as 'isolate-leader at 5s for 10s' or 'slow-links by 200ms'. Can be repeated.
+    #[arg(long, conflicts_with_all = ["nemesis", "schedule"])]
+    pub fault: Vec<String>,
+    /// The length of the run, such as 60s or 5m. It is extended until every fault has occurred and can be judged (default: 60s,
+    /// or 5 s past the last --fault).
+    #[arg(long, value_parser = duration)]
+    pub time: Option<Duration>,
+    /// Operations per second, across the laboratory's clients (default: 400, or 40 beside your program).
+    #[arg(long)]
+    pub rate: Option<u32>,
     /// Multiplies the judges' election-timeout-based time limits by this factor. Use it on a busy machine.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub patience: u64,
@@ -63,25 +80,23 @@ pub struct Arguments {
     pub packets: bool,
 }
 
-/// Parses a duration such as "60s", "5m" or "90".
-pub fn duration(text: &str) -> Result<Duration> {
-    let (number, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
-        Some(at) => text.split_at(at),
-        None => (text, "s"),
-    };
-    let number: u32 = number
-        .parse()
-        .with_context(|| format!("{text:?} is not a duration such as 60s or 5m"))?;
-    match unit {
-        "s" => Ok(Duration::from_secs(number.into())),
-        "m" => Ok(Duration::from_secs(u64::from(number) * 60)),
-        _ => bail!("{text:?} is not a duration such as 60s or 5m"),
-    }
-}
-
 /// Performs the run. Returns true if it passed.
-pub async fn run(arguments: &Arguments) -> Result<bool> {
-    let plan = plan(arguments)?;
+pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Result<bool> {
+    let has_program = !program.command.is_empty();
+    let mut plan = match has_program {
+        true => plan_beside_program(arguments)?,
+        false => plan(arguments)?,
+    };
+    if has_program || !arguments.fault.is_empty() {
+        plan.again = Some(typed_again(arguments.seed.is_none().then_some(plan.seed)));
+    }
+    let mut names = plan.schedule.names().into_iter();
+    if let Some(name) = names.find(|name| FOR_PROGRAMS.iter().any(|it| it.name == name)) {
+        ensure!(
+            has_program,
+            "{name} is a fault for your own program: name that after --"
+        );
+    }
     let dir = arguments
         .report
         .clone()
@@ -95,9 +110,26 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
         plan.rate
     );
     println!("{}", plan.schedule);
+    let seconds = plan.schedule.ends_ms / 1000 + OVERHEAD_SECONDS;
+    match program.wait {
+        true => println!("The run lasts until the program exits."),
+        false => {
+            println!("This takes about {seconds} s, and longer if the cluster is slow to recover.")
+        }
+    }
+    if has_program {
+        return Box::pin(application::run(program, &plan, &dir)).await;
+    }
     let recording = Box::pin(super::run(&plan)).await?;
     let control = arguments.control.clone().or_else(|| control_of(&plan));
     conclude(&plan, &recording, &dir, control.as_deref())
+}
+
+/// The command as it was typed. `seed` is added to it.
+fn typed_again(seed: Option<u64>) -> String {
+    let seed = seed.map(|it| format!(" --seed {it}")).unwrap_or_default();
+    let words = Vec::from_iter(std::env::args().skip(2));
+    format!("{}{seed} {}", invocation(), shell_line(&words))
 }
 
 /// Saves and judges a recording, and prints the verdict. Returns true if it passed.
@@ -143,6 +175,40 @@ fn control_of(plan: &Plan) -> Option<PathBuf> {
 
 /// Builds a plan from the arguments.
 pub fn plan(arguments: &Arguments) -> Result<Plan> {
+    // The final liveness test takes members down, which is impossible in an external cluster.
+    plan_with(arguments, !matches!(arguments.cluster, Kind::Endpoints(_)))
+}
+
+fn plan_beside_program(arguments: &Arguments) -> Result<Plan> {
+    ensure!(
+        !matches!(arguments.cluster, Kind::Endpoints(_)),
+        "a program needs a cluster that the laboratory starts: use --cluster quorate or etcd"
+    );
+    let mut arguments = arguments.clone();
+    arguments.rate.get_or_insert(RATE_BESIDE_PROGRAM);
+    if arguments.workload.is_empty() {
+        arguments.workload = WORKLOADS_BESIDE_PROGRAM.to_vec();
+    }
+    let plan = plan_with(&arguments, false)?;
+    Ok(Plan {
+        lacks: confined(&plan.workloads)?,
+        ..plan
+    })
+}
+
+/// Checks that the workloads can share a cluster with others, and returns the features that they must then do without.
+fn confined(workloads: &[Workload]) -> Result<Vec<Feature>> {
+    if let Some(workload) = workloads.iter().find(|it| !Workload::CONFINED.contains(it)) {
+        bail!(
+            "the workload `{}` affects the whole cluster, so it cannot run on endpoints, or beside a program",
+            workload.name()
+        );
+    }
+    // These calls would read beyond the run's prefix.
+    Ok(vec![Feature::Hashes, Feature::LeaseList])
+}
+
+fn plan_with(arguments: &Arguments, last_act: bool) -> Result<Plan> {
     let seed = arguments
         .seed
         .unwrap_or_else(|| rand::random_range(0..1_000_000));
@@ -159,26 +225,24 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
     } else {
         arguments.workload.clone()
     };
-    let mut lacks = Vec::new();
-    if let Kind::Endpoints(_) = arguments.cluster {
-        if let Some(workload) = workloads.iter().find(|it| !Workload::CONFINED.contains(it)) {
-            bail!(
-                "the workload `{}` affects the whole cluster, so it cannot run on endpoints",
-                workload.name()
-            );
-        }
-        // These calls would read beyond the run's prefix.
-        lacks = vec![Feature::Hashes, Feature::LeaseList];
-    }
-    let nemeses = nemeses(&arguments.nemesis, nodes)?;
-    let seconds = arguments.time.as_secs();
+    let lacks = match arguments.cluster {
+        Kind::Endpoints(_) => confined(&workloads)?,
+        _ => Vec::new(),
+    };
+    let mut names = arguments.nemesis.clone();
+    let seconds = arguments.time.unwrap_or(TIME).as_secs();
     let schedule = match &arguments.schedule {
         Some(file) => Schedule::read(file, Some(nodes))?,
-        None => {
-            // The final liveness test takes members down, which is impossible in an external cluster.
-            let last_act = !matches!(arguments.cluster, Kind::Endpoints(_));
+        None if arguments.fault.is_empty() => {
+            let nemeses = nemeses(&names, nodes)?;
             let brief = ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses);
             ScheduleSpec { last_act, ..brief }.schedule()?
+        }
+        None => {
+            let total_ms = arguments.time.map_or(0, |_| seconds * 1000);
+            let schedule = written::schedule(&arguments.fault, seed, nodes, total_ms)?;
+            names = schedule.names();
+            schedule
         }
     };
     let data =
@@ -188,11 +252,11 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
         nodes,
         workloads,
         lacks,
-        nemeses: arguments.nemesis.clone(),
+        nemeses: names,
         schedule,
         schedule_file: arguments.schedule.clone(),
         seconds,
-        rate: arguments.rate,
+        rate: arguments.rate.unwrap_or(RATE),
         timeout_factor: arguments.patience,
         seed,
         upgrade_from: arguments.upgrade_from.clone(),
@@ -212,12 +276,12 @@ pub(crate) fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
             Ok(names.chain([COMBINED.to_owned()]).collect())
         }
         names => {
-            for name in names {
-                ensure!(
-                    nemesis::names().contains(&name.as_str()),
-                    "there is no fault {name:?}; use {}",
-                    nemesis::names().join(", ")
-                );
+            // A run says which of its faults only the simulation has, and goes on without them.
+            for name in names
+                .iter()
+                .filter(|it| *it != COMBINED && nemesis::find(it).is_none())
+            {
+                nemesis::injectable(name)?;
             }
             Ok(names.to_vec())
         }
@@ -246,17 +310,4 @@ pub(crate) fn now() -> String {
         rest / 60 % 60,
         rest % 60
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn durations_parse_as_seconds_or_minutes() {
-        assert_eq!(duration("60s").unwrap().as_secs(), 60);
-        assert_eq!(duration("5m").unwrap().as_secs(), 300);
-        assert_eq!(duration("7").unwrap().as_secs(), 7);
-        assert!(duration("x").is_err() && duration("3h").is_err() && duration("").is_err());
-    }
 }

@@ -48,7 +48,7 @@ pub mod verdict;
 mod visit;
 
 use crate::cluster::members::ENDED_BY_ITSELF;
-use crate::history::recording::{About, FinalState, Recording};
+use crate::history::recording::{About, FinalState, MachineLoad, Recording};
 use crate::judge::liveness;
 use crate::namespace;
 use crate::workload::client::{ClientContext, Members};
@@ -63,11 +63,24 @@ use target_cluster::TargetCluster;
 
 /// Runs the plan and records it. Cluster failures go into the recording, either as errors or for the judges to find.
 pub async fn run(plan: &Plan) -> Result<Recording> {
-    if let Kind::Endpoints(endpoints) = &plan.cluster {
-        return Box::pin(visit::run(plan, endpoints)).await;
-    }
-    let target = TargetCluster::open(plan).await?;
-    Box::pin(run_on(target, plan, &mut Terminal::default())).await
+    let mut recording = match &plan.cluster {
+        Kind::Endpoints(endpoints) => Box::pin(visit::run(plan, endpoints)).await?,
+        _ => {
+            let target = TargetCluster::open(plan).await?;
+            Box::pin(run_on(target, plan, &mut Terminal::default())).await?
+        }
+    };
+    recording.about.load = machine_load();
+    Ok(recording)
+}
+
+/// The load of the last minute, if the kernel tells.
+pub fn machine_load() -> Option<MachineLoad> {
+    let averages = std::fs::read_to_string("/proc/loadavg").ok()?;
+    Some(MachineLoad {
+        hundredths: averages.split(' ').next()?.replace('.', "").parse().ok()?,
+        processors: std::thread::available_parallelism().ok()?.get() as u64,
+    })
 }
 
 /// Runs the plan on a cluster that is already serving, collects the final states and stops the cluster. The plan's

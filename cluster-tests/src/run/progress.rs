@@ -69,6 +69,16 @@ impl Default for Terminal {
     }
 }
 
+impl Terminal {
+    /// For a terminal that another program writes to as well.
+    pub fn without_status_line() -> Self {
+        Self {
+            task: None,
+            live: false,
+        }
+    }
+}
+
 impl Progress for Terminal {
     fn begin(&mut self, recorder: &Recorder, leader: watch::Receiver<Leadership>, ends_ms: u64) {
         self.task = Some(start(recorder, leader, ends_ms, self.live));
@@ -85,7 +95,9 @@ impl Progress for Terminal {
         if let Some(task) = self.task.take() {
             task.abort();
         }
-        status_line("");
+        if self.live {
+            status_line("");
+        }
     }
 
     fn interruption(&self) -> Pin<Box<dyn Future<Output = ()>>> {

@@ -150,6 +150,9 @@ impl TargetCluster {
             Self::Ours(cluster) => cluster.lock().await.program(),
             Self::Theirs(_) => endpoints::PROGRAM.to_owned(),
         };
+        if let Some(release) = self.ours().await.and_then(|it| it.release()) {
+            return format!("{program} {release}");
+        }
         for node in self.nodes().await {
             if let Ok(mut client) = self.client(node, Duration::from_secs(2)).await
                 && let Ok(status) = client.status().await

@@ -5,7 +5,7 @@ use crate::history::recording::Recording;
 use crate::judge::finding::Finding;
 use crate::judge::judge;
 use crate::report::coverage::coverage;
-use crate::report::verdict::sentence;
+use crate::report::verdict::sentences;
 use crate::report::{self, Report, page, summary};
 use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ pub fn conclude(recording: &Recording, dir: &Path, control: Option<&Path>) -> Re
     std::fs::write(dir.join("findings.json"), text).context("write findings.json")?;
     let control = control.map(page::load).transpose()?;
     let (about, summary) = (&recording.about, summary(recording));
-    let (overall, sentence) = sentence(&summary, &findings);
+    let (overall, sentence) = sentences(about, &summary, &findings);
     let report = Report {
         overall,
         sentence,
@@ -52,6 +52,7 @@ pub fn conclude(recording: &Recording, dir: &Path, control: Option<&Path>) -> Re
         findings: &findings,
         control: control.as_ref().map(|it| it.0.as_slice()),
         run: Some(recording),
+        program: None,
         more: serde_json::json!({"about": about, "coverage": coverage(recording, &summary), "summary": summary}),
     };
     let report = report.write(dir)?;

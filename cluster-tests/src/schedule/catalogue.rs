@@ -7,6 +7,7 @@ use super::kind::{
     StepPattern,
 };
 use crate::cluster::link_state::{Cut, LinkState};
+use crate::history::timeline::Window;
 use rand::Rng;
 use rand::rngs::StdRng;
 use std::ops::Range;
@@ -510,6 +511,36 @@ pub const CATALOGUE: &[Nemesis] = &[
         half_broken::slow_dns(Scope::All, random)
     })),
 ];
+
+const SILENCE: &str = "silence-";
+const SLOW_LINKS: &str = "slow-links";
+
+/// The faults that also hit the links of a [tested program](crate::application). Schedules have them only if they are named.
+pub const FOR_PROGRAMS: &[Nemesis] = &[
+    at_leader(nemesis("silence-leader", SERVES, |_| {
+        partition(Shape::IsolateLeader)
+    })),
+    nemesis("silence-follower", SERVES, |_| {
+        partition(Shape::IsolateFollower)
+    }),
+    nemesis(SLOW_LINKS, SERVES, |_| Fault::Degrade {
+        scope: Scope::All,
+        quality: LinkState {
+            delay_ms: 100,
+            ..LinkState::default()
+        },
+    }),
+];
+
+/// What a fault does to the links between a tested program and `nodes`.
+pub fn program_links(window: &Window, nodes: &[usize]) -> Vec<(usize, LinkState)> {
+    let (nodes, state) = match &window.fault {
+        _ if window.nemesis.starts_with(SILENCE) => (&window.struck[..], LinkState::cut(Cut::Drop)),
+        Fault::Degrade { quality, .. } if window.nemesis == SLOW_LINKS => (nodes, quality.clone()),
+        _ => return Vec::new(),
+    };
+    nodes.iter().map(|node| (*node, state.clone())).collect()
+}
 
 fn catch_up(strikes: Interruption, random: &mut StdRng) -> Fault {
     Fault::CatchUp {

@@ -20,7 +20,7 @@
 //! | [`marks`] | the product's coverage marks, and kills at them |
 //! | [`generate`] | schedules from a seed |
 //! | `overlap` | several faults at once |
-//! | [`mod@file`] | schedules from a file |
+//! | [`mod@file`] [`written`] | schedules from a file, and from the command line |
 
 pub mod catalogue;
 pub mod effect;
@@ -34,6 +34,7 @@ pub mod nemesis;
 mod overlap;
 pub mod roles;
 pub mod traps;
+pub mod written;
 
 use fault::Fault;
 use serde::{Deserialize, Serialize};

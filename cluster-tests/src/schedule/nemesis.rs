@@ -1,6 +1,6 @@
 //! Looks up nemeses by name and by cluster size.
 
-pub use super::catalogue::CATALOGUE;
+pub use super::catalogue::{CATALOGUE, FOR_PROGRAMS};
 pub use super::kind::{
     AT_MARKS, DAMAGE, DIVERGE, EVERY_STATE, Expectation, Nemesis, OVER_QUOTA, REPAIRS,
     RUNNING_SNAPSHOT, StepPattern,
@@ -14,7 +14,19 @@ pub fn fitting(nodes: usize, simulated: bool) -> impl Iterator<Item = &'static N
 }
 
 pub fn find(name: &str) -> Option<&'static Nemesis> {
-    CATALOGUE.iter().find(|nemesis| nemesis.name == name)
+    let mut all = CATALOGUE.iter().chain(FOR_PROGRAMS);
+    all.find(|nemesis| nemesis.name == name)
+}
+
+/// Finds a nemesis that works on real processes.
+pub fn injectable(name: &str) -> anyhow::Result<&'static Nemesis> {
+    let real = fitting(usize::MAX, false).chain(FOR_PROGRAMS);
+    let names = Vec::from_iter(real.map(|it| it.name)).join(", ");
+    match find(name) {
+        Some(nemesis) if nemesis.real => Ok(nemesis),
+        Some(_) => anyhow::bail!("only the simulation can inject {name}; use {names}"),
+        None => anyhow::bail!("there is no fault {name:?}; use {names}"),
+    }
 }
 
 /// The name of a schedule's final liveness test, which is not in the catalogue. See [`super::LastAct`].

@@ -10,6 +10,7 @@ use crate::history::recording::Recording;
 use crate::judge::finding::Finding;
 use crate::report::tree;
 use crate::report::verdict::Overall;
+use crate::report::verdict::first_things;
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 
@@ -280,7 +281,13 @@ fn conclude(
     dir: &Path,
 ) -> Result<Exit> {
     let page = judgment.report(control, again.to_owned()).write(dir)?;
-    println!("\n{}", judgment.sentence());
+    let about = judgment
+        .run
+        .as_ref()
+        .map(|it| it.about.clone())
+        .unwrap_or_default();
+    println!("\n{}", first_things(&judgment.findings, &about));
+    println!("{}", judgment.sentence());
     if let Some(control) = control {
         println!("control: {}", control.sentence());
     }

@@ -1,11 +1,11 @@
 //! A trial's one-sentence verdict, and its report.
 
-use crate::history::recording::Recording;
+use crate::history::recording::{About, Recording};
 use crate::judge::cause::Cause;
 use crate::judge::finding::{Finding, Verdict};
 use crate::report::groups::{broken, headline};
 use crate::report::text::counted;
-use crate::report::verdict::{Overall, overall};
+use crate::report::verdict::{Overall, first_things, overall};
 use crate::report::{Report, summary};
 use serde::Serialize;
 
@@ -34,6 +34,17 @@ pub(super) struct Judgment {
 impl Judgment {
     pub(super) fn overall(&self) -> Overall {
         overall(&self.findings, false)
+    }
+
+    /// The verdict on safety and availability, and then [`Self::sentence`].
+    pub(super) fn sentences(&self) -> String {
+        let none = About::default();
+        let about = self.run.as_ref().map_or(&none, |it| &it.about);
+        format!(
+            "{} {}",
+            first_things(&self.findings, about),
+            self.sentence()
+        )
     }
 
     pub(super) fn sentence(&self) -> String {
@@ -108,7 +119,7 @@ impl Judgment {
         );
         Report {
             overall: self.overall(),
-            sentence: self.sentence(),
+            sentence: self.sentences(),
             facts: vec![
                 ("Program", format!("{}{version}; {members}", identity.name)),
                 ("SHA-256", identity.sha256.clone()),
@@ -119,6 +130,7 @@ impl Judgment {
             findings: &self.findings,
             control: control.map(|it| it.findings.as_slice()),
             run: self.run.as_ref(),
+            program: None,
             more: serde_json::json!({
                 "subject": identity,
                 "control": control.map(|it| serde_json::json!({
