@@ -144,7 +144,19 @@ impl Inner {
             LEADER => leader,
             word => self.members.lock().find(word),
         });
-        self.live.inject(fault.map_err(anyhow::Error::msg)?)?;
+        let fault = fault.map_err(anyhow::Error::msg)?;
+        // After a cut, "leader" means the new leader, which is rarely the member to heal.
+        if let (Fault::Heal(member), Some(_)) = (fault, leader) {
+            anyhow::ensure!(
+                self.members
+                    .lock()
+                    .cuts()
+                    .any(|(from, to)| from == member || to == member),
+                "cannot heal {}, the current leader: none of its links is cut. Name the member that was cut, or use heal-all",
+                name(member)
+            );
+        }
+        self.live.inject(fault)?;
         Ok(leader.map_or_else(|| json!({}), |leader| json!({LEADER: name(leader)})))
     }
 
