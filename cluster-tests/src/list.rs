@@ -4,7 +4,7 @@
 use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::judge::judge;
-use crate::schedule::nemesis::{COMBINED, FOR_PROGRAMS, Nemesis, fitting};
+use crate::schedule::nemesis::{COMBINED, FOR_PROGRAMS, Nemesis, fitting, for_program};
 use crate::script::STORIES;
 use crate::workload::Workload;
 use anyhow::Result;
@@ -19,12 +19,12 @@ type Entry = (String, String);
 pub fn text(for_simulation: bool) -> Result<String> {
     let mut text = String::new();
     let sections = [
-        ("Features (--require)", described::<Feature>()),
         (
             "Faults (--fault, --nemesis), with sample values",
             faults(for_simulation),
         ),
         ("Workloads (--workload)", described::<Workload>()),
+        ("Features (--require)", described::<Feature>()),
         ("Judges of a run with faults", judges()),
         ("Stories (cluster-tests/golden/*.script)", stories()),
     ];
@@ -43,10 +43,7 @@ pub fn text(for_simulation: bool) -> Result<String> {
 fn faults(for_simulation: bool) -> Vec<Entry> {
     let describe = |nemesis: &Nemesis| {
         let fault = (nemesis.make)(&mut StdRng::seed_from_u64(0));
-        let also = match FOR_PROGRAMS.contains(nemesis) {
-            true => ", and your program's links too",
-            false => "",
-        };
+        let also = for_program(nemesis.name);
         let what = format!("{fault}{also} [{}]", conditions(nemesis));
         (nemesis.name.to_owned(), what)
     };

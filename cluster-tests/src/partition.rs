@@ -20,7 +20,8 @@ pub enum Command {
     /// It starts a Quorate cluster on loopback addresses, or tests a running cluster (--cluster endpoints:...). The exit
     /// status is 0 only if every judge passed, including those of availability, and the run was a meaningful test.
     ///
-    /// To test your own program: quorate-lab run --fault 'isolate-leader at 5s for 10s' -- ./my-service
+    /// To test your own program: quorate-lab run --fault 'isolate-leader at 5s for 10s' -- ./my-service. The exit status
+    /// is then 0 unless that program failed, or safety was violated.
     Run(Box<Run>),
     /// Replay stories: scripted partitions, whose output must match the recorded one
     Script {

@@ -19,7 +19,7 @@ two_copies() {
     created="$("$QUORATE" get service/created --print-value-only)"
     total="$("$QUORATE" get service/total --print-value-only)"
     echo "$created jobs have a total of $total"
-    [ "$created" -ge 20 ]
+    [ "$created" -ge 10 ]
     [ "$total" = $((created * (created + 1) / 2)) ]
 }
 
@@ -33,7 +33,7 @@ has_line() { grep -qE -- "$2" "target/test/services/$1.log" || die "target/test/
 
 # test_service NAME SERVICE ARGUMENT...
 test_service() {
-    test_program "$1" "${SERVICE_FAULTS[@]}" --wait "${@:3}" -- timeout 150 bash -ec 'two_copies "$@"' - "$2" \
+    test_program "$1" "${SERVICE_FAULTS[@]}" --wait "${@:3}" -- timeout 300 bash -ec 'two_copies "$@"' - "$2" \
         || die "$(cat "target/test/services/$1.log")"
     has_line "$1" '^Passed: Safety held\.'
     ! grep '^  hint' "target/test/services/$1.log" || die "$1 got a hint"

@@ -5,25 +5,29 @@ use super::error::{ClientError, ENDPOINT};
 use super::link::Link;
 use parking_lot::Mutex;
 use quorate_base::env::Network;
+use quorate_base::env::network::without_security;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::Status;
 
 /// An endpoint that is avoided is tested at most this often, and only while the client makes calls.
 const TEST_PAUSE: Duration = Duration::from_millis(250);
+/// How long calls prefer other endpoints after a member has said that it can't serve.
+const REST: Duration = Duration::from_secs(1);
 
 /// One endpoint and the link to it, if there is one.
 pub(super) struct Connection {
     pub(super) address: String,
-    pub(super) network: Arc<dyn Network>,
+    network: Arc<dyn Network>,
     dial_timeout: Duration,
     /// Whether the client has other endpoints. Otherwise there is nothing better to do than to wait for this one.
-    pub(super) has_alternatives: bool,
+    has_alternatives: bool,
     link: Mutex<Option<Link>>,
     is_avoided: AtomicBool,
     is_tested: AtomicBool,
+    rests_until: Mutex<Option<Instant>>,
     /// Why the latest dial or test has failed.
     failure: Mutex<Option<String>>,
 }
@@ -44,6 +48,7 @@ impl Connection {
             link: Mutex::new(None),
             is_avoided: AtomicBool::new(false),
             is_tested: AtomicBool::new(false),
+            rests_until: Mutex::new(None),
             failure: Mutex::new(None),
         }
     }
@@ -55,8 +60,12 @@ impl Connection {
         {
             return Some(link);
         }
+        let connection = Arc::downgrade(self);
+        let forget = move || connection.upgrade().iter().for_each(|it| it.forget());
+        let on_silence = self.has_alternatives.then(|| Box::new(forget) as Box<_>);
         // Boxed, because few calls dial.
-        let dialed = timeout(self.dial_timeout, Box::pin(Link::dial(self))).await;
+        let dial = Box::pin(Link::dial(self.network.as_ref(), &self.address, on_silence));
+        let dialed = timeout(self.dial_timeout, dial).await;
         let dialed = dialed.unwrap_or_else(|_| Err("dial timed out".to_owned()));
         *self.failure.lock() = dialed.as_ref().err().cloned();
         match &dialed {
@@ -80,7 +89,12 @@ impl Connection {
         self.is_avoided.store(true, Relaxed);
     }
 
-    /// Whether calls should go elsewhere. If so, it tests the endpoint in the background. A dial would prove nothing, because
+    /// For a member that is cut off from the others. It would pass a test.
+    pub(super) fn rest(&self) {
+        *self.rests_until.lock() = Some(Instant::now() + REST);
+    }
+
+    /// Whether calls should go elsewhere. After a failure, it tests the endpoint in the background. A dial would prove nothing, because
     /// the kernel accepts connections for a frozen process too.
     pub(super) fn is_avoided(self: &Arc<Self>) -> bool {
         let is_avoided = self.has_alternatives && self.is_avoided.load(Relaxed);
@@ -93,7 +107,9 @@ impl Connection {
                 connection.is_tested.store(false, Relaxed);
             });
         }
-        is_avoided
+        let mut rests_until = self.rests_until.lock();
+        rests_until.take_if(|it| *it <= Instant::now());
+        is_avoided || rests_until.is_some()
     }
 
     /// Whether the member responds to a call.
@@ -101,7 +117,13 @@ impl Connection {
         let Some(link) = self.link().await else {
             return false;
         };
-        let failure = link.probe(self.dial_timeout).await.err();
+        let mut failure = link.probe(self.dial_timeout).await.err();
+        if let Some(failure) = &mut failure
+            && link.channel.is_closed()
+            && without_security(&self.address).is_none()
+        {
+            failure.push_str(", perhaps because it uses TLS");
+        }
         let has_passed = failure.is_none();
         match has_passed {
             true => self.is_avoided.store(false, Relaxed),

@@ -2,7 +2,7 @@
 
 use super::error::{ClientError, WriteError};
 use super::feed::Feed;
-use super::keys::copy;
+use super::fields::copy;
 use super::lock::Lock;
 use super::place::by_age;
 use super::retry::Client;

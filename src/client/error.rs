@@ -1,12 +1,13 @@
 //! Why a call failed, and whether it is worth trying again.
 
 use super::reason::Reason;
+use std::fmt;
 use tonic::{Code, Status};
 
 /// The metadata key under which a status keeps the endpoint that returned it.
 pub(super) const ENDPOINT: &str = "endpoint";
 
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, thiserror::Error)]
 pub enum ClientError {
     /// An error from the member or from the transport.
     #[error("{}", message(.0))]
@@ -17,6 +18,19 @@ pub enum ClientError {
     /// The member cancelled a watch, for this reason.
     #[error("{0}")]
     Canceled(String),
+}
+
+/// One line, because this is what `unwrap` and `main` print.
+impl fmt::Debug for ClientError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(status) => write!(formatter, "{:?}: {self}", status.code())?,
+            Self::TimedOut => write!(formatter, "TimedOut")?,
+            Self::Canceled(_) => write!(formatter, "Canceled: {self}")?,
+        }
+        self.endpoint()
+            .map_or(Ok(()), |it| write!(formatter, " (at {it})"))
+    }
 }
 
 impl ClientError {

@@ -1,7 +1,7 @@
 //! Streams that a task fills: the keys under a prefix, and their changes.
 
 use super::error::ClientError;
-use super::keys::{copy, revision_of, span};
+use super::fields::{copy, revision_of, span};
 use super::retry::Client;
 use super::watch::Watch;
 use bytes::Bytes;

@@ -2,14 +2,13 @@
 
 use super::channel::Channel;
 use super::error::{ClientError, WriteError};
+use super::fields::{copy, revision_of, span};
 use super::retry::{Client, Repeat};
 use super::transaction::{Check, Is, Op};
 use bytes::Bytes;
-use quorate_base::types::{Revision, prefix_end};
+use quorate_base::types::Revision;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, ResponseHeader,
-};
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
 
 impl Client {
@@ -85,20 +84,4 @@ impl Client {
         let swap = self.transaction().when(Check::value(&key, Is::Equal, old));
         Ok(swap.then(Op::replace(key, new)).commit().await?.succeeded)
     }
-}
-
-pub(super) fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
-    Bytes::copy_from_slice(bytes.as_ref())
-}
-
-/// The `key` and the `range_end` that cover a prefix. The protocol has no empty key.
-pub(super) fn span(prefix: impl AsRef<[u8]>) -> (Bytes, Bytes) {
-    match prefix.as_ref() {
-        [] => (copy([0]), copy([0])),
-        prefix => (copy(prefix), prefix_end(prefix)),
-    }
-}
-
-pub(super) fn revision_of(header: Option<ResponseHeader>) -> Revision {
-    header.map_or(0, |header| header.revision)
 }

@@ -14,7 +14,7 @@
 //! |---|---|
 //! | [`endpoint`] [`connection`] [`channel`] [`link`] | parsing endpoints; dialing them through the environment's network; HTTP/2; silence |
 //! | [`retry`] [`calls`] [`outcome`] | the client and its retry rules; the table of unary calls; whether a write was applied |
-//! | [`error`] [`reason`] | why a call failed |
+//! | [`error`] [`reason`] [`fields`] | why a call failed; the fields of messages |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
 //! | [`session`] [`place`] | the queue of a lock, built on keys alone so that it works with any etcd |
@@ -31,6 +31,7 @@ mod election;
 mod endpoint;
 mod error;
 mod feed;
+mod fields;
 mod keys;
 mod lease;
 mod link;

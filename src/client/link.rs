@@ -4,19 +4,18 @@
 //! pings more often than every five seconds. So a caller that has heard nothing for a while makes a health check instead.
 
 use super::channel::Channel;
-use super::connection::Connection;
 use super::error::is_from_member;
 use http::uri::Authority;
 use parking_lot::Mutex;
-use quorate_base::env::ConnectionTraffic;
 use quorate_base::env::network::without_security;
+use quorate_base::env::{ConnectionTraffic, Network};
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_client::HealthClient;
 use std::error::Error;
 use std::future::pending;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -38,8 +37,8 @@ pub(super) struct Link {
 }
 
 struct Pulse {
-    connection: Weak<Connection>,
-    is_followed: bool,
+    /// `None` if nobody asks whether the member is silent.
+    on_silence: Option<Box<dyn Fn() + Send + Sync>>,
     traffic: Arc<ConnectionTraffic>,
     /// The bytes received, and when that number was first seen.
     heard: Mutex<(u64, Instant)>,
@@ -48,23 +47,26 @@ struct Pulse {
 }
 
 impl Link {
-    pub(super) async fn dial(connection: &Arc<Connection>) -> Result<Self, String> {
+    pub(super) async fn dial(
+        network: &dyn Network,
+        address: &str,
+        on_silence: Option<Box<dyn Fn() + Send + Sync>>,
+    ) -> Result<Self, String> {
         // The HTTP/2 authority for requests. A Unix socket has none, so use a placeholder.
-        let place = without_security(&connection.address).unwrap_or(&connection.address);
+        let place = without_security(address).unwrap_or(address);
         let authority = match place.starts_with("unix:") {
             true => "localhost",
             false => place,
         };
         let authority = authority.parse::<Authority>().map_err(|it| cause(&it))?;
-        let stream = connection.network.connect(&connection.address).await;
+        let stream = network.connect(address).await;
         let traffic = Arc::<ConnectionTraffic>::default();
         let stream = stream.map_err(|it| cause(&it))?.counted(traffic.clone());
         let channel = Channel::over(stream, authority).await;
         Ok(Self {
             channel: channel.map_err(|error| cause(&error))?,
             pulse: Arc::new(Pulse {
-                connection: Arc::downgrade(connection),
-                is_followed: connection.has_alternatives,
+                on_silence,
                 traffic,
                 heard: Mutex::new((0, Instant::now())),
                 is_probed: AtomicBool::new(false),
@@ -85,7 +87,7 @@ impl Link {
 
     /// Returns when a member that owes a response has gone silent. The error looks like that of a lost connection.
     pub(super) async fn fails_call(&self) -> Status {
-        if !self.pulse.is_followed {
+        if self.pulse.on_silence.is_none() {
             return pending().await;
         }
         sleep(QUIET_CALL).await;
@@ -94,7 +96,7 @@ impl Link {
 
     /// Like [`Self::fails_call`], for a member that may have nothing to say. Canceling it doesn't restart the wait.
     pub(super) async fn fails_watch(&self) -> Status {
-        if !self.pulse.is_followed {
+        if self.pulse.on_silence.is_none() {
             return pending().await;
         }
         self.silence(QUIET_WATCH).await
@@ -132,8 +134,8 @@ impl Link {
         if self.probe(PROBE_TIMEOUT).await.is_err() && self.quiet_since() == before {
             // This link is done for, so it stays marked as probed.
             self.pulse.is_silent.send_replace(true);
-            if let Some(connection) = self.pulse.connection.upgrade() {
-                connection.forget();
+            if let Some(on_silence) = &self.pulse.on_silence {
+                on_silence();
             }
         } else {
             self.quiet_since();

@@ -2,7 +2,7 @@
 //! stops waiting for it.
 
 use super::error::ClientError;
-use super::keys::copy;
+use super::fields::copy;
 use super::place::Place;
 use super::reason::Reason;
 use super::retry::Client;

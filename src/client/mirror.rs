@@ -2,7 +2,7 @@
 
 use super::error::ClientError;
 use super::feed::{Change, Changes, Pages};
-use super::keys::{copy, span};
+use super::fields::{copy, span};
 use super::retry::Client;
 use bytes::Bytes;
 use quorate_base::types::Revision;

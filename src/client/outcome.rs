@@ -3,7 +3,7 @@
 use super::calls::kv;
 use super::channel::Channel;
 use super::error::{ClientError, WriteError, is_from_member};
-use super::reason::Reason;
+use super::reason::{Reason, is_too_large_to_receive};
 use super::retry::{Client, LAST_TRY, Repeat, was_never_sent};
 use super::watch::require_leader;
 use parking_lot::Mutex;
@@ -115,9 +115,7 @@ fn had_no_effect(status: &Status) -> bool {
     reason.is_unserved()
         || reason.is_about_one_member()
         || matches!(reason, Reason::Compacted | Reason::FutureRevision)
-        || status
-            .message()
-            .contains("received message larger than max")
+        || is_too_large_to_receive(status.message())
         || matches!(
             status.code(),
             Code::InvalidArgument

@@ -122,6 +122,11 @@ impl Reason {
     }
 }
 
+/// Whether a member has rejected a request for its size, before it read it.
+pub(super) fn is_too_large_to_receive(text: &str) -> bool {
+    text.starts_with("grpc: received message larger than max")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

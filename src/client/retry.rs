@@ -121,10 +121,14 @@ impl Client {
     }
 
     pub(super) fn observe(&self, connection: &Connection, status: &Status) {
-        if let Some(observer) = &self.observer
-            && status.code() == Code::Unavailable
-            && is_from_member(status)
-        {
+        if status.code() != Code::Unavailable || !is_from_member(status) {
+            return;
+        }
+        let reason = Reason::parse(status.message());
+        if reason.is_unserved() || reason == Reason::NoLeader {
+            connection.rest();
+        }
+        if let Some(observer) = &self.observer {
             observer(&connection.address, status.message());
         }
     }

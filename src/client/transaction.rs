@@ -2,7 +2,7 @@
 
 use super::channel::Channel;
 use super::error::WriteError;
-use super::keys::{copy, revision_of, span};
+use super::fields::{copy, revision_of, span};
 use super::retry::{Client, Repeat};
 use bytes::Bytes;
 use quorate_base::types::{LeaseId, Revision};
@@ -204,7 +204,7 @@ impl Transaction<'_> {
                 Some(Response::ResponseRange(range)) => committed.found.extend(range.kvs),
                 Some(Response::ResponseDeleteRange(range)) => committed.deleted += range.deleted,
                 Some(Response::ResponseTxn(inner)) => {
-                    left.extend(inner.responses.into_iter().rev())
+                    left.extend(inner.responses.into_iter().rev());
                 }
                 Some(Response::ResponsePut(_)) | None => {}
             }

@@ -2,7 +2,7 @@
 
 use super::error::WriteError;
 use super::feed::Change;
-use super::keys::{copy, revision_of};
+use super::fields::{copy, revision_of};
 use super::retry::Client;
 use super::transaction::{Check, Op, Transaction};
 use bytes::Bytes;

@@ -192,6 +192,12 @@ impl Members {
         self.isolated.contains(&member)
     }
 
+    /// Whether [`Fault::Heal`] would change anything.
+    pub(super) fn can_heal(&self, member: usize) -> bool {
+        let is_own = |(from, to)| from == member && !self.is_isolated(to);
+        self.is_isolated(member) || self.cuts().any(is_own)
+    }
+
     /// The running members, the best connected first.
     pub(super) fn living(&mut self) -> Vec<usize> {
         let mut living: Vec<_> = self

@@ -148,11 +148,8 @@ impl Inner {
         // After a cut, "leader" means the new leader, which is rarely the member to heal.
         if let (Fault::Heal(member), Some(_)) = (fault, leader) {
             anyhow::ensure!(
-                self.members
-                    .lock()
-                    .cuts()
-                    .any(|(from, to)| from == member || to == member),
-                "cannot heal {}, the current leader: none of its links is cut. Name the member that was cut, or use heal-all",
+                self.members.lock().can_heal(member),
+                "cannot heal {}: it leads now, and is not cut off. Name the member that was cut, or use heal-all",
                 name(member)
             );
         }

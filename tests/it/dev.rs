@@ -476,6 +476,11 @@ fn five_members_survive_the_loss_of_two_leaders_but_not_of_three() {
     dev.inject(&json!({"fault": "resume", "member": paused}));
     dev.inject(&json!({"fault": "heal", "member": cut}));
     assert_eq!(dev.client("put a 1"), "OK\n");
+    let (status, why) = hit("heal");
+    assert!(
+        status == 400 && why.to_string().contains("is not cut off"),
+        "{why}"
+    );
 }
 
 #[test]

@@ -101,7 +101,6 @@ pub(super) async fn run(
     command.envs([
         ("ETCDCTL_ENDPOINTS", endpoints),
         ("ETCD_ENDPOINTS", endpoints),
-        ("ETCDCTL_API", "3"),
     ]);
     let mut child = command
         .spawn()

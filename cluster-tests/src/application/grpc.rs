@@ -23,6 +23,8 @@ use tonic::{Code, Status};
 pub(super) const CANCELED: &str = "the program canceled the call, for example at its deadline";
 pub(super) const CONNECTION_LOST: &str = "the connection was lost";
 const CONNECTION_CLOSED: &str = "the program closed the connection";
+/// The reply to a call that requires a leader, before the call is executed.
+const NO_LEADER: &str = "etcdserver: no leader";
 const HEALTH: &str = "/grpc.health.";
 const WATCH: &str = "Watch";
 const RENEW: &str = "LeaseKeepAlive";
@@ -123,7 +125,7 @@ impl Grpc {
                     }
                 }
                 (Frame::Ping, Side::Program) => {
-                    scene.connection().has_pinged |= quiet >= PING_AFTER
+                    scene.connection().has_pinged |= quiet >= PING_AFTER;
                 }
                 (Frame::Ping, Side::Member) | (Frame::GoAway(_), Side::Program) => {}
             }
@@ -192,7 +194,8 @@ pub(super) fn note_disturbance(method: &str, traffic: &mut Traffic) {
 pub(super) fn error_of(status: &Status) -> Option<Error> {
     (status.code() != Code::Ok).then(|| Error {
         kind: format!("{:?}: {}", status.code(), status.message()),
-        is_rejection: matches!(failure(status), Outcome::Refused(_)),
+        is_rejection: status.message() == NO_LEADER
+            || matches!(failure(status), Outcome::Refused(_)),
     })
 }
 

@@ -33,7 +33,7 @@ use crate::cluster::warden::STOP_SIGNALS;
 use crate::history::recorder::Recorder;
 use crate::history::recording::Recording;
 use crate::judge::cause::Cause;
-use crate::judge::finding::Finding;
+use crate::judge::finding::{Finding, Verdict};
 use crate::judge::judge;
 use crate::namespace::{self, Namespace};
 use crate::report::verdict::{Overall, breaks_safety, first_things};
@@ -125,12 +125,12 @@ pub async fn run(arguments: &Arguments, plan: &Plan, dir: &Path) -> Result<bool>
     recording.about.load = machine_load();
     recording.about.interrupted = !is_complete(&recording, ending);
     let view = View::new(&traffic, &truth, ending, plan.nodes);
-    let passed = tokio::task::block_in_place(|| conclude(arguments, &recording, &view, dir))?;
-    match passed {
+    let is_safe = tokio::task::block_in_place(|| conclude(arguments, &recording, &view, dir))?;
+    match is_safe {
         true => verdict::erase_data(plan)?,
         false => println!("data and logs of the members: {}", plan.data.display()),
     }
-    Ok(passed)
+    Ok(is_safe && ending.is_success())
 }
 
 /// Waits until the last fault has ended, and then for the rest of the planned time.
@@ -168,6 +168,7 @@ fn findings(recording: &Recording, disturbance: Option<&str>) -> Vec<Finding> {
     findings
 }
 
+/// Writes the report, and prints the summary. Returns whether the cluster was safe.
 fn conclude(
     arguments: &Arguments,
     recording: &Recording,
@@ -180,8 +181,12 @@ fn conclude(
     let struck = recording.windows.iter().filter(|it| it.skipped.is_none());
     let struck = struck.filter(|it| it.began < view.ending.at).count();
     let planned = recording.schedule.steps.len();
-    let passed = view.ending.is_success() && !findings.iter().any(breaks_safety);
+    let is_safe = !findings.iter().any(breaks_safety);
+    let passed = view.ending.is_success() && is_safe;
     let (overall, doubt) = match () {
+        () if view.ending.stop == Some(child::Stop::Interrupted) && is_safe => {
+            (Overall::Troubled, String::new())
+        }
         () if !passed => (Overall::Failed, String::new()),
         () if view.traffic.calls.is_empty() && view.traffic.watchers.is_empty() => (
             Overall::Vacuous,
@@ -190,6 +195,9 @@ fn conclude(
         () if struck < planned => {
             let planned = counted(planned as u64, "fault", "faults");
             (Overall::Vacuous, format!(" It met {struck} of {planned}."))
+        }
+        () if findings.iter().all(|it| it.verdict != Verdict::Passed) => {
+            (Overall::Vacuous, String::new())
         }
         () => (Overall::Passed, String::new()),
     };
@@ -225,7 +233,7 @@ fn conclude(
     view.lines().iter().for_each(|it| println!("  {it}"));
     println!("again:   {}", about.command);
     println!("report:  {}", report.write(dir)?.display());
-    Ok(passed)
+    Ok(is_safe)
 }
 
 /// Prints the faults as they begin, and ends the run when the program has ended.

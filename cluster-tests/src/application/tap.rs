@@ -243,7 +243,7 @@ impl Tap {
         let close = |by| {
             self.log
                 .lock()
-                .close(self.connection, Some(by), self.recorder.now())
+                .close(self.connection, Some(by), self.recorder.now());
         };
         let other = if side == Side::Program {
             Side::Member

@@ -114,7 +114,7 @@ pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Res
     match program.wait {
         true => println!("The run lasts until the program exits."),
         false => {
-            println!("This takes about {seconds} s, and longer if the cluster is slow to recover.")
+            println!("This takes about {seconds} s, and longer if the cluster is slow to recover.");
         }
     }
     if has_program {

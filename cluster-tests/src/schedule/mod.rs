@@ -140,9 +140,10 @@ impl fmt::Display for Schedule {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         for step in &self.steps {
             let (from, to) = (seconds(step.at_ms), seconds(step.ends_ms()));
+            let also = nemesis::for_program(&step.nemesis);
             writeln!(
                 formatter,
-                "{from:>6} to {to:>6} s  {}: {}",
+                "{from:>6} to {to:>6} s  {}: {}{also}",
                 step.nemesis, step.fault
             )?;
         }

@@ -18,6 +18,14 @@ pub fn find(name: &str) -> Option<&'static Nemesis> {
     all.find(|nemesis| nemesis.name == name)
 }
 
+/// The end of a fault's description, if it also hits a tested program.
+pub fn for_program(name: &str) -> &'static str {
+    match FOR_PROGRAMS.iter().any(|it| it.name == name) {
+        true => "; also for your program",
+        false => "",
+    }
+}
+
 /// Finds a nemesis that works on real processes.
 pub fn injectable(name: &str) -> anyhow::Result<&'static Nemesis> {
     let real = fitting(usize::MAX, false).chain(FOR_PROGRAMS);

@@ -211,7 +211,7 @@ mod tests {
         let fuse = covered(async {
             spawn(async { panic!("broken {}", line!() / line!()) });
             spawn(async { acknowledge.send(()) });
-            pending().await
+            pending::<()>().await;
         });
         assert_eq!(fuse.await.panic(), Some("broken 1"));
         assert!(acknowledged.await.is_err());
@@ -223,7 +223,7 @@ mod tests {
             RealThreads.runtime("second", Box::pin(pending())).unwrap();
             let worker = RealThreads.worker("job").unwrap();
             worker.post(|| panic!("broken"));
-            pending().await
+            pending::<()>().await;
         });
         assert_eq!(fuse.await.panic(), Some("broken"));
         assert_eq!(spawn(async { 7 }).await.unwrap(), 7);

@@ -18,7 +18,7 @@ const TOTAL: &str = "service/total";
 const JOBS: &str = "service/jobs/";
 /// How long a copy that has died blocks the others.
 const TTL: Duration = Duration::from_secs(5);
-const PACE: Duration = Duration::from_millis(200);
+const PACE: Duration = Duration::from_millis(500);
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
@@ -26,7 +26,7 @@ async fn main() -> Result<()> {
     let config = client.mirror("service/config/").await?;
     tokio::select! {
         created = create_jobs(&client, config) => created?,
-        () = async { loop { work(&client).await } } => {}
+        () = async { loop { work(&client).await; sleep(PACE).await } } => {}
     }
     work(&client).await;
     Ok(())
@@ -80,11 +80,13 @@ async fn create_job(client: &Client, leader: &Leader) -> Result<()> {
 /// Does jobs until there are none left.
 async fn work(client: &Client) {
     loop {
-        sleep(PACE).await;
         match do_job(client).await {
             Ok(false) => return,
             Ok(true) => {}
-            Err(error) => eprintln!("doing a job: {error}"),
+            Err(error) => {
+                eprintln!("doing a job: {error}");
+                sleep(PACE).await;
+            }
         }
     }
 }

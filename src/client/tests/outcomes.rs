@@ -201,6 +201,24 @@ async fn silent_member_is_left_within_seconds_and_used_again_once_it_responds() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn member_without_a_leader_is_asked_again_only_after_a_pause() {
+    let network = MemoryNetwork::default();
+    member(
+        &network,
+        "a:1",
+        vec![refusal(UNAVAILABLE, NO_LEADER), found(77, &[])],
+    )
+    .await;
+    member(&network, "b:1", (0..6).map(|_| found(4, &[])).collect()).await;
+    let client = client(&network, &["a:1", "b:1"]);
+    for _ in 0..6 {
+        assert_eq!(client.set("k", "v").await.unwrap(), 4);
+    }
+    tokio::time::sleep(SECOND).await;
+    assert_eq!(client.set("k", "v").await.unwrap(), 77);
+}
+
+#[tokio::test(start_paused = true)]
 async fn quiet_watch_stays_at_a_live_member_and_leaves_a_silent_one() {
     let network = MemoryNetwork::default();
     let first = member(&network, "a:1", vec![events(&[pair("k", "1", 2)])]).await;

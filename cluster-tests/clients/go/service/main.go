@@ -33,7 +33,7 @@ const (
 	ttlSeconds = 5
 	// Every step has a deadline, because a call to a silent member would otherwise wait until a ping fails.
 	stepTimeout = 3 * time.Second
-	pace        = 200 * time.Millisecond
+	pace        = 500 * time.Millisecond
 )
 
 func main() {
@@ -63,7 +63,9 @@ func main() {
 		if mayEnd && !hadJob && err == nil {
 			return
 		}
-		report("doing a job", err)
+		if !hadJob || err != nil {
+			report("doing a job", err)
+		}
 	}
 }
 
