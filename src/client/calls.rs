@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::{
     self, LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse,
 };
 use quorate_proto::quorate::insight_client::InsightClient;
+use quorate_proto::quorate::teams_client::TeamsClient;
 use quorate_proto::quorate::upgrade_client::UpgradeClient;
 use quorate_proto::quorate::{TimesRequest, TimesResponse};
 use quorate_proto::{adoption, quorate};
@@ -98,7 +99,7 @@ calls! {
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse, UnlessSent;
 }
 
-// The next three services are Quorate extensions that etcd doesn't have.
+// The next four services are Quorate extensions that etcd doesn't have.
 calls! {
     insight: InsightClient in quorate;
     /// One page of the keys and folders directly under a prefix, from the member's own state.
@@ -113,10 +114,23 @@ calls! {
     past(PastRequest) -> PastResponse, WhileUnavailable;
     /// What is wrong with the cluster, as one member sees it.
     diagnose(DiagnoseRequest) -> DiagnoseResponse, WhileUnavailable;
+    /// The size of the keys under a prefix, and its largest children.
+    usage(UsageRequest) -> UsageResponse, WhileUnavailable;
     /// The clients that have recently used one member the most.
     writers(WritersRequest) -> WritersResponse, WhileUnavailable;
     /// The material for a bug report, from all members that one member can reach.
     bundle(BundleRequest) -> BundleResponse, WhileUnavailable;
+}
+
+calls! {
+    teams: TeamsClient in quorate;
+    /// What each user is doing, summed over all members.
+    top(TopRequest) -> TopResponse, WhileUnavailable;
+    /// Gives a prefix a quota, or changes its limit.
+    quota_set(QuotaSetRequest) -> QuotaSetResponse, WhileUnavailable;
+    quota_remove(QuotaRemoveRequest) -> QuotaRemoveResponse, UnlessSent;
+    /// The quotas of the prefixes that the caller can read.
+    quota_list(QuotaListRequest) -> QuotaListResponse, WhileUnavailable;
 }
 
 calls! {

@@ -68,7 +68,7 @@ pub use quorate_base::types::NOT_SERVING;
 pub use quorate_base::types::prefix_end;
 pub use quorate_proto::mvccpb::KeyValue;
 #[doc(hidden)]
-pub use reason::{BEHIND, Reason};
+pub use reason::{BEHIND, OVER_QUOTA, Reason};
 pub use retry::Client;
 pub use session::Session;
 #[doc(hidden)]

@@ -114,7 +114,10 @@ fn had_no_effect(status: &Status) -> bool {
     let reason = Reason::parse(status.message());
     reason.is_unserved()
         || reason.is_about_one_member()
-        || matches!(reason, Reason::Compacted | Reason::FutureRevision)
+        || matches!(
+            reason,
+            Reason::Compacted | Reason::FutureRevision | Reason::OverQuota
+        )
         || is_too_large_to_receive(status.message())
         || matches!(
             status.code(),

@@ -7,6 +7,8 @@ use quorate_base::types::{DISK_FULL, NOT_SERVING};
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// A lagging member appends this text to [`NOT_SERVING`] in its error message.
 pub const BEHIND: &str = ": it is too far behind the leader";
+/// The error for a write that a prefix has no room for begins with this text.
+pub const OVER_QUOTA: &str = "quorate: prefix quota exceeded";
 
 /// Why a call was rejected. An error has its own variant only if some code acts on it. The rest are `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +45,8 @@ pub enum Reason {
     RequestTooLarge,
     /// A size limit was exceeded, other than the limit that `RequestTooLarge` reports.
     TooLarge,
+    /// The write would exceed the quota of a prefix.
+    OverQuota,
     /// An import of another cluster's history was rejected, because this cluster already holds different data.
     OtherHistory,
     Other,
@@ -94,6 +98,8 @@ impl Reason {
             Some(BEHIND) => Self::Stale,
             Some(_) => Self::NotServing,
             None if text == DISK_FULL => Self::Stale,
+            // The rest has the prefix, which can be any text.
+            None if text.starts_with(OVER_QUOTA) => Self::OverQuota,
             None => {
                 let ending = ENDINGS.iter().find(|it| text.ends_with(it.0));
                 let found = ending.or_else(|| PHRASES.iter().find(|it| text.contains(it.0)));

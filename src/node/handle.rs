@@ -1,5 +1,6 @@
 //! [`Node`]: holds the parts of a running member, and starts them.
 
+use super::accounts::Accounts;
 use super::archive_monitor::ArchiveMonitor;
 use super::auth::Authenticator;
 use super::availability::AvailabilityWatch;
@@ -8,6 +9,7 @@ use super::inspection::Inspector;
 use super::leases::Leases;
 use super::lifecycle::Running;
 use super::membership::Membership;
+use super::prefix_quotas::PrefixQuotas;
 use super::propose::{Proposer, Writes};
 use super::read::{Backups, Hashes, Reads};
 use super::replica::Replica;
@@ -15,7 +17,7 @@ use super::times::Times;
 use super::upgrade::Upgrade;
 use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
-use quorate_base::config::{Archive, Config};
+use quorate_base::config::{Archive, AutoCompaction, Config};
 use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
 use quorate_raft::PeerTable;
@@ -39,6 +41,7 @@ pub struct Node {
     pub upgrade: Arc<Upgrade>,
     pub hashes: Hashes,
     pub backups: Backups,
+    pub quotas: PrefixQuotas,
     pub inspector: Arc<Inspector>,
     pub times: Times,
     pub archive: ArchiveMonitor,
@@ -51,6 +54,7 @@ impl Node {
         let (consensus, peers) = (&running.consensus, &running.peers);
         // Build the components that a request passes through, starting with the lowest layer.
         let replica = Arc::new(Replica {
+            accounts: Accounts::new(),
             pacing: Arc::default(),
             identity: running.identity.clone(),
             meters: Arc::default(),
@@ -110,6 +114,11 @@ impl Node {
                 reconfigurer: running.reconfigurer.clone(),
             },
             backups: Backups::new(&hashes, running.snapshots.clone()),
+            quotas: PrefixQuotas {
+                writes: writes.clone(),
+                hashes: hashes.clone(),
+                compacts: config.auto_compaction != AutoCompaction::Off,
+            },
             compactor: running.compactor.clone(),
             times: Times::default(),
             archive: ArchiveMonitor::new(replica.clone(), matches!(config.archive, Archive::To(_))),

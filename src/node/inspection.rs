@@ -14,7 +14,8 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
-    BundlePartRequest, Condition, DroppedHistory, HistoryConflict, InspectRequest, InspectResponse,
+    BundlePartRequest, ClientUseRequest, ClientUseResponse, Condition, DroppedHistory,
+    HistoryConflict, InspectRequest, InspectResponse,
 };
 use quorate_raft::{Client, DiskSpace, InspectSource, Links, RepairStatus, position_to_proto};
 use quorate_store::watch::Hub;
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Request;
+use tonic::{Code, Request, Status};
 
 /// A member's report is still useful if it takes this long.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -97,6 +98,10 @@ impl InspectSource for Inspector {
 
     fn bundle_part(&self) -> Option<String> {
         Some(self.reporter()?.bundle_part())
+    }
+
+    fn client_uses(&self) -> Option<ClientUseResponse> {
+        Some(self.replica.accounts.report())
     }
 }
 
@@ -297,24 +302,58 @@ impl Inspector {
 
     /// Each member's part of a bug report, or why it is missing.
     pub async fn bundle_parts(&self, deadline: Instant) -> Vec<(NodeId, Result<String, String>)> {
-        let ask = |(member, address)| async move {
-            let part = async {
-                let links = self.links.to(member, &address);
-                let mut client = links.map_err(|error| error.to_string())?.control;
-                match timeout_at(deadline, client.bundle_part(BundlePartRequest {})).await {
-                    Ok(Ok(part)) => Ok(part.into_inner().json),
-                    Ok(Err(status)) => Err(status.message().to_owned()),
-                    Err(_) => Err("it didn't respond in time".to_owned()),
-                }
-            };
-            (member, part.await)
+        let ask = |mut client: Client| async move {
+            Ok(client
+                .bundle_part(BundlePartRequest {})
+                .await?
+                .into_inner()
+                .json)
         };
-        let mut parts = join_all(self.replica.others().into_iter().map(ask)).await;
-        let own = self
-            .bundle_part()
-            .ok_or_else(|| "it is stopping".to_owned());
-        parts.push((self.replica.identity.member_id, own));
-        parts
+        self.ask_all(ask, || self.bundle_part(), deadline).await
+    }
+
+    /// What the clients use of each member, or why that is missing.
+    pub async fn client_uses(
+        &self,
+        deadline: Instant,
+    ) -> Vec<(NodeId, Result<ClientUseResponse, String>)> {
+        let ask = |mut client: Client| async move {
+            Ok(client.client_uses(ClientUseRequest {}).await?.into_inner())
+        };
+        self.ask_all(ask, || Some(self.replica.accounts.report()), deadline)
+            .await
+    }
+
+    async fn ask_all<T, Asking: Future<Output = Result<T, Status>>>(
+        &self,
+        ask: impl Fn(Client) -> Asking,
+        own: impl FnOnce() -> Option<T>,
+        deadline: Instant,
+    ) -> Vec<(NodeId, Result<T, String>)> {
+        let asking = self.replica.others().into_iter().map(|(member, address)| {
+            let links = self.links.to(member, &address);
+            let asking = links
+                .map(|it| ask(it.control))
+                .map_err(|error| error.to_string());
+            async move {
+                let answer = async {
+                    match timeout_at(deadline, asking?).await {
+                        Ok(Ok(answer)) => Ok(answer),
+                        Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                            Err("it runs an older release".to_owned())
+                        }
+                        Ok(Err(status)) => Err(status.message().to_owned()),
+                        Err(_) => Err("it didn't respond in time".to_owned()),
+                    }
+                };
+                (member, answer.await)
+            }
+        });
+        let asking = Vec::from_iter(asking);
+        let mut answers = join_all(asking).await;
+        let own = own().ok_or_else(|| "it is stopping".to_owned());
+        answers.push((self.replica.identity.member_id, own));
+        answers
     }
 }
 

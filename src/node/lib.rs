@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
 //! | [`deployment`] | what differs between pods and members that are run by hand |
-//! | [`pacing`] | slows down a flood of requests |
+//! | [`accounts`] [`pacing`] | what each client uses; slows down a flood of requests |
 //! | [`coalesce`] | joins small messages on the client port and the peer port, so that they keep up beside a list |
 //! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
 //! | [`replica`] | what this member knows without asking another |
@@ -18,6 +18,7 @@
 //! | [`availability`] | whether this member can serve its clients, and the refusal if not |
 //! | [`read`] | ranges, browsing, hashes and backups |
 //! | [`propose`] | commands into the log, in batches; alarms and the quota |
+//! | [`prefix_quotas`] | setting and removing the quotas of prefixes |
 //! | [`leases`] | grants, renewals and expiry |
 //! | [`auth`] | authentication: tokens, passwords, certificates |
 //! | [`watch`](mod@watch) | streams of watchers |
@@ -40,6 +41,7 @@
 //! All three wait for the next leader with [`rounds::next_leader`].
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
+mod accounts;
 mod archive;
 mod archive_monitor;
 mod auth;
@@ -61,6 +63,7 @@ mod meters;
 mod missed_leaders;
 mod mtu_check;
 mod pacing;
+mod prefix_quotas;
 mod propose;
 mod queues;
 mod read;
@@ -71,6 +74,10 @@ mod upgrade;
 mod upkeep;
 mod watch;
 
+pub use accounts::{
+    Accounts, Client, ConnectionAccount, CountedWatcher, Holdings, Load, Recent, WINDOW_SECONDS,
+    host,
+};
 pub use archive::ArchiveTask;
 pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
 pub use auth::{Authenticator, Credentials, Login, check_tokens};
@@ -94,6 +101,7 @@ pub use membership::{
     Rules, first_eight, has_outdated_urls, proof,
 };
 pub use meters::NodeMeters;
+pub use prefix_quotas::{PrefixQuotas, QuotaError};
 pub use propose::{Origin, Ticket, Writes};
 pub use queues::QueueLevel;
 pub use read::{

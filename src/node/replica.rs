@@ -1,5 +1,6 @@
 //! This member's copy of the log and the state, and the queries that need no other member.
 
+use super::accounts::Accounts;
 use super::error::NodeError;
 use super::meters::NodeMeters;
 use super::pacing::Pacing;
@@ -15,7 +16,7 @@ use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::history::History;
 use quorate_store::mvcc::{
-    Alarm, Alarms, DowngradeTarget, Restoration, Sizes, Store, StoreMeters, feature_level,
+    Alarm, Alarms, DowngradeTarget, Quotas, Restoration, Sizes, Store, StoreMeters, feature_level,
 };
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -31,6 +32,7 @@ pub struct Replica {
     /// This member refuses writes that would take the state beyond this size.
     pub quota_bytes: Option<u64>,
     pub memory: Arc<Memory>,
+    pub accounts: Accounts,
     pub(super) consensus: Consensus,
     pub(super) repairs: RepairStatus,
     pub(super) pacing: Arc<Pacing>,
@@ -227,6 +229,16 @@ impl Replica {
 
     pub fn alarms(&self) -> Alarms {
         self.store().alarms()
+    }
+
+    /// Looks at the quotas of prefixes.
+    pub fn with_quotas<T>(&self, look: impl FnOnce(&Quotas) -> T) -> T {
+        self.consensus.store().load().with_quotas(look)
+    }
+
+    /// The size of the live keys and their values.
+    pub fn live_bytes(&self) -> u64 {
+        self.store().head().live_bytes
     }
 
     pub fn downgrade_target(&self) -> DowngradeTarget {

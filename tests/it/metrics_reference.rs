@@ -39,6 +39,7 @@ const CONDITIONS: &[(&str, &str)] = &[
     ("quorate_archive_", "with `--archive`"),
     ("quorate_audit_", "with `--audit-log`"),
     ("quorate_certificate_", "with certificate files"),
+    ("quorate_team_", "with `--metrics extensive`"),
 ];
 
 struct Metric {
@@ -124,6 +125,8 @@ fn all_metrics() -> Metrics {
     let mut metrics = Metrics::new();
     let until = Instant::now() + TIMEOUT;
     loop {
+        let mut client = servers[0].client();
+        client.args(["quota", "set", "a/", "1"]).output().unwrap();
         // Exceeding the quota raises an alarm.
         servers[0]
             .client()

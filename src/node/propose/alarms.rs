@@ -6,10 +6,10 @@ use crate::read::Reads;
 use crate::replica::Replica;
 use quorate_base::mark::reached;
 use quorate_base::types::HexId;
-use quorate_store::mvcc::{Alarm, AlarmKind, RequestError};
+use quorate_store::mvcc::{Alarm, AlarmKind, Quotas, RequestError};
 use quorate_store::state_machine::command::{AlarmChange, Command};
 use quorate_store::state_machine::verdict::{self, Unread};
-use quorate_store::state_machine::{Caller, Refusal, admission};
+use quorate_store::state_machine::{Caller, Refusal, admission, prefix_quota};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
@@ -52,18 +52,40 @@ impl AlarmGuard {
         command: &Command,
         deadline: Instant,
     ) -> Result<Option<Refusal>, NodeError> {
-        if self.objection(caller, command).is_none() {
+        if self.objection(caller, command).is_none() && !self.may_exceed_prefix_quota(command) {
             return Ok(None);
         }
         // Boxed, because this path is rare and would otherwise enlarge the future of every write.
-        Box::pin(self.reads.barrier(deadline)).await?;
-        Ok(match self.objection(caller, command) {
+        Box::pin(self.reconsider(caller, command, deadline)).await
+    }
+
+    async fn reconsider(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        deadline: Instant,
+    ) -> Result<Option<Refusal>, NodeError> {
+        self.reads.barrier(deadline).await?;
+        let objection = self.objection(caller, command);
+        // A write that its own prefix has no room for must not stop everybody's writes with an alarm.
+        if !matches!(objection, Some(Objection::Refusal(_)))
+            && self.may_exceed_prefix_quota(command)
+        {
+            let command = command.clone();
+            let refused = self.reads.read(caller, deadline, move |view, _| {
+                Ok(prefix_quota::refused(view, &command)?)
+            });
+            if let Some(refusal) = refused.await? {
+                return Ok(Some(refusal));
+            }
+        }
+        Ok(match objection {
             None => None,
             Some(Objection::Refusal(refusal)) => Some(refusal),
             Some(Objection::Quota) => {
                 self.quota_attempts.fetch_add(1, Ordering::Relaxed);
                 let raised = self.raise(self.own_no_space(), "storage quota exceeded", deadline);
-                let raised = Box::pin(raised).await;
+                let raised = raised.await;
                 self.quota_attempts.fetch_add(1, Ordering::Relaxed);
                 if let Err(error) = raised {
                     // The command is still refused. The next one tries again.
@@ -74,8 +96,12 @@ impl AlarmGuard {
         })
     }
 
+    fn may_exceed_prefix_quota(&self, command: &Command) -> bool {
+        (self.replica).with_quotas(|it| !it.is_empty() && prefix_quota::may_exceed(it, command))
+    }
+
     /// Checks permissions, alarms and the quota against the local state, without catching up. Queued commands count
-    /// towards the quota.
+    /// towards the quota, unless the quotas of prefixes may still reject them.
     fn objection(&self, caller: &Caller, command: &Command) -> Option<Objection> {
         if self.replica.is_auth_enabled()
             && let Err(RequestError::Refused(refusal)) =
@@ -90,7 +116,9 @@ impl AlarmGuard {
         let cost = admission::cost(command);
         let waiting = self.proposer.queued_bytes() as u64;
         let in_use = || self.replica.store().bytes_in_use();
-        (cost > 0 && in_use() + waiting + cost >= quota).then_some(Objection::Quota)
+        let exceeds = |waiting: u64| in_use() + waiting + cost >= quota;
+        (cost > 0 && exceeds(waiting) && (self.replica.with_quotas(Quotas::is_empty) || exceeds(0)))
+            .then_some(Objection::Quota)
     }
 
     /// This member's NOSPACE alarm. Both a full quota and a full disk raise it.

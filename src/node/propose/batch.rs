@@ -33,6 +33,8 @@ pub(super) struct Batch {
     pub(super) deadline: Instant,
     /// Whether the batch has commands that must stay in order with those of other batches.
     pub(super) has_internal: bool,
+    /// What this member's commands are expected to read. It takes room like their own size.
+    pub(super) read_bytes: usize,
     /// What the commands of a flood cost, and may cost ([`crate::pacing`]).
     pub(super) busy_cost: usize,
     pub(super) busy_limit: Option<usize>,
@@ -82,6 +84,8 @@ fn outlives_leader(command: &Command) -> bool {
         | Command::Compact { .. }
         | Command::LeaseGrant { .. }
         | Command::Downgrade { .. }
+        | Command::SetQuota(_)
+        | Command::RemoveQuota { .. }
         | Command::Fill(_)
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
@@ -110,6 +114,7 @@ impl Batch {
             begun: now,
             deadline: now,
             has_internal: false,
+            read_bytes: 0,
             busy_cost: 0,
             busy_limit: None,
             limit_for_others: None,
@@ -127,7 +132,7 @@ impl Batch {
 
     pub(super) fn has_room(&self, commands: usize, bytes: usize) -> bool {
         self.builder.len() + self.forwarded_size.0 + commands <= COMMANDS_MAX
-            && self.builder.bytes() + self.forwarded_size.1 + bytes <= BYTES_MAX
+            && self.builder.bytes() + self.read_bytes + self.forwarded_size.1 + bytes <= BYTES_MAX
     }
 
     /// A flood's first write fits however large it is, unless the limit is zero.
@@ -144,7 +149,7 @@ impl Batch {
 
     /// Whether this closed batch would noticeably delay the ones behind it.
     pub(super) fn is_large(&self) -> bool {
-        self.own.len() > BYTES_MAX / 8 || self.busy_cost > 0
+        self.own.len() + self.read_bytes > BYTES_MAX / 8 || self.busy_cost > 0
     }
 
     pub(super) fn has_forwarded(&self) -> bool {

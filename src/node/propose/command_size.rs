@@ -31,6 +31,8 @@ pub(super) fn command_bytes(command: &Command) -> usize {
             Command::ChangeAuth(_) | Command::IssueToken { .. } | Command::EndToken { .. } => {
                 OVERHEAD_BYTES
             }
+            Command::SetQuota(counted) => counted.quota.row().len(),
+            Command::RemoveQuota { prefix } => prefix.len(),
             Command::AgeTokens { used, .. } => size_of_val(used.as_slice()),
             Command::LeaseCheckpoint { marks, .. } => size_of_val(marks.as_slice()),
             Command::PublishMember(member) => member_bytes(member),
@@ -58,6 +60,8 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::ClaimMember { .. }
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }
+        | Command::SetQuota(_)
+        | Command::RemoveQuota { .. }
         | Command::Fill(_)
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. } => false,

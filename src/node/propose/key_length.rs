@@ -38,6 +38,8 @@ fn longest_stored(command: &Command) -> Option<usize> {
         | Command::ClaimMember { .. }
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }
+        | Command::SetQuota(_)
+        | Command::RemoveQuota { .. }
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
         | Command::EndToken { .. }

@@ -24,13 +24,15 @@ pub struct Origin<'a> {
     pub remote: &'a str,
     /// The [ticket](super::Ticket) of the member that has relayed the write.
     pub ticket: Option<u64>,
+    /// How much the write is expected to read. Shares and pacing count that like its own size.
+    pub read_bytes: usize,
 }
 
 impl<'a> From<&'a str> for Origin<'a> {
     fn from(remote: &'a str) -> Self {
         Self {
             remote,
-            ticket: None,
+            ..Self::default()
         }
     }
 }
@@ -94,7 +96,7 @@ impl Proposer {
 
     pub(super) async fn submit(
         &self,
-        Origin { remote, ticket }: Origin<'_>,
+        origin: Origin<'_>,
         caller: Caller,
         command: Command,
         deadline: Instant,
@@ -107,8 +109,9 @@ impl Proposer {
         key_length::check(&command, budget)?;
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
-        let flow = flow(caller.name().unwrap_or(""), remote);
-        let mut pending = (!remote.is_empty()).then(|| pacing.begin_write(flow[2], bytes));
+        let flow = flow(caller.name().unwrap_or(""), origin.remote);
+        let mut pending = (!origin.remote.is_empty())
+            .then(|| pacing.begin_write(flow[2], bytes + origin.read_bytes));
         let proposal = Proposal {
             caller,
             command,
@@ -116,7 +119,9 @@ impl Proposer {
             sender: pending.as_ref().map_or(Sender::Quiet, |it| it.sender),
             deadline,
             if_cut_off,
-            ticket,
+            ticket: origin.ticket,
+            read_bytes: origin.read_bytes,
+            flow,
             reply,
         };
         let bytes_max = budget.proposals(BYTES_MAX);
@@ -124,7 +129,7 @@ impl Proposer {
             .upgrade()
             .ok_or(NodeError::Stopped)?
             .lock()
-            .admit(flow, proposal, bytes_max);
+            .admit(proposal, bytes_max);
         // This fails if the batcher has yet to see an earlier signal.
         self.arrived.try_send(()).ok();
         let outcome = timeout_at(deadline, outcome).await?;

@@ -29,11 +29,24 @@ pub(super) struct Proposal {
     pub(super) caller: Caller,
     pub(super) command: Command,
     pub(super) bytes: usize,
+    /// How much it is expected to read.
+    pub(super) read_bytes: usize,
+    pub(super) flow: Flow,
     pub(super) sender: Sender,
     pub(super) deadline: Instant,
     pub(super) if_cut_off: IfCutOff,
     pub(super) ticket: Option<u64>,
     pub(super) reply: oneshot::Sender<Result<Reply, NodeError>>,
+}
+
+impl Proposal {
+    fn work(&self) -> usize {
+        self.bytes + self.read_bytes
+    }
+
+    fn path(&self) -> [u64; 4] {
+        [OWN, self.flow[0], self.flow[1], self.flow[2]]
+    }
 }
 
 /// Boxed, because most flows are short-lived, and each allocates room for several writes.
@@ -45,7 +58,7 @@ enum Write {
 impl Write {
     fn room(&self) -> usize {
         match self {
-            Self::Own(proposal) => room_for(1, proposal.bytes),
+            Self::Own(proposal) => room_for(1, proposal.work()),
             Self::Forwarded(call) => room_for(call.commands, call.batch.len()),
         }
     }
@@ -53,7 +66,7 @@ impl Write {
     /// The part of the write that [`crate::pacing`] limits.
     fn busy_cost(&self) -> usize {
         match self {
-            Self::Own(proposal) => usize::from(proposal.sender == Sender::Flood) * proposal.bytes,
+            Self::Own(proposal) => usize::from(proposal.sender == Sender::Flood) * proposal.work(),
             Self::Forwarded(call) => call.busy_cost,
         }
     }
@@ -162,11 +175,12 @@ impl Scheduler {
     }
 
     /// Queues a command. If that exceeds a limit, one of the clients with the most gets "too many requests".
-    pub(super) fn admit(&mut self, flow: Flow, proposal: Proposal, bytes_max: usize) {
+    pub(super) fn admit(&mut self, proposal: Proposal, bytes_max: usize) {
         // Commands that were admitted under a higher limit can stay.
         let bytes_max = bytes_max.max(self.own(&SHEDDABLE, FairQueue::cost));
-        let (bytes, write) = (proposal.bytes, Write::Own(Box::new(proposal)));
-        let (class, path) = (write.class(), [OWN, flow[0], flow[1], flow[2]]);
+        let (bytes, path) = (proposal.bytes, proposal.path());
+        let write = Write::Own(Box::new(proposal));
+        let class = write.class();
         let queue = &mut self.queues[class as usize];
         let commands_max = match class {
             Class::Revocations if !queue.contains(&path) => COMMANDS_MAX + REVOCATION_HEADROOM,
@@ -273,7 +287,12 @@ impl Scheduler {
                 Write::Forwarded(call) => batch.splice(*call),
                 Write::Own(it) => {
                     if is_paced && !it.reply.is_closed() {
-                        batch.busy_cost += it.bytes;
+                        batch.busy_cost += it.work();
+                    }
+                    if it.read_bytes > 0 {
+                        // The queue's own costs also limit memory, so they leave this out.
+                        queue.charge(&it.path(), it.read_bytes);
+                        batch.read_bytes += it.read_bytes;
                     }
                     batch.push(
                         &it.caller,

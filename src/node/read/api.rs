@@ -1,12 +1,10 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
 use super::queue::{LIST_COST, ReadQueue, Wait};
-use super::repeats::Repeats;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::disk_budget::DiskBudget;
 use crate::replica::Replica;
-use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Threads, Worker};
 use quorate_base::fair_queue::flow;
@@ -23,7 +21,6 @@ pub struct Reads {
     pub(super) disk_budget: Arc<DiskBudget>,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
-    pub(super) repeats: Mutex<Repeats>,
     /// The thread for the short reads of Raft's loop that need the disk.
     pub(super) short_reader: Worker,
     /// The thread that reads leases and tokens, which must not wait behind lists.
@@ -46,7 +43,6 @@ impl Reads {
                 threads.worker("readers")?,
                 availability.replica.pacing.clone(),
             ),
-            repeats: Mutex::default(),
             short_reader: threads.worker("short-reader")?,
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,
@@ -113,6 +109,7 @@ impl Reads {
         let wait = Wait {
             flow: flow(caller.name().unwrap_or(""), ""),
             cost: LIST_COST,
+            is_flood: false,
             deadline: Some(deadline),
             stall_timeout: deadline - Instant::now(),
         };

@@ -11,6 +11,7 @@ use quorate_store::mvcc::hash::state_hash::state_hash_unless;
 use quorate_store::mvcc::{ReadView, RequestError};
 use std::sync::Arc;
 
+#[derive(Clone)]
 pub struct Hashes {
     pub(crate) reads: Arc<Reads>,
     pub(crate) hasher: Worker,
@@ -39,7 +40,7 @@ impl Hashes {
             .await
     }
 
-    async fn hash<T: Send + 'static>(
+    pub(crate) async fn hash<T: Send + 'static>(
         &self,
         hash: impl FnOnce(&ReadView<'_>, &Abandoned) -> Result<Option<T>, RequestError> + Send + 'static,
     ) -> Result<T, NodeError> {

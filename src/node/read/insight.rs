@@ -222,10 +222,14 @@ impl Reads {
         &self,
         caller: &Caller,
         prefix: Bytes,
+        children_max: usize,
         deadline: Instant,
     ) -> Result<PrefixUsage, NodeError> {
         self.current_enough(true, deadline).await?;
-        let (range, scan) = (KeyRange::prefix(prefix.clone()), UsageScan::new(prefix));
+        let (range, scan) = (
+            KeyRange::prefix(prefix.clone()),
+            UsageScan::new(prefix, children_max),
+        );
         let (scan, is_complete) = self.scan(caller, range, scan, deadline).await?;
         let (total, largest) = scan.finish();
         let store = self.replica.store();

@@ -9,7 +9,6 @@
 //! | [`ranges`] | ranges and read-only transactions |
 //! | [`read_cost`] | which reads are short |
 //! | [`queue`] | long reads wait for the readers' thread |
-//! | [`repeats`] | which lists belong to a flood |
 //! | [`turn`] | large reads wait for memory, and clients take turns |
 //! | [`admission`] | what a write needs before it is proposed |
 //! | [`reply_size`] | writes that return large values wait for memory |
@@ -28,7 +27,6 @@ mod queue;
 mod range_stream;
 mod ranges;
 mod read_cost;
-mod repeats;
 mod reply_size;
 mod turn;
 mod write_size;

@@ -25,8 +25,6 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const PAGE_COST: usize = QUANTUM / 8;
 /// The estimate for any other read.
 pub(crate) const LIST_COST: usize = 2 * QUANTUM;
-/// The estimate for a [repeated](super::repeats) list. It differs only so that the queue can recognize those.
-pub(super) const REPEATED_LIST_COST: usize = LIST_COST + 1;
 /// A turn lasts about a millisecond.
 const COST_PER_MICROSECOND: usize = QUANTUM / 1000;
 /// A client shouldn't pay for a hung disk.
@@ -35,19 +33,19 @@ const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
 const QUEUED_MAX: usize = 32_768;
 const REMEMBERED_MAX: usize = 4096;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
-/// A list that takes less work is no flood, however many clients poll it.
-const LONG_LIST: Duration = Duration::from_millis(4);
 const REST_MAX: Duration = Duration::from_millis(200);
 
 type Job = Box<dyn FnOnce() + Send>;
+/// A read, and whether its client's [account](crate::accounts) shows a flood.
+type Read = (Kind, bool, Job);
 /// A client and an estimate. The estimate keeps a client's pages apart from its lists.
-type Kind = (Flow, usize);
+pub(super) type Kind = (Flow, usize);
 
 #[derive(Default)]
 struct Queued {
-    reads: FairQueue<(Kind, Job)>,
-    /// How many of the reads are repeated lists.
-    repeated: usize,
+    reads: FairQueue<Read>,
+    /// How many of the reads belong to floods.
+    of_floods: usize,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
 }
@@ -61,7 +59,7 @@ struct Shared {
 }
 
 impl Queued {
-    fn push(&mut self, kind: Kind, job: Job) {
+    fn push(&mut self, (kind, is_flood, job): Read) {
         // This read may be cheaper than the last one. The cap limits its wait to about two passes through the queue.
         let average = self.reads.cost() / self.reads.len().max(1);
         let cost = match self.measured.get(&kind) {
@@ -70,20 +68,20 @@ impl Queued {
             }
             _ => kind.1,
         };
-        self.repeated += usize::from(kind.1 == REPEATED_LIST_COST);
-        self.reads.push(&kind.0, cost, (kind, job));
+        self.of_floods += usize::from(is_flood);
+        self.reads.push(&kind.0, cost, (kind, is_flood, job));
     }
 
-    /// Whether every connection in the queue has several reads there, or only repeated lists wait after a long one. An
+    /// Whether every connection in the queue has several reads there, or only floods wait after a flood's read. An
     /// empty queue counts then too, because a flood's lists pile up elsewhere if sending is slower than reading.
-    fn has_only_floods(&self, follows_long_repeat: bool) -> bool {
+    fn has_only_floods(&self, follows_flood: bool) -> bool {
         self.reads.has_several_in_each_flow()
-            || (follows_long_repeat && self.repeated == self.reads.len())
+            || (follows_flood && self.of_floods == self.reads.len())
     }
 
-    fn pop(&mut self) -> Option<(usize, (Kind, Job))> {
+    fn pop(&mut self) -> Option<(usize, Read)> {
         let (cost, read) = self.reads.pop(usize::MAX)?;
-        self.repeated -= usize::from(read.0.1 == REPEATED_LIST_COST);
+        self.of_floods -= usize::from(read.1);
         Some((cost, read))
     }
 
@@ -103,6 +101,7 @@ impl Queued {
 pub(super) struct Wait {
     pub(super) flow: Flow,
     pub(super) cost: usize,
+    pub(super) is_flood: bool,
     pub(super) deadline: Option<Instant>,
     /// The read fails after a whole period of this length in which no read has finished.
     pub(super) stall_timeout: Duration,
@@ -130,8 +129,8 @@ impl ReadQueue {
     pub(super) async fn run_untimed<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
-        flow: Flow,
-        cost: usize,
+        kind: Kind,
+        is_flood: bool,
     ) -> Result<T, NodeError> {
         let finished = self.finished.clone();
         let (sender, receiver) = oneshot::channel();
@@ -146,7 +145,7 @@ impl ReadQueue {
         if self.shared.queued.lock().reads.len() >= QUEUED_MAX {
             return Err(NodeError::TooManyRequests);
         }
-        self.shared.queued.lock().push((flow, cost), job);
+        self.shared.queued.lock().push((kind, is_flood, job));
         self.shared.arrived.notify_one();
         // The thread picks a read only when it is free, so that a later one can overtake.
         let shared = self.shared.clone();
@@ -160,7 +159,7 @@ impl ReadQueue {
         read: impl FnOnce() -> T + Send + 'static,
         wait: Wait,
     ) -> Result<T, NodeError> {
-        let mut outcome = pin!(self.run_untimed(read, wait.flow, wait.cost));
+        let mut outcome = pin!(self.run_untimed(read, (wait.flow, wait.cost), wait.is_flood));
         loop {
             let (before, check) = (self.finished.value(), Instant::now() + wait.stall_timeout);
             let end = wait.deadline.filter(|it| *it <= check);
@@ -179,10 +178,11 @@ fn run_next(
         pacing,
     }: &Shared,
 ) {
-    let Some((paid, (kind, job))) = queued.lock().pop() else {
+    let Some((paid, (kind, is_flood, job))) = queued.lock().pop() else {
         return;
     };
-    let may_rest = paid >= LIST_COST && pacing.as_ref().is_some_and(|it| it.applies_to(kind.0[2]));
+    let may_rest = (is_flood || paid >= LIST_COST)
+        && pacing.as_ref().is_some_and(|it| it.applies_to(kind.0[2]));
     let waited_before = may_rest.then(time_waited_for_cpu).flatten();
     let begun = Instant::now();
     job();
@@ -193,10 +193,9 @@ fn run_next(
     if let Some(waited) =
         waited_before.and_then(|before| time_waited_for_cpu()?.checked_sub(before))
     {
-        let is_long_repeat = kind.1 == REPEATED_LIST_COST && took >= waited + LONG_LIST;
         arrived.wait_while_for(
             &mut queued.lock(),
-            |it| it.has_only_floods(is_long_repeat),
+            |it| it.has_only_floods(is_flood),
             rest_after(took, waited),
         );
     }
@@ -230,6 +229,7 @@ mod tests {
         let wait = Wait {
             flow: [0; 3],
             cost: LIST_COST,
+            is_flood: false,
             deadline,
             stall_timeout: seconds(5),
         };
@@ -252,7 +252,8 @@ mod tests {
     async fn more_connections_get_no_larger_share() {
         let (queue, begun) = (queue_taking(Duration::from_secs(1)), Instant::now());
         let flows = (0..50).map(|it| [0, 1, it]).chain([[0, 2, 0]; 5]);
-        let ends = join_all(flows.map(|it| queue.run_untimed(Instant::now, it, LIST_COST))).await;
+        let ends =
+            join_all(flows.map(|it| queue.run_untimed(Instant::now, (it, LIST_COST), false))).await;
         assert!((ends[54].unwrap() - begun).as_secs() <= 11);
     }
 
@@ -265,18 +266,18 @@ mod tests {
         let mut queued = Queued::default();
         assert!(!queued.has_only_floods(false));
         for (id, rests) in [(1, false), (1, true), (2, false), (2, true)] {
-            queued.push(([0, 0, id], LIST_COST), Box::new(|| ()));
+            queued.push((([0, 0, id], LIST_COST), false, Box::new(|| ())));
             assert_eq!(queued.has_only_floods(false), rests);
         }
     }
 
     #[test]
-    fn rest_after_a_repeated_list_lasts_until_another_read_arrives() {
+    fn rest_after_a_flood_lasts_until_another_read_arrives() {
         let mut queued = Queued::default();
         assert!(queued.has_only_floods(true));
-        for (id, cost, rests) in [(1, REPEATED_LIST_COST, true), (2, LIST_COST, false)] {
-            queued.push(([0, 0, id], cost), Box::new(|| ()));
-            assert_eq!(queued.has_only_floods(true), rests);
+        for (id, is_flood) in [(1, true), (2, false)] {
+            queued.push((([0, 0, id], PAGE_COST), is_flood, Box::new(|| ())));
+            assert_eq!(queued.has_only_floods(true), is_flood);
         }
         while queued.pop().is_some() {}
         assert!(queued.has_only_floods(true));
@@ -288,7 +289,7 @@ mod tests {
     fn listers(cost: usize) -> Queued {
         let mut queued = Queued::default();
         for id in 0..50 {
-            queued.push(([0, 0, id], PAGE_COST), Box::new(|| ()));
+            queued.push((([0, 0, id], PAGE_COST), false, Box::new(|| ())));
         }
         for _ in 0..1000 {
             serve(&mut queued, cost);
@@ -298,9 +299,9 @@ mod tests {
 
     /// Runs one read, which its client then repeats.
     fn serve(queued: &mut Queued, cost: usize) -> Kind {
-        let (paid, (kind, job)) = queued.pop().unwrap();
+        let (paid, (kind, _, job)) = queued.pop().unwrap();
         queued.charge(kind, paid, cost);
-        queued.push(kind, job);
+        queued.push((kind, false, job));
         kind
     }
 
@@ -308,7 +309,7 @@ mod tests {
     async fn page_overtakes_sequential_listers_even_after_a_long_list() {
         let mut queued = listers(20 * QUANTUM);
         queued.charge((QUIET.0, LIST_COST), LIST_COST, 1000 * QUANTUM);
-        queued.push(QUIET, Box::new(|| ()));
+        queued.push((QUIET, false, Box::new(|| ())));
         assert_eq!(serve(&mut queued, 0), QUIET);
     }
 
@@ -316,15 +317,15 @@ mod tests {
     async fn one_slow_page_delays_the_next_by_only_a_few_passes() {
         let mut queued = listers(4 * QUANTUM);
         queued.charge(QUIET, PAGE_COST, 1000 * QUANTUM);
-        queued.push(QUIET, Box::new(|| ()));
+        queued.push((QUIET, false, Box::new(|| ())));
         assert!((0..150).any(|_| serve(&mut queued, 4 * QUANTUM) == QUIET));
     }
 
     #[tokio::test(start_paused = true)]
     async fn client_with_two_queued_reads_gets_an_even_share() {
         let mut queued = listers(20 * QUANTUM);
-        queued.push(QUIET, Box::new(|| ()));
-        queued.push(QUIET, Box::new(|| ()));
+        queued.push((QUIET, false, Box::new(|| ())));
+        queued.push((QUIET, false, Box::new(|| ())));
         let turns = (0..5100).filter(|_| serve(&mut queued, 20 * QUANTUM) == QUIET);
         assert!((90..=115).contains(&turns.count()));
     }

@@ -2,8 +2,9 @@
 
 use super::api::{Reads, read_error};
 use super::queue::PAGE_COST;
+use super::turn::ReadLimits;
 use crate::NodeError;
-use quorate_base::fair_queue::{Flow, flow};
+use quorate_base::fair_queue::Flow;
 use quorate_base::memory::{Pool, Reservation};
 use quorate_base::types::{KeyRange, RangeQuery, Revision};
 use quorate_store::mvcc::{HeldView, Piece, Pieces, RequestError, Store};
@@ -22,6 +23,7 @@ const PIECE_ESTIMATE_BYTES: usize = 2 << 20;
 pub struct RangeStream {
     reads: Arc<Reads>,
     flow: Flow,
+    is_flood: bool,
     revision: Revision,
     pairs_max: usize,
     /// `None` while a piece is being read, and after the last one.
@@ -53,7 +55,7 @@ impl Reads {
     /// Starts a range in key order, without filters. The deadline applies only to the barrier, not to the pieces.
     pub async fn range_stream(
         self: &Arc<Self>,
-        remote: &str,
+        limits: ReadLimits<'_>,
         caller: &Caller,
         query: RangeQuery,
         serializable: bool,
@@ -72,7 +74,8 @@ impl Reads {
         };
         Ok(RangeStream {
             reads: self.clone(),
-            flow: flow(caller.name().unwrap_or(""), remote),
+            flow: limits.wait().flow,
+            is_flood: limits.is_flood,
             revision,
             pairs_max: FIRST_PAIRS_MAX,
             rest: Some(rest),
@@ -104,7 +107,7 @@ impl RangeStream {
         let read = self
             .reads
             .queue
-            .run_untimed(read, self.flow, PAGE_COST)
+            .run_untimed(read, (self.flow, PAGE_COST), self.is_flood)
             .await;
         let (rest, piece) = read?;
         let piece = piece.map_err(read_error)?;

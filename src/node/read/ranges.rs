@@ -1,7 +1,7 @@
 //! Ranges and read-only transactions. Each result comes with the reservation that covers it until it is sent.
 
 use super::api::{Reads, read_error};
-use super::queue::{LIST_COST, REPEATED_LIST_COST};
+use super::queue::LIST_COST;
 use super::read_cost::{estimate, is_short};
 use super::turn::ReadLimits;
 use crate::NodeError;
@@ -9,9 +9,8 @@ use crate::replica::Replica;
 use quorate_base::memory::{Allowance, Pool, Reservation};
 use quorate_base::types::{RangeQuery, RangeResult, Revision};
 use quorate_store::mvcc::{RequestError, Store};
-use quorate_store::state_machine::command::{Operation, Txn};
+use quorate_store::state_machine::command::Txn;
 use quorate_store::state_machine::{Caller, Reply, read_only_txn, verdict};
-use tokio::time::Instant;
 
 /// The view's revision and the range, with the memory that it takes.
 type Found = ((Revision, RangeResult), Reservation);
@@ -40,7 +39,7 @@ impl Reads {
             }
         }
         let caller = caller.clone();
-        let cost = self.count_read(&query);
+        let cost = estimate(&query);
         // Boxed, so that it doesn't enlarge the future of every get.
         Box::pin(self.in_turn(limits, cost, move |store, allowance| {
             read_range(store, &caller, &query, allowance, false)
@@ -58,28 +57,12 @@ impl Reads {
     ) -> Result<(Reply, Reservation), NodeError> {
         self.current_enough(serializable, limits.deadline).await?;
         let caller = caller.clone();
-        let mut operations = txn.success.iter().chain(&txn.failure);
-        let list = operations.find_map(|it| match it {
-            Operation::Range(query) if estimate(query) == LIST_COST => Some(query),
-            _ => None,
-        });
-        let cost = list.map_or(LIST_COST, |it| self.count_read(it));
-        Box::pin(self.in_turn(limits, cost, move |store, allowance| {
+        Box::pin(self.in_turn(limits, LIST_COST, move |store, allowance| {
             let view = store.view()?;
             verdict::judge_txn(view.auth(), &view, &caller, &txn)?;
             Ok(read_only_txn(&view, &txn, allowance)?)
         }))
         .await
-    }
-
-    /// Returns the cost with which the read is queued.
-    fn count_read(&self, query: &RangeQuery) -> usize {
-        match estimate(query) {
-            LIST_COST if self.repeats.lock().count(&query.range, Instant::now()) => {
-                REPEATED_LIST_COST
-            }
-            cost => cost,
-        }
     }
 }
 

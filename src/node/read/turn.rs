@@ -33,6 +33,8 @@ pub struct ReadLimits<'c> {
     pub remote: &'c str,
     /// Identifies the connection that the request arrived on.
     pub connection: u64,
+    /// Whether the connection's [account](crate::Accounts) shows a flood of reads.
+    pub is_flood: bool,
 }
 
 impl ReadLimits<'_> {
@@ -59,6 +61,7 @@ impl ReadLimits<'_> {
         Wait {
             flow: flow(self.user, self.remote),
             cost: LIST_COST,
+            is_flood: self.is_flood,
             deadline: self.client_deadline,
             stall_timeout: STALL_TIMEOUT_MIN.max(self.deadline - Instant::now()),
         }
@@ -70,6 +73,7 @@ impl ReadLimits<'_> {
             client_deadline: Some(deadline),
             copies: 1,
             connection: 0,
+            is_flood: false,
             user: "",
             remote: "",
         }

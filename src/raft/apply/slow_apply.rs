@@ -68,6 +68,8 @@ fn kind(command: &Command) -> &'static str {
         Command::IssueToken { .. } => "authenticate",
         Command::AgeTokens { .. } => "age_tokens",
         Command::EndToken { .. } => "end_token",
+        Command::SetQuota(_) => "set_quota",
+        Command::RemoveQuota { .. } => "remove_quota",
     }
 }
 

@@ -15,6 +15,8 @@ pub trait InspectSource: Send + Sync {
     fn fill_inspection(&self, answer: &mut peer::InspectResponse);
     /// This member's part of a bug report, as JSON. `None` while it starts or stops.
     fn bundle_part(&self) -> Option<String>;
+    /// `None` while the member starts or stops.
+    fn client_uses(&self) -> Option<peer::ClientUseResponse>;
 }
 
 /// The peer port outlives the node, and must not keep it alive.
@@ -27,6 +29,10 @@ impl<T: InspectSource> InspectSource for Weak<T> {
 
     fn bundle_part(&self) -> Option<String> {
         self.upgrade()?.bundle_part()
+    }
+
+    fn client_uses(&self) -> Option<peer::ClientUseResponse> {
+        self.upgrade()?.client_uses()
     }
 }
 

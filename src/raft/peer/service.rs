@@ -782,6 +782,16 @@ impl Peer for PeerService {
         Ok(Response::new(peer::BundlePartResponse { json }))
     }
 
+    async fn client_uses(
+        &self,
+        request: Request<peer::ClientUseRequest>,
+    ) -> Result<Response<peer::ClientUseResponse>, Status> {
+        self.caller(&request).await?;
+        let uses = (self.shared.inspect_source.get()).and_then(|it| it.client_uses());
+        let uses = uses.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        Ok(Response::new(uses))
+    }
+
     async fn inspect(
         &self,
         request: Request<peer::InspectRequest>,

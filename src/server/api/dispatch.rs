@@ -7,7 +7,7 @@ use super::grpc::framing::{self, ReplyBody};
 use super::messages::{audited, status, txn_decoding, validate};
 use super::services::{
     adoption, auth, cluster, doctor, downgrade, election, hashes, health, insight, kv, lease, lock,
-    maintenance, range_stream, snapshot, upgrade, watch,
+    maintenance, range_stream, snapshot, teams, upgrade, watch,
 };
 use bytes::Bytes;
 use http::{Request, Response};
@@ -143,6 +143,12 @@ rpcs! {
     "/quorate.v1.Insight/Writers"        Unary        insight::writers   Itself Root      nothing [];
     "/quorate.v1.Insight/Diagnose"       Unary        doctor::diagnose   Itself Named     nothing [];
     "/quorate.v1.Insight/Bundle"         Unary        doctor::bundle     Itself Root      nothing [];
+
+    "/quorate.v1.Teams/Top"         Unary teams::top          Itself Root  nothing [];
+    "/quorate.v1.Teams/QuotaSet"    Unary teams::quota_set    Never  Root  quota   [];
+    "/quorate.v1.Teams/QuotaRemove" Unary teams::quota_remove Never  Root  prefix  [];
+    "/quorate.v1.Teams/QuotaList"   Unary teams::quota_list   Never  Named nothing [];
+
     "/quorate.v1.Upgrade/UpgradeStatus"  Unary        upgrade::status    Itself Named     nothing [];
     "/quorate.v1.Upgrade/UpgradeHold"    Unary        upgrade::hold      Never  Root      nothing [];
     "/quorate.v1.Upgrade/UpgradeFinish"  Unary        upgrade::finish    Never  Root      nothing [];
@@ -219,7 +225,7 @@ mod tests {
             size_of::<F>()
         }
         let bytes = size(EtcdService::answer);
-        assert!(bytes <= 3312, "{bytes} bytes");
+        assert!(bytes <= 3344, "{bytes} bytes");
     }
 
     #[test]

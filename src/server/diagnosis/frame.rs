@@ -43,6 +43,9 @@ pub struct Frame {
     pub history: Option<u64>,
     #[serde(skip)]
     pub dropped_history: Option<DroppedHistory>,
+    /// How many prefixes have nearly used up their quotas, and the fullest one's usage in percent.
+    #[serde(skip)]
+    pub full_prefixes: Option<(usize, u128)>,
     pub watchers: u64,
     /// Known only to the leader.
     pub leases: Option<u64>,

@@ -21,6 +21,7 @@ use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_base::telemetry::time_text;
 use quorate_node::{Member, Node, PendingInspections};
 use quorate_proto::peer::Condition;
+use quorate_store::mvcc::Quota;
 use serde_json::json;
 use std::collections::VecDeque;
 use std::io;
@@ -136,6 +137,10 @@ impl Monitor {
             let mut frame = frames.next(now, &seen);
             let members = frames.members();
             frame.archive = ArchiveState::of(node);
+            frame.full_prefixes = node.replica.with_quotas(|quotas| {
+                let full = || quotas.iter().filter(|it| it.is_nearly_full());
+                Some((full().count(), full().map(Quota::percent).max()?))
+            });
             frame.upgrade = Some(node.upgrade.status());
             frame.origin = node.replica.history_root().map(id_text);
             assess(&mut frame, members);
@@ -220,7 +225,9 @@ impl Monitor {
 
     pub fn bundle_part(&self, metrics: &str) -> String {
         let settings = settings::without_secrets(&self.config);
-        let samples = metrics.lines().filter(|line| !line.starts_with('#'));
+        // The labels of those metrics are prefixes and user names.
+        let is_shared = |line: &&str| !line.starts_with('#') && !line.starts_with("quorate_team_");
+        let samples = metrics.lines().filter(is_shared);
         json!({
             "version": QUORATE_VERSION,
             "commit": commit::get(),

@@ -47,6 +47,7 @@ kinds! {
     CertificateExpiring "certificate-expiring",
     QuotaHistory "quota-history",
     QuotaLow "quota-low",
+    PrefixQuotaLow "prefix-quota-low",
     DiskLow "disk-low",
     Repaired "repaired",
     AuditLinesLost "audit-lines-lost",

@@ -178,6 +178,18 @@ pub fn make_with_bump<T>(
     made
 }
 
+/// Unpacks a backup in either format into the new directory `state`, and opens it. Blocking.
+pub fn open(
+    disk: &dyn Disk,
+    backup: &Path,
+    state: &Path,
+    report: Report<'_>,
+) -> anyhow::Result<Writer> {
+    disk.create_dir_all(state)?;
+    fill(disk, backup, true, state, report)?;
+    Ok(Writer::open(state, &StateOptions::default())?)
+}
+
 /// Fills a state directory from a backup in Quorate's format or in etcd's.
 fn fill(
     disk: &dyn Disk,
@@ -266,9 +278,7 @@ pub fn open_as_etcd(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Box<d
     }
     let dir = disk::private_temporary_dir()?;
     let state = dir.path().join("state");
-    disk.create_dir_all(&state)?;
-    fill(disk.as_ref(), backup, true, &state, &mut |_| Ok(()))?;
-    let writer = Writer::open(&state, &StateOptions::default())?;
+    let writer = open(disk.as_ref(), backup, &state, &mut |_| Ok(()))?;
     let view = HeldView::of(writer.store().clone())?;
     let (sorting, never) = (dir.path().join("sorting"), Abandoned::default());
     let export = Export::begin(view, disk.clone(), &sorting, Budget::default(), &never)?;

@@ -42,6 +42,12 @@ pub enum Refusal {
     /// The imported history of another cluster does not continue this store's history.
     #[error("the cluster holds something else than the beginning of this history")]
     OtherHistory,
+    /// The write would exceed the quota with this [ID](crate::mvcc::Quota::id).
+    #[error("prefix quota exceeded")]
+    OverQuota { id: u64 },
+    /// See [`Quotas::conflict`](crate::mvcc::Quotas::conflict).
+    #[error("the prefix cannot get a quota beside the existing ones")]
+    QuotaConflict,
     /// Permission was denied, or the change to users or roles is invalid.
     #[error(transparent)]
     Auth(#[from] auth::Refusal),

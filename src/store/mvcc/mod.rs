@@ -26,6 +26,7 @@
 //! | [`count`] | counting the keys of a range without scanning it |
 //! | [`hash`] | hashes for comparing members |
 //! | [`leases`] | leases and their attached keys |
+//! | [`prefix_quota`] | the quotas of prefixes, and their usage |
 //! | [`auth`] | the rows of users, roles and tokens |
 //! | [`cluster`] | members, alarms, the feature level, preparing a backup for a new cluster |
 //! | [`salvage`] | which rows of a damaged state are known to be up to date |
@@ -37,6 +38,7 @@ pub mod count;
 pub mod error;
 pub mod hash;
 pub mod leases;
+pub mod prefix_quota;
 pub mod read;
 pub mod salvage;
 pub mod store;
@@ -57,6 +59,9 @@ pub use count::key_census::KeyCensus;
 pub use error::{Error, Refusal, RequestError};
 pub use leases::feed::{LeaseChange, LeaseFeed};
 pub use leases::pending::Fence;
+pub use prefix_quota::count::Counted;
+pub use prefix_quota::quota::Quota;
+pub use prefix_quota::table::Quotas;
 pub use read::held_view::HeldView;
 pub use read::pieces::{Piece, Pieces, PiecesEnd};
 pub use read::read_view::ReadView;

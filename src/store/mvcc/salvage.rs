@@ -11,6 +11,7 @@
 use super::auth::rows as auth_rows;
 use super::hash::digest::Digest;
 use super::leases::rows as lease_rows;
+use super::prefix_quota::rows::StoredQuotas;
 use super::store::large_values::{LargeValue, SMALL_VALUE_BYTES_MAX};
 use super::store::row::{LiveValue, put_current, read_current, read_event};
 use super::store::{read_head, read_membership};
@@ -300,6 +301,7 @@ impl Remains {
             rows.advance()?;
         }
         txn.settle_auth(auth_rows::read(&view)?)?;
+        txn.settle_quotas(StoredQuotas::read(&view)?.at_most(&self.head));
         for alarm in Alarms::read(&view)?.iter() {
             txn.set_alarm(alarm, true);
         }

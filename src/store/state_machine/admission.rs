@@ -37,6 +37,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::Compact { .. }
         | Command::SetUndoRetention { .. }
         | Command::DropHistory { .. }
+        | Command::SetQuota(_)
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. } => true,
         Command::LeaseCheckpoint { .. }
@@ -48,6 +49,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::Archived { .. }
         // `Fill` must be allowed, because an import raises a CORRUPT alarm itself and runs while that alarm is active.
         | Command::Fill(_)
+        | Command::RemoveQuota { .. }
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
         | Command::EndToken { .. }
@@ -74,6 +76,8 @@ pub fn cost(command: &Command) -> u64 {
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }
         | Command::Archived { .. }
+        | Command::SetQuota(_)
+        | Command::RemoveQuota { .. }
         // Auth commands cost nothing, so they work even when the quota is exhausted. Otherwise an operator could be
         // unable to log in and free space.
         | Command::ChangeAuth(_)

@@ -289,9 +289,11 @@ fn carry_out(
         return Err(refusal.into());
     }
     Ok(match command {
-        Command::Put(put) => Outcome::Put {
-            prev_kv: txn::put_key(txn, put, reply)?,
-        },
+        Command::Put(put) => {
+            txn::check_quotas(txn, &[&put])?;
+            let prev_kv = txn::put_key(txn, put, reply)?;
+            Outcome::Put { prev_kv }
+        }
         Command::DeleteRange(delete) => {
             let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
             Outcome::DeleteRange { deleted, prev_kvs }
@@ -359,6 +361,14 @@ fn carry_out(
         Command::EndToken { id } => {
             txn.end_token(&id)?;
             Outcome::AuthChanged
+        }
+        Command::SetQuota(counted) => {
+            txn.set_quota(*counted)?;
+            Outcome::QuotaChanged
+        }
+        Command::RemoveQuota { prefix } => {
+            txn.remove_quota(&prefix);
+            Outcome::QuotaChanged
         }
         Command::PublishMember(member) => {
             txn.publish_member(member)?;

@@ -9,8 +9,8 @@ use quorate_base::types::{KeyRange, LeaseId, NodeId, RangeQuery, Revision};
 use crate::auth::AuthStore;
 pub use crate::auth::{Caller, Change};
 pub use crate::mvcc::{
-    Alarm, AlarmKind, Archived, Cut, DowngradeTarget, FeatureLevel, Fence, MemberAttributes,
-    Shortage, TokenId,
+    Alarm, AlarmKind, Archived, Counted, Cut, DowngradeTarget, FeatureLevel, Fence,
+    MemberAttributes, Shortage, TokenId,
 };
 pub use quorate_base::types::LeaseMark;
 
@@ -92,6 +92,11 @@ pub enum Command {
     /// Deletes a token, because its client has logged out.
     EndToken {
         id: TokenId,
+    },
+    /// Gives a prefix a quota, or changes its limit.
+    SetQuota(Box<Counted>),
+    RemoveQuota {
+        prefix: Bytes,
     },
 }
 

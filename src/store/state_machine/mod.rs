@@ -8,6 +8,7 @@
 //! * [`Awaited`]: which replies this member builds.
 //! * `cached`: which transactions can be applied without a read from disk.
 //! * [`admission`]: which commands are rejected while an alarm is active.
+//! * [`prefix_quota`]: which writes would exceed the quota of a prefix.
 //! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
@@ -22,6 +23,7 @@ pub mod codec;
 pub mod command;
 pub mod footprint;
 pub mod outcome;
+pub mod prefix_quota;
 pub mod salvage;
 pub mod txn;
 pub mod verdict;

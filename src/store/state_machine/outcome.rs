@@ -59,6 +59,7 @@ pub enum Outcome {
     Filled,
     /// The change to users, roles or tokens was applied.
     AuthChanged,
+    QuotaChanged,
     /// The command was applied, but the leader didn't build its reply for the member that forwarded it. The reply has at
     /// least `bytes` bytes.
     Omitted {

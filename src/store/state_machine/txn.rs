@@ -3,17 +3,18 @@
 //! 1. All compares, including those of nested transactions, see the state from before the transaction. The path through
 //!    the branches is therefore fixed before anything is written.
 //! 2. A dry run checks the path against that same state. The whole transaction is rejected if a range asks for an
-//!    unreadable revision, or a put needs a lease or key that doesn't exist.
+//!    unreadable revision, a put needs a lease or key that doesn't exist, or the puts exceed a quota.
 //! 3. The operations run in order and see each other's changes. All changes share one revision.
 //!
 //! If an operation fails after the dry run has passed, the whole transaction is rolled back and rejected.
 
 use super::command::{Compare, CompareTarget, Operation, Put, Relation, Txn};
 use super::outcome::{OperationOutcome, OperationResult, Outcome, Refusal, Reply, TxnOutcome};
+use crate::mvcc::prefix_quota::quota::version_bytes;
 use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes};
 use crate::mvcc::read::state_cursor::{self, Source};
 use crate::mvcc::store::row::Meta;
-use crate::mvcc::{Error, ReadView, RequestError, WriteTxn};
+use crate::mvcc::{Error, Quotas, ReadView, RequestError, WriteTxn};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery, RangeResult};
@@ -100,12 +101,26 @@ pub(super) fn chosen_operations<'t>(
     view: &ReadView<'_>,
     txn: &'t Txn,
 ) -> Result<Vec<&'t Operation>, Error> {
-    let (mut paths, mut operations) = (vec![choose(&view.source(), txn)?], Vec::new());
-    while let Some(path) = paths.pop() {
-        operations.extend(path.operations);
-        paths.extend(path.nested);
+    Ok(choose(&view.source(), txn)?.all_operations())
+}
+
+impl<'t> Path<'t> {
+    fn all_operations(&self) -> Vec<&'t Operation> {
+        let (mut paths, mut operations) = (vec![self], Vec::new());
+        while let Some(path) = paths.pop() {
+            operations.extend(path.operations);
+            paths.extend(&path.nested);
+        }
+        operations
     }
-    Ok(operations)
+}
+
+pub(super) fn puts_among<'t>(operations: &[&'t Operation]) -> Vec<&'t Put> {
+    let puts = operations.iter().filter_map(|it| match it {
+        Operation::Put(put) => Some(put),
+        Operation::Range(_) | Operation::DeleteRange(_) | Operation::Txn(_) => None,
+    });
+    puts.collect()
 }
 
 /// Every key in the range must satisfy the compare. If the range has no keys, numeric targets count as 0, and a value
@@ -158,6 +173,9 @@ pub(super) fn apply(
 ) -> Result<TxnOutcome, RequestError> {
     let path = choose(txn, command)?;
     check(txn, &path)?;
+    if !txn.quotas().is_empty() {
+        check_quotas(txn, &puts_among(&path.all_operations()))?;
+    }
     txn.set_savepoint();
     let result = run(txn, &path, reply);
     if let Err(RequestError::Refused(_)) = result {
@@ -274,6 +292,40 @@ fn as_range(operation: &Operation) -> Option<&RangeQuery> {
         Operation::Range(query) => Some(query),
         Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) => None,
     }
+}
+
+/// Checks the puts of one command against the quotas. `value_bytes` finds the size of a key's value, for a put that keeps it.
+pub(super) fn admit_puts(
+    quotas: &Quotas,
+    puts: &[&Put],
+    value_bytes: impl Fn(&Bytes) -> Result<usize, Error>,
+) -> Result<(), RequestError> {
+    let mut failure = None;
+    let versions = puts.iter().map(|put| {
+        let bytes = match put.ignore_value && quotas.covers(&put.key) {
+            true => value_bytes(&put.key).map_err(|error| failure = Some(error)),
+            false => Ok(put.value.len()),
+        };
+        (
+            &put.key[..],
+            version_bytes(&put.key, bytes.unwrap_or(0) as u64),
+        )
+    });
+    let admitted = quotas.admit(versions);
+    match failure {
+        Some(error) => Err(error.into()),
+        None => Ok(admitted?),
+    }
+}
+
+/// [`admit_puts`] for a command that is being applied.
+pub(super) fn check_quotas(txn: &WriteTxn<'_>, puts: &[&Put]) -> Result<(), RequestError> {
+    if txn.quotas().is_empty() {
+        return Ok(());
+    }
+    admit_puts(txn.quotas(), puts, |key| {
+        Ok(txn.get(key)?.map_or(0, |it| it.value.len()))
+    })
 }
 
 /// Executes a put. A rejected put changes nothing.

@@ -58,6 +58,8 @@ pub fn judge(
         Command::Compact { .. }
         | Command::Alarm(_)
         | Command::Downgrade { .. }
+        | Command::SetQuota(_)
+        | Command::RemoveQuota { .. }
         | Command::Fill(_)
         | Command::ChangeAuth(_) => Ok(auth.root_only(caller)?),
         // Only members propose these, and no client request maps directly to one. A token is issued only after the

@@ -88,6 +88,11 @@ pub const TOKENS: &[u8] = b"tokens";
 /// `meta`: a token's user, under `token/` + 16 bytes of the token's hash.
 pub const TOKEN_PREFIX: &[u8] = b"token/";
 
+/// `meta`: a quota and its usage, under `quota/` + its prefix.
+pub const QUOTA_PREFIX: &[u8] = b"quota/";
+/// `meta`: the revision that those rows are valid for.
+pub const QUOTAS: &[u8] = b"quotas";
+
 /// `meta`: the size and the end of a value that only its event holds, under `large/` + the event's key.
 pub const LARGE_PREFIX: &[u8] = b"large/";
 

@@ -235,6 +235,7 @@ async fn writer_and_deletion_reports_name_the_user_to_permitted_callers() {
     };
     let usage = |prefix: &'static str| UsageRequest {
         prefix: prefix.into(),
+        limit: 0,
     };
     let found = insight.deletions(of(&user, deletions("v"))).await.unwrap();
     assert_eq!(found.into_inner().deletions[0].user, "user");

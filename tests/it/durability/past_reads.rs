@@ -395,7 +395,7 @@ fn usage_is_the_same_at_any_step_size() {
     }
     let view = store.writer.store().view().unwrap();
     for budget in [1, 1000, usize::MAX] {
-        let mut scan = UsageScan::new("a/".into());
+        let mut scan = UsageScan::new("a/".into(), 10);
         while !scan.step(&view, budget).unwrap() {}
         let (total, largest) = scan.finish();
         assert_eq!((total.keys, total.bytes), (6, 30));

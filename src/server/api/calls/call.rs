@@ -5,7 +5,6 @@ use super::relay;
 use super::request_log::RequestInfo;
 use super::rpc::{Rpc, Rule};
 use super::service::{EtcdService, Limits};
-use super::writers::{Client, Load};
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
@@ -19,10 +18,6 @@ use tonic::Status;
 
 /// The gateway holds a response as a message, and as JSON with base64.
 const GATEWAY_COPIES: usize = 3;
-/// The queues count as long above these levels. For writes, that is a full batch.
-const MANY_WRITES: u64 = 1024;
-const MANY_QUEUED_BYTES: usize = 1 << 20;
-const MANY_LONG_READS: u64 = 8;
 
 /// A call in progress.
 #[derive(Clone)]
@@ -79,49 +74,17 @@ impl Call {
         Origin {
             remote: self.remote().unwrap_or(""),
             ticket: self.service.inner.relayer.ticket,
+            read_bytes: 0,
         }
-    }
-
-    /// Counts this call in its client's total of recent writes.
-    pub(in crate::api) fn count_write(&self) {
-        let usage = Load {
-            writes: 1,
-            written_bytes: self.message_bytes() as u64,
-            ..Load::default()
-        };
-        self.count_usage(usage, self.info.begun);
-    }
-
-    /// The same for a list, a piece of a streamed list, or a read-only transaction.
-    pub(in crate::api) fn count_list(&self, bytes: usize) {
-        let usage = Load {
-            lists: 1,
-            listed_bytes: bytes as u64,
-            ..Load::default()
-        };
-        self.count_usage(usage, Instant::now());
-    }
-
-    fn count_usage(&self, usage: Load, now: Instant) {
-        let inner = &self.service.inner;
-        let remote = self.remote().unwrap_or("");
-        let user = self.caller.name().unwrap_or("");
-        let own = &mut inner.own_counters.lock();
-        if inner.writers.count(own, remote, user, usage, now) && self.has_long_queues() {
-            inner.writers.note_long_queues(now);
-        }
-    }
-
-    fn has_long_queues(&self) -> bool {
-        let meters = &self.node().replica.meters;
-        meters.proposals_pending.value() > MANY_WRITES
-            || meters.long_reads_pending.value() > MANY_LONG_READS
-            || self.node().writes.queued_bytes() > MANY_QUEUED_BYTES
     }
 
     /// Whether this member's queues have been long for several seconds.
     pub(in crate::api) fn is_saturated(&self) -> bool {
-        self.service.inner.writers.is_saturated(self.info.begun)
+        self.node()
+            .replica
+            .accounts
+            .recent
+            .is_saturated(self.info.begun)
     }
 
     /// Whether the caller has the root role, or needs none. False if this member's state is too stale to tell.
@@ -132,14 +95,9 @@ impl Call {
                 .is_ok()
     }
 
-    /// The clients that recently used this member the most, by `measure`.
-    pub(in crate::api) fn busiest_clients(
-        &self,
-        limit: usize,
-        measure: fn(Load) -> u64,
-    ) -> Vec<(Client, Load)> {
-        let writers = &self.service.inner.writers;
-        writers.busiest(limit, measure, self.info.begun)
+    /// The caller's user, or else the name in its certificate.
+    pub(in crate::api) fn user(&self) -> Option<&str> {
+        Some(self.service.names(&self.caller).1).filter(|it| !it.is_empty())
     }
 
     /// Identifies the caller again, because the credentials that opened a stream may no longer be valid.
@@ -149,6 +107,10 @@ impl Call {
         };
         self.check_users_are_current(credentials).await?;
         let caller = self.node().auth.identify(credentials, deadline.at).await;
+        if let Ok(caller) = &caller {
+            self.info.tab.set_caller(caller);
+        }
+        self.info.tab.charge_request();
         caller.map_err(|error| status::failed(error, deadline))
     }
 
@@ -164,6 +126,7 @@ impl Call {
         let caller = self.node().auth.identify(&shown, self.deadline.at).await;
         self.caller =
             caller.map_err(|error| rule.convert_error(status::failed(error, self.deadline)))?;
+        self.info.tab.set_caller(&self.caller);
         self.check(rule).await
     }
 
@@ -212,6 +175,7 @@ impl Call {
             client_deadline: self.info.client_deadline,
             copies: copies + usize::from(memory.is_for_gateway) * GATEWAY_COPIES,
             connection: self.service.inner.connection,
+            is_flood: self.service.inner.standing.is_flood(),
             user: self.caller.name().unwrap_or(""),
             remote: self.remote().unwrap_or(""),
         }
@@ -234,9 +198,4 @@ impl Call {
     pub(in crate::api) fn next_deadline(&self) -> Deadline {
         Deadline::new(Instant::now(), None, self.limits().request_timeout)
     }
-}
-
-/// An address without its port.
-pub(in crate::api) fn host(remote: &str) -> &str {
-    remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }

@@ -19,7 +19,7 @@
 //! | [`audit_entry`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
 //! | [`response_memory`] | counts large responses until they are sent |
-//! | [`writers`] | recent writes and lists, counted by client |
+//! | [`tab`] | charges a call to its client |
 
 mod audit_entry;
 mod call;
@@ -35,11 +35,10 @@ mod route;
 pub(super) mod rpc;
 mod service;
 mod streamed;
+mod tab;
 mod unary;
 mod withheld;
-mod writers;
 
-pub(super) use call::{Call, host};
+pub(super) use call::Call;
 pub(super) use hold::{ETCD_REQUEST_TIMEOUT, gives_up};
 pub use service::{EtcdService, Limits};
-pub(super) use writers::{Load, WINDOW_SECONDS};

@@ -69,6 +69,7 @@ pub(super) fn is_local(path: &str) -> bool {
             WRITERS
                 | "/quorate.v1.Insight/Diagnose"
                 | "/quorate.v1.Insight/Bundle"
+                | "/quorate.v1.Teams/Top"
                 | "/quorate.v1.Upgrade/UpgradeStatus"
         )
         || path.starts_with("/grpc.health.")

@@ -3,6 +3,9 @@
 //! are reported by the code that applies them.
 
 use super::response_memory::ResponseMemory;
+use super::rpc::Rpc;
+use super::service::EtcdService;
+use super::tab::Tab;
 use crate::api::calls::Call;
 use crate::api::messages::{content, txn_decoding};
 use bytes::Bytes;
@@ -35,6 +38,7 @@ pub(in crate::api) struct RequestInfo {
     /// Whether a login wants a token that it can end.
     pub(in crate::api) wants_private_token: bool,
     pub(in crate::api) memory: ResponseMemory,
+    pub(in crate::api) tab: Tab,
     text: Text,
 }
 
@@ -52,7 +56,13 @@ struct Content {
 }
 
 impl RequestInfo {
-    pub(in crate::api) fn new(path: &'static str, begun: Instant, message: &Bytes) -> Self {
+    pub(super) fn new(
+        service: &EtcdService,
+        rpc: &'static Rpc,
+        begun: Instant,
+        message: &Bytes,
+    ) -> Self {
+        let path = rpc.path;
         let text = if message.len() > KEPT_BYTES_MAX {
             Text::Made(Content::of(path, message))
         } else {
@@ -66,6 +76,7 @@ impl RequestInfo {
             reports_partial: false,
             wants_private_token: false,
             memory: ResponseMemory::default(),
+            tab: Tab::new(service, rpc, begun),
             text,
         }
     }
@@ -197,6 +208,7 @@ pub(in crate::api) fn answered<Answer: Any>(call: &Call, answer: &Result<Answer,
                 "start time" = time_text(began),
                 "time spent" = duration_text(took),
                 remote,
+                user = call.user(),
                 "response type" = call.info.path,
                 "request count" = stats.request_count,
                 "request size" = stats.request_bytes,
@@ -247,6 +259,7 @@ pub(in crate::api) fn read<Answer: Message>(
         took = duration_text(took),
         "expected-duration" = duration_text(expected),
         prefix,
+        user = call.user(),
         request = call.info.content().text,
         response = response.unwrap_or_default(),
         error = answer.as_ref().err().map(Status::message),

@@ -2,7 +2,7 @@
 
 use super::refusal::RefusedCalls;
 use super::rpc::{Learner, Rpc, Rule};
-use super::writers::{OwnCounters, Writers};
+use super::tab::Standing;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::Metadata;
 use crate::api::grpc::meters::CallMeters;
@@ -92,9 +92,7 @@ pub(super) struct Inner {
     pub(super) is_operator: bool,
     pub(super) relayer: Relayer,
     pub(super) audit: Option<Arc<AuditLog>>,
-    pub(super) writers: Arc<Writers>,
-    /// Only this client's connection takes the lock, so it is never contended.
-    pub(super) own_counters: Mutex<OwnCounters>,
+    pub(super) standing: Standing,
     /// A number that distinguishes this connection from other client connections.
     pub(super) connection: u64,
     next_connection: Arc<AtomicU64>,
@@ -119,8 +117,7 @@ impl EtcdService {
                 is_operator: false,
                 relayer: Relayer::default(),
                 audit,
-                writers: Arc::new(Writers::new(Instant::now())),
-                own_counters: Mutex::default(),
+                standing: Standing::default(),
                 connection: 0,
                 next_connection: Arc::new(AtomicU64::new(1)),
                 refused: Mutex::default(),
@@ -165,7 +162,6 @@ impl EtcdService {
             limits,
             meters,
             audit,
-            writers,
             next_connection,
             ..
         } = &*self.inner;
@@ -178,8 +174,7 @@ impl EtcdService {
             is_operator,
             relayer,
             audit: audit.clone(),
-            writers: writers.clone(),
-            own_counters: Mutex::default(),
+            standing: Standing::default(),
             connection: next_connection.fetch_add(1, Ordering::Relaxed),
             next_connection: next_connection.clone(),
             refused: Mutex::default(),
@@ -197,6 +192,11 @@ impl EtcdService {
     /// The metrics of all calls.
     pub fn meters(&self) -> &CallMeters {
         &self.inner.meters
+    }
+
+    /// Whether the member was started with `--metrics extensive`.
+    pub fn has_extensive_metrics(&self) -> bool {
+        self.inner.limits.measures_durations
     }
 
     /// Whether callers must be identified and authorized.

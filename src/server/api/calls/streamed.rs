@@ -145,21 +145,11 @@ impl EtcdService {
         let messages = Messages::new(&head.headers, body, limits.receive_bytes_max());
         let messages = messages.counted(metered.inbound());
         let (node, make_evictable) = (self.inner.node.clone(), self.eviction(rpc));
-        let begun = Instant::now();
-        let shown = credentials::extract(&head.headers, self.inner.common_name.as_ref());
-        let call = Call {
-            deadline: Deadline::new(begun, metadata.timeout, limits.request_timeout),
-            info: Arc::new(RequestInfo::new(path, begun, &Bytes::new())),
-            caller: Caller::Nobody,
-            credentials: Some(Arc::new(shown)),
-            headers_for_holding: can_be_held(&head.headers, metadata)
-                .then(|| Arc::new(head.headers.clone())),
-            record: AuditEntry::default(),
-            wants_own_format: head.headers.contains_key(OWN_FORMAT),
-            accepts_stale_backup: head.headers.contains_key(STALE_BACKUP),
-            service: self,
-            rpc,
-        };
+        let call = self.into_call(rpc, &head.headers, metadata);
+        let info = call.info.clone();
+        if is_relayed {
+            info.tab.set_relayed();
+        }
         let is_backup = path == relay::SNAPSHOT;
         let deadline = call.deadline;
         let stopped = status::failed(NodeError::Stopped, deadline);
@@ -194,7 +184,25 @@ impl EtcdService {
                 }
             }
         });
-        framing::reply_stream(answers.counted(metered)).map(make_evictable)
+        let answers = answers.counted(metered, move |bytes| info.tab.charge_sent(bytes));
+        framing::reply_stream(answers).map(make_evictable)
+    }
+
+    fn into_call(self, rpc: &'static Rpc, headers: &HeaderMap, metadata: Metadata) -> Call {
+        let begun = Instant::now();
+        let shown = credentials::extract(headers, self.inner.common_name.as_ref());
+        Call {
+            deadline: Deadline::new(begun, metadata.timeout, self.inner.limits.request_timeout),
+            info: Arc::new(RequestInfo::new(&self, rpc, begun, &Bytes::new())),
+            caller: Caller::Nobody,
+            credentials: Some(Arc::new(shown)),
+            headers_for_holding: can_be_held(headers, metadata).then(|| Arc::new(headers.clone())),
+            record: AuditEntry::default(),
+            wants_own_format: headers.contains_key(OWN_FORMAT),
+            accepts_stale_backup: headers.contains_key(STALE_BACKUP),
+            service: self,
+            rpc,
+        }
     }
 
     /// Whether to refuse a stream of renewals so that gRPC for Go repeats it on the next member at once. After any other error,

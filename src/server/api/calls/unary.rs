@@ -137,7 +137,7 @@ impl EtcdService {
             }
             return Err(status);
         }
-        let mut info = RequestInfo::new(rpc.path, begun, &bytes);
+        let mut info = RequestInfo::new(&self, rpc, begun, &bytes);
         info.client_deadline = left.and_then(|left| begun.checked_add(left));
         info.reports_partial = headers.contains_key(quorate_base::types::REPORTS_PARTIAL);
         info.wants_private_token =
@@ -216,7 +216,9 @@ impl Call {
 
     fn reply(&self, answer: impl Message + 'static) -> Response<ReplyBody> {
         let (memory, client) = (&self.node().replica.memory, &self.service.inner.remote);
-        self.info.memory.reply(answer, memory, client.as_ref())
+        let response = self.info.memory.reply(answer, memory, client.as_ref());
+        (self.info.tab).set_returned(response.body().message_bytes().unwrap_or(0));
+        response
     }
 
     /// Handles a call that failed on this member: relays it, holds it, or returns the error. Returns `None` if it was
@@ -231,6 +233,7 @@ impl Call {
         let (service, path) = (&self.service, self.rpc.path);
         let is_relayed = service.should_relay(&failure, path, headers);
         if is_relayed {
+            self.info.tab.set_relayed();
             match self.relay(headers, message).await {
                 Ok(answer) => {
                     record.decide_relayed(None);

@@ -21,6 +21,7 @@ impl Rpc {
                 matches!(method, "Snapshot" | "Hash" | "HashKV")
             }
             ("quorate.v1.Insight", method) => !matches!(method, "Diagnose" | "Bundle" | "Writers"),
+            ("quorate.v1.Teams", method) => method != "Top",
             (service, _) => !matches!(
                 service,
                 "etcdserverpb.Auth"

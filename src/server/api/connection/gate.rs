@@ -13,13 +13,14 @@
 
 use super::http_fallback::{ForClient, HttpClient, HttpFallback};
 use super::protocol_detection::Opening;
-use crate::api::calls::{ETCD_REQUEST_TIMEOUT, EtcdService, gives_up, host};
+use crate::api::calls::{ETCD_REQUEST_TIMEOUT, EtcdService, gives_up};
 use http::{Method, Request};
 use parking_lot::Mutex;
 use quorate_base::config::Keepalive;
 use quorate_base::connections::{Connection, Connections};
 use quorate_base::memory::Budget;
 use quorate_base::types::HAS_ALTERNATIVES;
+use quorate_node::host;
 use std::collections::VecDeque;
 use std::future::{Future, pending};
 use std::sync::{Arc, OnceLock};

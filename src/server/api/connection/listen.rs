@@ -1,6 +1,5 @@
 //! Accepting clients: gRPC and plain HTTP on one port.
 
-use crate::api::calls::host;
 use crate::api::connection::gate::{Admission, Entrance, Gate};
 use crate::api::connection::http_fallback::{self, HttpClient};
 use crate::api::connection::label::Label;
@@ -25,6 +24,7 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
 use quorate_node::Coalesced;
+use quorate_node::host;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -136,6 +136,7 @@ fn is_check(path: &str) -> bool {
                 | "/quorate.v1.Insight/Diagnose"
                 | "/quorate.v1.Insight/Bundle"
                 | "/quorate.v1.Insight/Writers"
+                | "/quorate.v1.Teams/Top"
         )
 }
 

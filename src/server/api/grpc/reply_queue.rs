@@ -16,13 +16,16 @@ pub(super) fn permits_for(chunk: &Bytes) -> u32 {
     u32::try_from(chunk.len()).map_or(QUEUE_BYTES_MAX, |bytes| bytes.min(QUEUE_BYTES_MAX))
 }
 
+/// Receives the size of each chunk that is sent.
+type Charge = Box<dyn Fn(usize) + Send + Sync>;
+
 /// The receiving end of a stream's response queue, which feeds the response body.
 pub(in crate::api) struct ReplyReceiver {
     queue: mpsc::Receiver<Result<Bytes, Status>>,
     free_bytes: Arc<Semaphore>,
     task: AbortHandle,
     /// Records the stream's metrics. `None` if metrics aren't enabled or the stream has ended.
-    metered: Option<Metered>,
+    metered: Option<(Metered, Charge)>,
     frames: Frames,
 }
 
@@ -48,7 +51,8 @@ impl ReplyReceiver {
         let next = self.queue.poll_recv(context);
         if let Poll::Ready(Some(Ok(bytes))) = &next {
             self.free_bytes.add_permits(permits_for(bytes) as usize);
-            if let Some(metered) = &self.metered {
+            if let Some((metered, charge)) = &self.metered {
+                charge(bytes.len());
                 metered.sent(self.frames.begun_in(bytes), bytes.len());
             }
         }
@@ -56,14 +60,18 @@ impl ReplyReceiver {
     }
 
     /// Enables metrics for these responses.
-    pub(in crate::api) fn counted(mut self, metered: Metered) -> Self {
-        self.metered = Some(metered);
+    pub(in crate::api) fn counted(
+        mut self,
+        metered: Metered,
+        charge: impl Fn(usize) + Send + Sync + 'static,
+    ) -> Self {
+        self.metered = Some((metered, Box::new(charge)));
         self
     }
 
     /// Records the stream's final status in the metrics.
     pub(in crate::api) fn end(&mut self, code: Code) {
-        if let Some(metered) = self.metered.take() {
+        if let Some((metered, _)) = self.metered.take() {
             metered.end(code);
         }
     }

@@ -98,6 +98,11 @@ pub(in crate::api) fn prefix(it: &quorate::UsageRequest) -> String {
     key_range(&KeyRange::prefix(it.prefix.clone()))
 }
 
+pub(in crate::api) fn quota(it: &quorate::QuotaSetRequest) -> String {
+    let keys = key_range(&KeyRange::prefix(it.prefix.clone()));
+    format!("{} limit:{}", keys.trim_end(), it.limit_bytes)
+}
+
 #[derive(Message)]
 pub(in crate::api) struct Keys {
     #[prost(bytes = "bytes", tag = "1")]

@@ -9,8 +9,8 @@ use crate::api::messages::validate::{Invalid, NotStreamed};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response};
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
-use quorate_client::{BEHIND, Reason};
-use quorate_node::{AvailabilityWatch, MoveFailure, NodeError, ReconfigureError, Refused};
+use quorate_client::{BEHIND, OVER_QUOTA, Reason};
+use quorate_node::{AvailabilityWatch, MoveFailure, Node, NodeError, ReconfigureError, Refused};
 use quorate_store::auth;
 use quorate_store::state_machine::Refusal;
 use std::error::Error as _;
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
+const SHOWN_BYTES_MAX: usize = 200;
 const TOO_LARGE: (Code, &str) = (Code::InvalidArgument, "etcdserver: request is too large");
 const CORRUPT: (Code, &str) = (Code::DataLoss, "etcdserver: corrupt cluster");
 const KEY_NOT_FOUND: (Code, &str) = (Code::InvalidArgument, "etcdserver: key not found");
@@ -110,8 +111,41 @@ pub(in crate::api) fn refused(refusal: Refusal) -> Status {
             Code::FailedPrecondition,
             "quorate: the cluster holds something else than the beginning of this history",
         ),
+        Refusal::OverQuota { .. } => return Status::resource_exhausted(OVER_QUOTA),
+        Refusal::QuotaConflict => (
+            Code::FailedPrecondition,
+            "quorate: the prefix cannot get a quota beside the existing ones",
+        ),
         Refusal::Auth(refusal) => return not_allowed(refusal),
     })
+}
+
+/// Like [`refused`], and describes the quota that a write would exceed.
+pub(in crate::api) fn refused_write(node: &Node, refusal: Refusal) -> Status {
+    let Refusal::OverQuota { id } = refusal else {
+        return refused(refusal);
+    };
+    let quota = (node.replica).with_quotas(|all| all.iter().find(|it| it.id() == id).cloned());
+    let Some(quota) = quota else {
+        return refused(refusal);
+    };
+    Status::resource_exhausted(format!(
+        "{OVER_QUOTA}: {} has a limit of {} bytes, and uses {} for live keys and {} for old versions. Nothing was \
+         changed. Overwritten and deleted values count until they are compacted: delete what you don't need and wait \
+         for a compaction, or ask an administrator to compact or to raise the limit with `quorate quota set`",
+        shown_prefix(&quota.prefix),
+        quota.limit,
+        quota.live_bytes(),
+        quota.old_bytes(),
+    ))
+}
+
+/// A prefix in quotes. A long one is cut, because clients limit the size of an error.
+pub(in crate::api) fn shown_prefix(prefix: &[u8]) -> String {
+    match prefix.split_at_checked(SHOWN_BYTES_MAX) {
+        Some((start, [_, ..])) => format!("\"{}\"...", start.escape_ascii()),
+        _ => format!("\"{}\"", prefix.escape_ascii()),
+    }
 }
 
 /// The error for a failed authentication, permission check, or change to users and roles.

@@ -19,6 +19,7 @@ pub(in crate::api) async fn diagnose(
     Ok(DiagnoseResponse {
         json,
         is_saturated: call.is_saturated(),
+        shows_clients: call.is_root(),
     })
 }
 

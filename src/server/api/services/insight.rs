@@ -1,11 +1,11 @@
 //! `quorate.v1.Insight`: reads for browsing and undo that etcd's API can't answer cheaply.
 
-use crate::api::calls::{Call, Load, WINDOW_SECONDS};
+use crate::api::calls::Call;
 use crate::api::messages::convert::{key_value, key_values};
 use crate::api::messages::status;
 use crate::api::messages::validate::Invalid;
 use quorate_base::types::{KeyRange, KeyValue};
-use quorate_node::{ChangesQuery, NodeError};
+use quorate_node::{ChangesQuery, Load, NodeError, WINDOW_SECONDS};
 use quorate_proto::quorate as wire;
 use quorate_store::mvcc::read::deletions::{Deletion, DeletionQuery};
 use quorate_store::mvcc::read::diff::Difference;
@@ -17,6 +17,8 @@ const LIMIT: u32 = 200;
 const LIMIT_MAX: u32 = 1000;
 /// The default size of a mass deletion.
 const DELETED_KEYS_MIN: u64 = 100;
+/// The default number of a prefix's largest children.
+const CHILDREN: usize = 10;
 const WRITERS_MAX: usize = 20;
 const HEAVIEST_MAX: usize = 5;
 
@@ -239,10 +241,14 @@ pub(in crate::api) async fn usage(
     call: Call,
     request: wire::UsageRequest,
 ) -> Result<wire::UsageResponse, Status> {
-    let read = call
-        .node()
-        .reads
-        .usage(&call.caller, request.prefix, call.deadline.at);
+    let children_max = match request.limit {
+        0 => CHILDREN,
+        asked => limit(asked),
+    };
+    let read =
+        call.node()
+            .reads
+            .usage(&call.caller, request.prefix, children_max, call.deadline.at);
     let usage = read
         .await
         .map_err(|error| status::failed(error, call.deadline))?;
@@ -274,12 +280,13 @@ pub(in crate::api) fn writers(
         user,
         writes: usage.writes,
         written_bytes: usage.written_bytes,
-        lists: usage.lists,
+        lists: usage.calls.saturating_sub(usage.writes),
         listed_bytes: usage.listed_bytes,
     };
-    let busiest = call.busiest_clients(WRITERS_MAX, |it| it.writes);
+    let (recent, now) = (&call.node().replica.accounts.recent, call.info.begun);
+    let busiest = recent.busiest(WRITERS_MAX, |it| it.writes, now);
     let heaviest = match call.is_saturated() {
-        true => call.busiest_clients(HEAVIEST_MAX, Load::cost),
+        true => recent.busiest(HEAVIEST_MAX, Load::cost, now),
         false => Vec::new(),
     };
     std::future::ready(Ok(wire::WritersResponse {

@@ -3,14 +3,14 @@
 use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate, written};
-use quorate_base::memory::SMALL_BYTES;
-use quorate_base::types::Revision;
-use quorate_node::ReadLimits;
+use quorate_base::types::{RangeEnd, Revision};
+use quorate_node::{Origin, ReadLimits};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
+use quorate_store::state_machine::command::{DeleteRange, Operation, Txn};
 use quorate_store::state_machine::{Command, Outcome};
 use tokio::time::Instant;
 use tonic::Status;
@@ -49,20 +49,10 @@ pub(in crate::api) async fn range(
         }
         Err(error) => Err(status::failed(error, call.deadline)),
     };
-    if let Some(bytes) = listed_bytes(is_list, answer.as_ref().ok()) {
-        call.count_list(bytes);
-    }
     request_log::read(&call, Read::Range, &answer, |answer| {
         format!("range_response_count:{}", answer.kvs.len())
     });
     answer
-}
-
-/// The size with which a range counts as its client's usage. Failed lists count too, but small gets don't.
-fn listed_bytes(is_list: bool, response: Option<&RangeResponse>) -> Option<usize> {
-    let pairs = response.into_iter().flat_map(|it| &it.kvs);
-    let bytes: usize = pairs.map(|it| it.key.len() + it.value.len()).sum();
-    (is_list || bytes > SMALL_BYTES).then_some(bytes)
 }
 
 pub(in crate::api) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
@@ -103,7 +93,6 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
         }
         Err(error) => Err(status::failed(error, call.deadline)),
     };
-    call.count_list(answer.as_ref().map_or(0, prost::Message::encoded_len));
     request_log::read(&call, Read::Txn, &answer, |answer| {
         let counts = answer.responses.iter().map(|response| {
             let range = match &response.response {
@@ -144,7 +133,9 @@ pub(in crate::api) async fn propose(
     validate::entry_size(call.message_bytes(), call.limits().max_request_bytes)
         .map_err(status::invalid)?;
     if let Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) = command {
-        call.count_write();
+        call.info
+            .tab
+            .set_written(call.message_bytes(), lists(&command));
     }
     let node = call.node();
     let admitted = node.reads.admit_write(
@@ -171,7 +162,7 @@ pub(in crate::api) async fn propose(
         .map_or(call.deadline, |extra| call.extended_deadline(extra));
     let proposed = node
         .writes
-        .propose_from(call.origin(), &call.caller, command, deadline.at)
+        .propose_from(origin(call, &command), &call.caller, command, deadline.at)
         .await;
     drop(admission.disk_space);
     let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
@@ -179,27 +170,35 @@ pub(in crate::api) async fn propose(
         .meters
         .time_write(call.info.elapsed(), has_succeeded);
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
-    match reply.result.map_err(status::refused)? {
+    match (reply.result).map_err(|it| status::refused_write(node, it))? {
         Outcome::Omitted { bytes } => Err(status::answer_too_long(bytes)),
         outcome => Ok((reply.revision, outcome)),
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn origin<'c>(call: &'c Call, command: &Command) -> Origin<'c> {
+    Origin {
+        read_bytes: usize::from(lists(command)) * call.info.tab.expected_listing(),
+        ..call.origin()
+    }
+}
 
-    #[test]
-    fn failed_lists_and_large_gets_count_as_usage() {
-        let get = |bytes: usize| {
-            let mut response = RangeResponse::default();
-            response.kvs.resize_with(1, Default::default);
-            response.kvs[0].value = std::iter::repeat_n(0_u8, bytes).collect();
-            listed_bytes(false, Some(&response))
-        };
-        assert_eq!(get(SMALL_BYTES), None);
-        assert_eq!(get(SMALL_BYTES + 1), Some(SMALL_BYTES + 1));
-        assert_eq!(listed_bytes(true, None), Some(0));
-        assert_eq!(listed_bytes(false, None), None);
+/// Whether a write can return many pairs.
+fn lists(command: &Command) -> bool {
+    fn is_long(delete: &DeleteRange) -> bool {
+        delete.prev_kv && delete.range.end != RangeEnd::Single
+    }
+    fn has_list(txn: &Txn) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|it| match it {
+            Operation::Range(query) => query.range.end != RangeEnd::Single,
+            Operation::DeleteRange(delete) => is_long(delete),
+            Operation::Txn(txn) => has_list(txn),
+            Operation::Put(_) => false,
+        })
+    }
+    match command {
+        Command::Txn(txn) => has_list(txn),
+        Command::DeleteRange(delete) => is_long(delete),
+        _ => false,
     }
 }

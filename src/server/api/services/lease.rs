@@ -40,14 +40,20 @@ pub(in crate::api) async fn grant(
         .await;
     let (id, ttl, reply) = granted.map_err(|error| status::failed(error, call.deadline))?;
     match reply.result.map_err(status::refused)? {
-        Outcome::LeaseGranted => Ok(LeaseGrantResponse {
-            header: Some(header::at(call.node(), reply.revision)),
-            id,
-            ttl,
-            error: String::new(),
-        }),
-        other => Err(written::wrong_outcome(&other)),
+        Outcome::LeaseGranted => note_holder(&call, id, ttl),
+        other => return Err(written::wrong_outcome(&other)),
     }
+    Ok(LeaseGrantResponse {
+        header: Some(header::at(call.node(), reply.revision)),
+        id,
+        ttl,
+        error: String::new(),
+    })
+}
+
+fn note_holder(call: &Call, id: i64, ttl: i64) {
+    let holdings = &call.node().replica.accounts.holdings;
+    holdings.note_lease(id, ttl, call.info.tab.client(&call.caller), Instant::now());
 }
 
 pub(in crate::api) async fn revoke(
@@ -77,6 +83,10 @@ pub(in crate::api) async fn revoke(
         )
         .await;
     let reply = revoked.map_err(|error| status::failed(error, call.deadline))?;
+    if reply.result.is_ok() {
+        let holdings = &call.node().replica.accounts.holdings;
+        holdings.forget_lease(request.id);
+    }
     match reply.result.map_err(status::refused)? {
         Outcome::LeaseRevoked { .. } => Ok(LeaseRevokeResponse {
             header: Some(header::at(call.node(), reply.revision)),
@@ -231,6 +241,9 @@ async fn renew_here(
         }
         status
     })?;
+    if let Some(ttl) = ttl {
+        note_holder(call, id, ttl);
+    }
     Ok(LeaseKeepAliveResponse {
         header: Some(header::at(call.node(), call.node().replica.revision())),
         id,

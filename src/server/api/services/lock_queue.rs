@@ -129,7 +129,7 @@ pub(in crate::api) async fn read_together(
         let (reads, limits) = (&call.node().reads, ReadLimits::until(deadline.at));
         let read = reads.read_only_txn(&call.caller, txn, false, limits).await;
         let (reply, _) = read.map_err(|error| passed_on(&status::failed(error, deadline)))?;
-        of_txn(of_reply(reply)?)
+        of_txn(of_reply(call.node(), reply)?)
     })
     .await
 }
@@ -161,13 +161,14 @@ pub(in crate::api) async fn propose(
         .writes
         .propose_from(remote.into(), caller, command, deadline.at)
         .await;
-    of_reply(proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?)
+    let reply = proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?;
+    of_reply(node, reply)
 }
 
-fn of_reply(reply: Reply) -> Result<(Revision, Outcome), Status> {
+fn of_reply(node: &Node, reply: Reply) -> Result<(Revision, Outcome), Status> {
     match reply.result {
         Ok(outcome) => Ok((reply.revision, outcome)),
-        Err(refusal) => Err(passed_on(&status::refused(refusal))),
+        Err(refusal) => Err(passed_on(&status::refused_write(node, refusal))),
     }
 }
 

@@ -9,7 +9,7 @@
 //! | [`lock`] [`election`] [`lock_queue`] [`queued_key`] | two services, the queue of keys that both use, and a call's place in it |
 //! | [`adoption`] | `quorate.adoption.v1.Adoption`, a Quorate extension |
 //! | [`insight`] [`doctor`] | `quorate.v1.Insight`, a Quorate extension |
-//! | [`upgrade`] | `quorate.v1.Upgrade`, a Quorate extension |
+//! | [`teams`] [`upgrade`] | `quorate.v1.Teams` and `quorate.v1.Upgrade`, Quorate extensions |
 
 pub(super) mod adoption;
 pub(super) mod auth;
@@ -29,5 +29,6 @@ pub(super) mod maintenance;
 mod queued_key;
 pub(super) mod range_stream;
 pub(super) mod snapshot;
+pub(super) mod teams;
 pub(super) mod upgrade;
 pub(super) mod watch;

@@ -44,13 +44,6 @@ pub(in crate::api) async fn range_stream(
             .range(&call.caller, query, serializable, call.read_limits(2));
         let ((revision, result), reservation) = read.await.map_err(failed)?;
         call.check_not_filling()?;
-        call.count_list(
-            result
-                .kvs
-                .iter()
-                .map(|it| it.key.len() + it.value.len())
-                .sum(),
-        );
         call.audit_allowed();
         let message = RangeStreamResponse {
             range_response: Some(convert::range_response(header::at(node, revision), result)),
@@ -63,7 +56,7 @@ pub(in crate::api) async fn range_stream(
         return Ok(());
     }
     let begun = call.node().reads.range_stream(
-        call.remote().unwrap_or(""),
+        call.read_limits(1),
         &call.caller,
         query,
         serializable,
@@ -73,13 +66,6 @@ pub(in crate::api) async fn range_stream(
     call.check_not_filling()?;
     while let Some((piece, reservation)) = range.next_piece().await.map_err(failed)? {
         call.audit_allowed();
-        call.count_list(
-            piece
-                .kvs
-                .iter()
-                .map(|it| it.key.len() + it.value.len())
-                .sum(),
-        );
         let is_last = piece.end.is_some();
         let header = || header::at(call.node(), range.revision());
         let message = convert::range_piece(piece, header);

@@ -16,7 +16,7 @@ use crate::api::messages::{audited, header, status, watch_encoding};
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::{KeyRange, Revision};
-use quorate_node::{NodeError, WatchStream};
+use quorate_node::{CountedWatcher, NodeError, WatchStream};
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -48,6 +48,7 @@ struct Watcher {
     quiet: bool,
     /// The client was sent all events up to this revision.
     sent: Revision,
+    _counted: CountedWatcher,
 }
 
 struct Session {
@@ -254,7 +255,9 @@ impl Session {
         });
         let answer = match outcome {
             Ok((caller, created)) => {
+                let holdings = &self.call.node().replica.accounts.holdings;
                 let options = Watcher {
+                    _counted: holdings.count_watcher(self.call.info.tab.client(&caller)),
                     caller,
                     range,
                     fragment,

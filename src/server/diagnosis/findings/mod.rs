@@ -41,6 +41,7 @@ const RULES: &[Rule] = &[
     damage::unrepaired,
     storage::corrupt,
     storage::quota,
+    storage::prefix_quota,
     storage::stale_alarm,
     storage::full_disk,
     storage::hung_disk,

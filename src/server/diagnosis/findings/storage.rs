@@ -139,6 +139,21 @@ pub(super) fn quota(cluster: Cluster<'_>) -> Option<Finding> {
     Some(finding)
 }
 
+/// Every user can read this, so it names no prefix.
+pub(super) fn prefix_quota(cluster: Cluster<'_>) -> Option<Finding> {
+    let (count, percent) = cluster.frame.full_prefixes?;
+    Some(Finding {
+        headline: match count {
+            1 => format!("A prefix has used {percent}% of its quota."),
+            _ => format!("{count} prefixes have used 80% of their quotas, and one has used {percent}%."),
+        },
+        evidence: "Puts that don't fit are rejected. Other prefixes aren't affected.".to_owned(),
+        next: "Compact if old versions take the space. Otherwise delete keys and compact, or raise the limit with `quota set`.".to_owned(),
+        commands: vec!["quota list".to_owned(), "top".to_owned()],
+        ..cluster.finding(Kind::PrefixQuotaLow, Severity::Warning, &[])
+    })
+}
+
 pub(super) fn stale_alarm(cluster: Cluster<'_>) -> Option<Finding> {
     let has_cause = is_quota_used_up(cluster.frame) || is_out_of_disk(cluster);
     (has_alarm(cluster.frame, "NOSPACE") && !has_cause).then(|| Finding {

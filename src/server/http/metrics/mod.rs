@@ -11,6 +11,7 @@
 //! | [`restored`] | a restore in the last day |
 //! | [`leases`] | leases granted, revoked, renewed, expired |
 //! | [`watching`] | watchers and their events |
+//! | [`teams`] | the quotas of prefixes, and the busiest users |
 //! | [`network`] | peers: bytes, round trips, failures |
 //! | [`calls`] | gRPC calls, as in go-grpc-prometheus |
 //! | [`memory`] | the memory budget |
@@ -26,6 +27,7 @@ mod repairs;
 mod restored;
 mod server;
 mod storage;
+mod teams;
 mod watching;
 
 use super::checks::Checks;
@@ -52,6 +54,7 @@ pub(super) fn text(
     restored::write(&mut page, &health.node);
     leases::write(&mut page, &health.node);
     watching::write(&mut page, &health.node);
+    teams::write(&mut page, &health.node, service.has_extensive_metrics());
     network::write(&mut page, &health.node, service.meters());
     calls::write(&mut page, service.meters());
     if let Some(audit) = service.audit() {

@@ -224,6 +224,7 @@ impl PageRequest<'_> {
     pub(super) async fn usage(self) -> Result<Value, Status> {
         let path = "/quorate.v1.Insight/Usage";
         let question = wire::UsageRequest {
+            limit: 0,
             prefix: self.bytes("prefix")?,
         };
         let asked = gateway::ask(self.service, path, self.headers, &question).await?;

@@ -5,12 +5,14 @@ use super::auth::{AuthRows, Taken};
 use crate::auth::AuthStore;
 use crate::bbolt::{Database, Error, Rows};
 use crate::mvcc::hash::etcd_record::REVISION_MAX;
-use crate::mvcc::{Alarm, AlarmKind, Lineage, Parent};
+use crate::mvcc::{Alarm, AlarmKind, Lineage, Parent, Quota, Quotas};
+use crate::storage::varint::Input;
 use prost::Message;
 use quorate_base::env::DiskFile;
 use quorate_base::types::{Lease, Revision};
 
-/// Quorate's rows in the `meta` bucket. etcd ignores them. They sort after the compaction markers.
+/// Quorate's rows in the `meta` bucket. etcd ignores them. They must be written in order with the compaction markers.
+pub(super) const QUOTAS_KEY: &[u8] = b"prefixQuotas";
 pub(super) const LINEAGE_KEY: &[u8] = b"sourceHistory";
 pub(super) const UNKNOWN_AUTH_KEY: &[u8] = b"unknownAuth";
 const APPLIED_KEY: &[u8] = b"consistent_index";
@@ -53,6 +55,8 @@ pub struct Contents {
     pub alarms: Vec<Alarm>,
     /// Where Quorate took this backup. An etcd that was restored from it keeps the row, whatever it writes afterward.
     pub parent: Option<Parent>,
+    /// The quotas of a backup that Quorate took, without their usage. etcd doesn't enforce them, so its files have none.
+    pub quotas: Quotas,
 }
 
 impl Contents {
@@ -66,7 +70,9 @@ impl Contents {
             members: 0,
             alarms: Vec::new(),
             parent: None,
+            quotas: Quotas::default(),
         };
+        let mut is_from_etcd = false;
         each(database, b"meta", |rows| {
             let value = rows.value();
             match rows.key() {
@@ -79,12 +85,19 @@ impl Contents {
                     contents.compacted = contents.compacted.max(revision);
                 }
                 LINEAGE_KEY => contents.parent = Lineage::decode(value).and_then(|it| it.parent),
-                APPLIED_KEY => contents.applied = number(rows)?,
+                QUOTAS_KEY => {
+                    contents.quotas =
+                        quotas(value).ok_or_else(|| damaged(rows, "invalid quotas"))?;
+                }
+                APPLIED_KEY => (contents.applied, is_from_etcd) = (number(rows)?, true),
                 b"storageVersion" => contents.version = String::from_utf8_lossy(value).into_owned(),
                 _ => {}
             }
             Ok(())
         })?;
+        if is_from_etcd {
+            contents.quotas = Quotas::default();
+        }
         each(database, b"lease", |rows| {
             let lease = LeaseRow::decode(rows.value())
                 .map_err(|_| damaged(rows, "invalid lease record"))?;
@@ -113,6 +126,14 @@ impl Contents {
         })?;
         Ok(contents)
     }
+}
+
+fn quotas(row: &[u8]) -> Option<Quotas> {
+    let (mut input, mut quotas) = (Input::new(row), Vec::new());
+    while !input.is_empty() {
+        quotas.push(Quota::new(input.bytes().ok()?, input.u64().ok()?));
+    }
+    Quotas::checked(quotas)
 }
 
 /// Whether a rescue has marked this file, because it may have missed `auth enable`. An etcd that was restored from it

@@ -11,7 +11,7 @@
 //! Members, alarms and cluster versions are omitted, because etcd would misread them or mistake them for those of the
 //! restored cluster.
 
-use super::contents::{LINEAGE_KEY, LeaseRow, UNKNOWN_AUTH_KEY};
+use super::contents::{LINEAGE_KEY, LeaseRow, QUOTAS_KEY, UNKNOWN_AUTH_KEY};
 use super::row::{BUCKET, Place};
 use super::sort::{Entry, Merge, Sorted, Sorter};
 use crate::auth::{Password, Role, User};
@@ -22,6 +22,7 @@ use crate::mvcc::Lineage;
 use crate::mvcc::hash::etcd_record::{put_change, put_deletion, put_pair, put_place};
 use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::mvcc::{self, Change, HeldView, Meta, ReadView};
+use crate::storage::varint::{put_bytes, put_u64};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use quorate_base::env::Disk;
@@ -357,14 +358,23 @@ impl Walk {
 }
 
 /// Writes the compaction markers. etcd needs them to recover the current revision if compaction removed all rows of
-/// that revision. Then adds which history this is a backup of.
+/// that revision. Also adds the quotas, and which history this is a backup of.
 fn marks(state: &ReadView<'_>, target: &mut Target<'_>) -> io::Result<()> {
     target.bucket(b"meta")?;
     let compacted = state.compacted();
+    let (mut mark, mut quotas) = (Vec::new(), Vec::new());
     if compacted >= 0 {
-        let mut mark = Vec::new();
         put_place(&mut mark, (compacted, 0), false);
         target.row(b"finishedCompactRev", &mark)?;
+    }
+    for quota in state.quotas().iter() {
+        put_bytes(&mut quotas, &quota.prefix);
+        put_u64(&mut quotas, quota.limit);
+    }
+    if !quotas.is_empty() {
+        target.row(QUOTAS_KEY, &quotas)?;
+    }
+    if compacted >= 0 {
         target.row(b"scheduledCompactRev", &mark)?;
     }
     if let Some(parent) = state.as_parent() {

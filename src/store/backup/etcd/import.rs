@@ -8,8 +8,9 @@ use super::{open, sum};
 use crate::backup::Report;
 use crate::bbolt::Database;
 use crate::mvcc::hash::hash_kv::{Abandoned, hash_kv};
+use crate::mvcc::prefix_quota::count::count;
 use crate::mvcc::write::replay::Replay;
-use crate::mvcc::{Error, ReadView, RequestError, StoreOptions, Writer, feature_level};
+use crate::mvcc::{Error, Quotas, ReadView, RequestError, StoreOptions, Writer, feature_level};
 use quorate_base::env::DiskFile;
 use quorate_base::env::threads::both;
 use quorate_base::types::{LeaseId, Revision};
@@ -101,6 +102,7 @@ fn fill(
         txn.descend_from(parent);
         txn.commit()?;
     }
+    add_quotas(writer, &contents.quotas)?;
     writer.rest();
     let store = writer.store();
     store.flush()?;
@@ -122,6 +124,18 @@ fn fill(
         without_lease,
         contents,
     })
+}
+
+/// The quotas come last, because the history may exceed them.
+fn add_quotas(writer: &mut Writer, limits: &Quotas) -> Result<(), Error> {
+    if limits.is_empty() {
+        return Ok(());
+    }
+    let counted = count(&writer.store().newest(), limits, &Abandoned::default())?;
+    let mut txn = writer.begin();
+    txn.raise_level(feature_level::QUOTAS)?;
+    txn.settle_quotas(counted.unwrap_or_default());
+    txn.commit().map(drop)
 }
 
 /// A run of consecutive rows.

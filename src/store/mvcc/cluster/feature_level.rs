@@ -35,5 +35,8 @@ pub const FLOOR: FeatureLevel = 14;
 /// A client can end its token (`Command::EndToken`).
 pub const LOGOUT: FeatureLevel = 15;
 
+/// Prefixes can have quotas (`Command::SetQuota`).
+pub const QUOTAS: FeatureLevel = 15;
+
 /// The highest level that this build supports.
 pub const KNOWN: FeatureLevel = LOGOUT;

@@ -1,4 +1,4 @@
-//! Turns a backup's state into the initial state of a new cluster. Data, users and roles are kept. The old
+//! Turns a backup's state into the initial state of a new cluster. Data, quotas, users and roles are kept. The old
 //! cluster's members, alarms, tokens, archive progress and downgrade target are dropped.
 
 use super::lineage::Lineage;
@@ -49,7 +49,7 @@ pub fn reset_cluster(
     is_checked: bool,
     restoration: Option<Restoration>,
 ) -> Result<Head, Error> {
-    let writer = Writer::open(dir, options)?;
+    let mut writer = Writer::open(dir, options)?;
     if !is_checked {
         KeyCensus::take(writer.store(), || true)?;
     }
@@ -64,8 +64,12 @@ pub fn reset_cluster(
         }
         head.compact(head.revision);
     }
-    let engine = &writer.store().engine;
+    let store = writer.store().clone();
+    let engine = &store.engine;
     let mut batch = engine.batch();
+    let mut quotas = writer.latest.quotas.clone();
+    quotas.compact(head.compacted);
+    writer.stored_quotas.write(&quotas, &head, &mut batch);
     let view = engine.latest();
     let mut rows = view.cursor(Family::Meta, Bounds::default(), Scan::Short)?;
     while let Some(key) = rows.key() {

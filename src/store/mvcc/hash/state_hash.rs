@@ -79,6 +79,10 @@ fn walk(view: &ReadView<'_>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<boo
         emit(b'A', &[&archived.row()]);
     }
 
+    for quota in view.quotas().iter() {
+        emit(b'q', &[&quota.row()]);
+    }
+
     let (rows, source) = (view.rows(), view.source());
     auth::rows::each(rows, &mut |key, row| {
         emit(b'r', &[key, row]);

@@ -18,7 +18,7 @@ pub struct EventCursor<'a> {
 
 impl<'a> EventCursor<'a> {
     /// Positions the cursor at the first event at or after `from`.
-    pub(super) fn new(view: &'a View<'_>, from: Place) -> Result<Self, Error> {
+    pub(in crate::mvcc) fn new(view: &'a View<'_>, from: Place) -> Result<Self, Error> {
         let bounds = Bounds {
             lower: keys::event(from.0, from.1).to_vec(),
             upper: None,

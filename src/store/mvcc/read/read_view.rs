@@ -12,7 +12,7 @@ use crate::mvcc::hash::etcd_record::Place;
 use crate::mvcc::leases::rows as lease_rows;
 use crate::mvcc::store::Published;
 use crate::mvcc::store::row::Meta;
-use crate::mvcc::{Error, Head, RequestError};
+use crate::mvcc::{Error, Head, Quotas, RequestError};
 use crate::storage::{Scan, View};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
@@ -74,6 +74,10 @@ impl<'a> ReadView<'a> {
     /// The auth state, from the same batch as the data.
     pub fn auth(&self) -> &AuthStore {
         &self.published.auth
+    }
+
+    pub fn quotas(&self) -> &Quotas {
+        &self.published.quotas
     }
 
     /// What a cluster descends from if it is restored from this state.

@@ -7,8 +7,6 @@ use crate::storage::Scan;
 use bytes::Bytes;
 use quorate_base::types::KeyRange;
 
-const CHILDREN_MAX: usize = 10;
-
 /// The size of a key, or of all keys in a directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
@@ -28,11 +26,13 @@ pub struct UsageScan {
     current: Usage,
     /// The largest children found so far, largest first.
     largest: Vec<Usage>,
+    children_max: usize,
 }
 
 impl UsageScan {
-    pub fn new(prefix: Bytes) -> Self {
+    pub fn new(prefix: Bytes, children_max: usize) -> Self {
         Self {
+            children_max,
             rest: KeyRange::prefix(prefix.clone()),
             total: Usage {
                 key: prefix,
@@ -83,9 +83,9 @@ impl UsageScan {
     fn end_child(&mut self) {
         let child = std::mem::take(&mut self.current);
         let rank = self.largest.partition_point(|it| it.bytes >= child.bytes);
-        if child.keys > 0 && rank < CHILDREN_MAX {
+        if child.keys > 0 && rank < self.children_max {
             self.largest.insert(rank, child);
-            self.largest.truncate(CHILDREN_MAX);
+            self.largest.truncate(self.children_max);
         }
     }
 }

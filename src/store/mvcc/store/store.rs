@@ -10,7 +10,7 @@ use crate::mvcc::hash::digest::{Mark, Marks};
 use crate::mvcc::hash::state_hash::state_hash;
 use crate::mvcc::{
     Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, LeaseFeed, Lineage, Members,
-    ReadView, Restoration, StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
+    Quotas, ReadView, Restoration, StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
 };
 use crate::storage::varint::{Input, Malformed, put_u64};
 use crate::storage::{Batch, Engine, EngineOptions, Family, Frozen, View, keys};
@@ -129,6 +129,7 @@ pub struct Published {
     pub members: Arc<Members>,
     pub auth: Arc<AuthStore>,
     pub tokens: TokenRounds,
+    pub quotas: Quotas,
 }
 
 /// The state, shared by all threads.
@@ -328,6 +329,11 @@ impl Store {
     /// Replicated information about members, other than Raft's membership.
     pub fn members(&self) -> Arc<Members> {
         Arc::clone(&self.published.load().members)
+    }
+
+    /// Looks at the quotas of prefixes, without copying them.
+    pub fn with_quotas<T>(&self, look: impl FnOnce(&Quotas) -> T) -> T {
+        look(&self.published.load().quotas)
     }
 
     pub fn alarms(&self) -> Alarms {

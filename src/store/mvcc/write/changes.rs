@@ -12,7 +12,7 @@ use crate::mvcc::store::row::{
     Change, Event, Meta, Stored, Totals, put_current, put_event, put_history,
 };
 use crate::mvcc::store::{Membership, membership_row};
-use crate::mvcc::{Archived, DowngradeTarget, Head, Members, TokenRounds};
+use crate::mvcc::{Archived, DowngradeTarget, Head, Members, Quotas, TokenRounds};
 use crate::storage::{Batch, Engine, Family, keys};
 use bytes::Bytes;
 use quorate_base::types::Revision;
@@ -56,6 +56,9 @@ pub(super) struct Changes {
     pub(super) tokens: TokenRounds,
     /// Changed rows of users, roles and tokens, by key. `None` deletes the row.
     pub(super) auth_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    pub(super) quotas: Quotas,
+    /// Whether this batch must write the rows of the quotas.
+    pub(super) stores_quotas: bool,
 }
 
 impl Changes {

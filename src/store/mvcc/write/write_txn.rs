@@ -7,6 +7,7 @@ mod auth;
 mod compaction;
 mod leases;
 mod lineage;
+mod quotas;
 mod replay;
 
 use super::changes::{Changes, Committed};
@@ -16,6 +17,7 @@ use crate::mvcc::cluster::alarms;
 use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::hash::digest::{Digest, MARK_EVERY, PendingMark};
 use crate::mvcc::leases::pending::PendingLeases;
+use crate::mvcc::prefix_quota::quota::Charge;
 use crate::mvcc::read::history::CHAINED_BYTES_MAX;
 use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes, range_within};
 use crate::mvcc::read::state_cursor::{self, At, Found, Source, StateCursor};
@@ -92,6 +94,8 @@ pub struct WriteTxn<'w> {
     operations: Cell<u32>,
     /// The number of the user who sent the command, or 0.
     author: u32,
+    /// What the current command costs, by the index of each quota.
+    charges: Vec<(usize, Charge)>,
 }
 
 struct Savepoint {
@@ -129,6 +133,8 @@ impl<'w> WriteTxn<'w> {
             auth: writer.latest.auth.clone(),
             tokens: writer.latest.tokens,
             auth_rows: BTreeMap::new(),
+            quotas: writer.latest.quotas.clone(),
+            stores_quotas: false,
         };
         Self {
             writer,
@@ -141,6 +147,7 @@ impl<'w> WriteTxn<'w> {
             saved: None,
             operations: Cell::new(0),
             author: 0,
+            charges: Vec::new(),
         }
     }
 }
@@ -196,6 +203,7 @@ impl WriteTxn<'_> {
         if self.operations.replace(0) > 1 {
             self.writer.store.meters().txns.increment();
         }
+        self.post_charges();
         self.changes.head.revision = self.revision();
         self.sub = 0;
         self.command_bytes = 0;
@@ -220,6 +228,7 @@ impl WriteTxn<'_> {
             return Ok(());
         };
         self.changes.overlay.roll_back();
+        self.charges.clear();
         if self.changes.staged.len() > saved.staged {
             self.changes.overlay = Overlay::default();
             self.changes
@@ -277,7 +286,11 @@ impl WriteTxn<'_> {
     }
 
     /// Writes and publishes the batch.
-    pub fn commit(self) -> Result<Committed, Error> {
+    pub fn commit(mut self) -> Result<Committed, Error> {
+        self.post_charges();
+        // The stored quotas can catch up only through events that exist, and that aren't compacted.
+        self.changes.stores_quotas |=
+            self.has_imported || self.changes.head.compacted != self.writer.latest.head.compacted;
         self.writer.commit(self.changes, self.batch_bytes)
     }
 
@@ -674,6 +687,10 @@ impl WriteTxn<'_> {
             ended.total += rows * (len(&key) + VERSION_BYTES) + old.value_bytes;
         }
         self.count_live(&key, old.as_ref(), now.as_ref());
+        self.charge(&key, || {
+            let before = old.as_ref().map(|it| it.value_bytes);
+            Charge::of(&key, before, now.as_ref().map(|_| value_bytes))
+        });
         let was = old.as_ref().map(|old| old.meta.lease);
         let previous = old.as_ref().map_or(0, |old| old.meta.modified);
         // A version that is superseded within its own revision can never be read.

@@ -10,6 +10,7 @@ use super::write_txn::WriteTxn;
 use crate::mvcc::auth;
 use crate::mvcc::cluster::{archived, downgrade};
 use crate::mvcc::count::index::CountIndex;
+use crate::mvcc::prefix_quota::rows::StoredQuotas;
 use crate::mvcc::store::row::Meta;
 use crate::mvcc::store::{Floor, Published, read_head, read_membership};
 use crate::mvcc::{
@@ -34,6 +35,7 @@ pub struct Writer {
     /// Whether the engine holds steps of a batch that is neither committed nor discarded.
     pub(super) is_staging: bool,
     pub(super) membership: Option<Membership>,
+    pub(in crate::mvcc) stored_quotas: StoredQuotas,
     /// The most recently published batch.
     pub(in crate::mvcc) latest: Published,
 }
@@ -48,7 +50,8 @@ impl Writer {
     /// Opens or creates the state in `dir`. The time this takes does not depend on the amount of data.
     pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, Error> {
         let engine = Engine::open(dir, &options.engine)?;
-        let (latest, membership) = read_latest(&engine)?;
+        let stored_quotas = StoredQuotas::read(&engine.latest())?;
+        let (latest, membership) = read_latest(&engine, &stored_quotas)?;
         let seed = options.hash_seed;
         let filter = match latest.head.digest.keys {
             0 => KeyFilter::new(seed),
@@ -63,6 +66,7 @@ impl Writer {
             filter,
             copy_bytes: options.copy_bytes,
             membership,
+            stored_quotas,
             latest,
         };
         // The index describes the head, not the steps.
@@ -184,6 +188,10 @@ impl Writer {
             batch.put(Family::Meta, keys::LINEAGE, &lineage.encode());
             self.latest.lineage = Arc::new(lineage);
         }
+        if changes.stores_quotas || self.stored_quotas.lags(&changes.head) {
+            (self.stored_quotas).write(&changes.quotas, &changes.head, &mut batch);
+        }
+        std::mem::swap(&mut self.latest.quotas, &mut changes.quotas);
         let floor = Floor::of(&changes.head);
         if floor != *self.latest.floor {
             self.latest.floor = Arc::new(floor);
@@ -265,7 +273,10 @@ impl Writer {
 }
 
 /// Reads the state to publish, and Raft's membership, from a newly opened engine.
-fn read_latest(engine: &Engine) -> Result<(Published, Option<Membership>), Error> {
+fn read_latest(
+    engine: &Engine,
+    quotas: &StoredQuotas,
+) -> Result<(Published, Option<Membership>), Error> {
     let view = engine.latest();
     let mut head = read_head(&view)?;
     // Planted bug: forget the last revision.
@@ -286,6 +297,7 @@ fn read_latest(engine: &Engine) -> Result<(Published, Option<Membership>), Error
         members: Arc::new(Members::read(&view)?),
         auth: Arc::new(auth::rows::read(&view)?),
         tokens: auth::tokens::read_rounds(&view)?,
+        quotas: quotas.current(&view, &head)?,
         head,
     };
     Ok((latest, read_membership(&view)?))

@@ -3,7 +3,7 @@
 use super::auth::{put_auth, put_change, read_auth, read_change};
 use super::words::{Reader, put_alarm, put_flag, put_key_range, put_list, put_query};
 use super::{CodecError, LEVELS_MAX};
-use crate::mvcc::{Cut, Shortage};
+use crate::mvcc::{Counted, Cut, Quota, Shortage};
 use crate::state_machine::command::{
     AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, LeaseMark,
     MemberAttributes, Operation, Put, Relation, TokenId, Txn,
@@ -38,6 +38,8 @@ const DROP_HISTORY: u8 = 20;
 /// Not a command, but a [stamp](super::stamp) for the commands before it.
 pub(super) const STAMP: u8 = 21;
 const END_TOKEN: u8 = 22;
+const SET_QUOTA: u8 = 23;
+const REMOVE_QUOTA: u8 = 24;
 
 /// Whether a command exists only in the second format of batches.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -47,6 +49,8 @@ pub(super) fn needs_level(command: &Command) -> bool {
             | Command::SetUndoRetention { .. }
             | Command::DropHistory { .. }
             | Command::Archived { .. }
+            | Command::SetQuota(_)
+            | Command::RemoveQuota { .. }
             | Command::Fill(_)
             | Command::ChangeAuth(_)
             | Command::IssueToken { .. }
@@ -176,6 +180,15 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(END_TOKEN);
             out.put_slice(id);
         }
+        Command::SetQuota(counted) => {
+            out.put_u8(SET_QUOTA);
+            put_i64(out, counted.revision);
+            counted.quota.put(out);
+        }
+        Command::RemoveQuota { prefix } => {
+            out.put_u8(REMOVE_QUOTA);
+            put_bytes(out, prefix);
+        }
         Command::ClaimMember { node, incarnation } => {
             out.put_u8(CLAIM_MEMBER);
             put_u64(out, *node);
@@ -281,6 +294,13 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
         },
         END_TOKEN => Command::EndToken {
             id: read_token(reader)?,
+        },
+        SET_QUOTA => Command::SetQuota(Box::new(Counted {
+            revision: reader.input.i64()?,
+            quota: Quota::read(&mut reader.input)?,
+        })),
+        REMOVE_QUOTA => Command::RemoveQuota {
+            prefix: reader.bytes()?,
         },
         CLAIM_MEMBER => Command::ClaimMember {
             node: reader.input.u64()?,

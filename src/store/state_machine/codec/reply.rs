@@ -31,13 +31,17 @@ const LEVEL_RAISED: u8 = 23;
 const CLAIMED: u8 = 11;
 const AUTH_CHANGED: u8 = 24;
 const FILLED: u8 = 25;
+const QUOTA_CHANGED: u8 = 26;
 /// The tag of a refusal is this value plus the refusal's number.
 const REFUSED: u8 = 0x80;
 
 /// Auth refusals have their own numbering, which starts at this offset.
 const AUTH_REFUSED: u8 = 32;
 
-const REFUSALS: [Refusal; 12] = [
+/// The number of the one refusal that has a field.
+const OVER_QUOTA: u8 = 31;
+
+const REFUSALS: [Refusal; 13] = [
     Refusal::Compacted,
     Refusal::FutureRevision,
     Refusal::LeaseNotFound,
@@ -50,6 +54,7 @@ const REFUSALS: [Refusal; 12] = [
     Refusal::MemberRemoved,
     Refusal::MemberKnownElsewhere,
     Refusal::OtherHistory,
+    Refusal::QuotaConflict,
 ];
 
 fn refusal_tag(refusal: Refusal) -> u8 {
@@ -67,6 +72,8 @@ fn refusal_tag(refusal: Refusal) -> u8 {
             Refusal::MemberRemoved => 9,
             Refusal::MemberKnownElsewhere => 10,
             Refusal::OtherHistory => 11,
+            Refusal::QuotaConflict => 12,
+            Refusal::OverQuota { .. } => OVER_QUOTA,
             Refusal::Auth(refusal) => AUTH_REFUSED + refusal.number(),
         }
 }
@@ -84,6 +91,9 @@ fn put_reply(out: &mut BytesMut, reply: &Reply) {
         Ok(outcome) => put_outcome(out, outcome),
         Err(refusal) => out.put_u8(refusal_tag(*refusal)),
     }
+    if let Err(Refusal::OverQuota { id }) = reply.result {
+        put_u64(out, id);
+    }
 }
 
 /// The reverse of [`encode_replies`]. Keys and values are slices of `bytes`.
@@ -97,6 +107,9 @@ pub fn decode_replies(bytes: Bytes) -> Result<Vec<Reply>, CodecError> {
         let revision = reader.input.i64()?;
         let tag = reader.input.u8()?;
         let result = match tag.checked_sub(REFUSED) {
+            Some(OVER_QUOTA) => Err(Refusal::OverQuota {
+                id: reader.input.u64()?,
+            }),
             Some(number) => Err(read_refusal(number)?),
             None => Ok(read_outcome(reader, tag)?),
         };
@@ -134,6 +147,7 @@ fn put_outcome(out: &mut BytesMut, outcome: &Outcome) {
             }
         }
         Outcome::Claimed => out.put_u8(CLAIMED),
+        Outcome::QuotaChanged => out.put_u8(QUOTA_CHANGED),
         Outcome::Filled => out.put_u8(FILLED),
         Outcome::AuthChanged => out.put_u8(AUTH_CHANGED),
         Outcome::Omitted { bytes } => {
@@ -170,6 +184,7 @@ fn read_outcome(reader: &mut Reader<'_>, tag: u8) -> Result<Outcome, CodecError>
         }),
         CLAIMED => Outcome::Claimed,
         FILLED => Outcome::Filled,
+        QUOTA_CHANGED => Outcome::QuotaChanged,
         AUTH_CHANGED => Outcome::AuthChanged,
         OMITTED => Outcome::Omitted {
             bytes: reader.input.u64()?,

@@ -276,6 +276,11 @@ fn command() -> impl Strategy<Value = Command> {
         )
             .prop_map(|(used, next)| Command::AgeTokens { used, next }),
         any::<[u8; 16]>().prop_map(|id| Command::EndToken { id }),
+        (bytes(), any::<(u64, i64)>()).prop_map(|(prefix, (limit, revision))| {
+            let quota = crate::mvcc::Quota::new(&prefix, limit);
+            Command::SetQuota(Box::new(crate::mvcc::Counted { quota, revision }))
+        }),
+        bytes().prop_map(|prefix| Command::RemoveQuota { prefix }),
         any::<(u64, u64)>()
             .prop_map(|(node, incarnation)| Command::ClaimMember { node, incarnation }),
         member.prop_map(|(node, name, client_urls)| {
@@ -336,6 +341,7 @@ fn reply() -> impl Strategy<Value = Reply> {
         Just(Outcome::LevelRaised),
         Just(Outcome::AuthChanged),
         Just(Outcome::Filled),
+        Just(Outcome::QuotaChanged),
         proptest::option::of(alarm()).prop_map(Outcome::Alarm),
         any::<u64>().prop_map(|bytes| Outcome::Omitted { bytes }),
     ];
@@ -350,6 +356,8 @@ fn reply() -> impl Strategy<Value = Reply> {
         Refusal::NoSpace,
         Refusal::Corrupt,
         Refusal::OtherHistory,
+        Refusal::QuotaConflict,
+        Refusal::OverQuota { id: u64::MAX },
         Refusal::Auth(crate::auth::Refusal::RootUserNotExist),
         Refusal::Auth(crate::auth::Refusal::AuthOldRevision),
     ]);

@@ -4,7 +4,7 @@
 use crate::auth::{Access, AuthStore, Change, Grant};
 use crate::mvcc::salvage::Losses;
 use crate::mvcc::write::write_txn::deletion_memory;
-use crate::mvcc::{Error, Head, Refusal, RequestError, WriteTxn, old_rules};
+use crate::mvcc::{Error, Head, Refusal, RequestError, WriteTxn, feature_level, old_rules};
 use crate::state_machine::apply::{Entry, EntryBody, apply_command, commands};
 use crate::state_machine::codec::Wanted;
 use crate::state_machine::command::{Caller, Command, Compare, CompareTarget, Operation, Put, Txn};
@@ -140,7 +140,11 @@ impl Replay<'_> {
         Ok(())
     }
 
-    fn command(&mut self, wanted: Wanted) -> Result<(), Error> {
+    fn command(&mut self, mut wanted: Wanted) -> Result<(), Error> {
+        if let Command::SetQuota(counted) = &mut wanted.command {
+            // The events since the count may be lost.
+            counted.revision = self.txn.revision();
+        }
         match &wanted.command {
             Command::ChangeAuth(change) if self.losses.has_lost_auth() => self.lose_auth(change),
             Command::Alarm(_) if !self.is_verdict_certain(&wanted)? => {
@@ -155,6 +159,8 @@ impl Replay<'_> {
             Command::ChangeAuth(_)
             | Command::Alarm(_)
             | Command::RaiseLevel { .. }
+            | Command::SetQuota(_)
+            | Command::RemoveQuota { .. }
             | Command::LeaseCheckpoint { .. } => {
                 apply_command(&mut self.txn, Some(wanted), None).map(drop)
             }
@@ -184,7 +190,8 @@ impl Replay<'_> {
         let is_revision_unknown = match result {
             // A delete can be too large here although it originally succeeded, so treat `TooLarge` as an unknown
             // outcome. Compacted values count toward a delete's size limit, and every salvaged value is compacted.
-            None | Some(Err(Refusal::TooLarge)) => {
+            // The usage of a quota is only an upper bound here.
+            None | Some(Err(Refusal::TooLarge | Refusal::OverQuota { .. })) => {
                 if let Err(error) = self.lose(&wanted.command) {
                     error.into_refusal()?;
                     return Err(Error::Corrupt {
@@ -248,6 +255,8 @@ impl Replay<'_> {
                 {
                     false
                 }
+                // A quota that is lost may have rejected it.
+                Part::Put(_) if self.may_have_lost_quotas() => false,
                 Part::Put(put) => {
                     put.lease == 0 || self.is_lease_certain(put.lease, &wanted.caller)?
                 }
@@ -261,6 +270,10 @@ impl Replay<'_> {
             };
         }
         Ok(is_certain)
+    }
+
+    fn may_have_lost_quotas(&self) -> bool {
+        self.txn.level() >= feature_level::QUOTAS && self.losses.has_lost_meta(keys::QUOTA_PREFIX)
     }
 
     /// Whether the permission check is certain to give the same result as it did originally. Users and roles only grant
@@ -321,6 +334,7 @@ impl Replay<'_> {
             let range = match part {
                 Part::Put(put) => {
                     self.losses.lose_key(&put.key, put.lease);
+                    self.txn.charge_lost(&put.key, put.value.len() as u64);
                     KeyRange::single(put.key.clone())
                 }
                 Part::Delete(range) => range.clone(),

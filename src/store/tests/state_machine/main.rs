@@ -5,5 +5,6 @@
 mod model;
 
 mod properties;
+mod quotas;
 mod scenarios;
 mod store;

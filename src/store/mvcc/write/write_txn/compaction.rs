@@ -24,6 +24,7 @@ impl WriteTxn<'_> {
             ended.compacted = ended.compacted.max(compacted);
         }
         head.compact(revision);
+        self.changes.quotas.compact(revision);
         if old_rules::alarm_drops_history(self.level())
             && self.changes.alarms.any(AlarmKind::NoSpace)
         {

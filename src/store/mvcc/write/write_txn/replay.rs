@@ -12,6 +12,7 @@ use crate::auth::AuthStore;
 use crate::mvcc::Error;
 use crate::mvcc::auth::rows;
 use crate::mvcc::leases::pending::PendingLease;
+use crate::mvcc::prefix_quota::quota::Charge;
 use crate::mvcc::store::row::Meta;
 use crate::storage::keys;
 use bytes::Bytes;
@@ -57,6 +58,13 @@ impl WriteTxn<'_> {
             .extend(old.iter().filter(|it| it.is_large).map(|it| it.meta));
         self.batch_bytes += 3 * len(&key) + now.as_ref().map_or(0, |live| len(&live.value));
         self.count_live(&key, old.as_ref(), now.as_ref());
+        let before = old.as_ref().map(|it| it.value_bytes);
+        let after = now.as_ref().map(|it| len(&it.value));
+        // The version that it replaces is gone at once.
+        self.charge(&key, || Charge {
+            old: 0,
+            ..Charge::of(&key, before, after)
+        });
         let was = old.as_ref().map(|old| old.meta.lease);
         self.changes.overlay.settle(key, was, now);
         Ok(old.map(|old| old.meta))

@@ -92,7 +92,7 @@ pub(crate) fn reply(reply: &Reply) -> String {
         Ok(Outcome::LevelRaised) => "raised".to_owned(),
         Ok(Outcome::Claimed) => "claimed".to_owned(),
         Ok(Outcome::Filled) => "filled".to_owned(),
-        Ok(Outcome::AuthChanged) => "changed".to_owned(),
+        Ok(Outcome::AuthChanged | Outcome::QuotaChanged) => "changed".to_owned(),
         Ok(Outcome::Omitted { bytes }) => format!("omitted: {bytes} bytes"),
         Err(refusal) => format!("refused: {refusal}"),
     };

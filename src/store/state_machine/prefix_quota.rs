@@ -1,0 +1,42 @@
+//! Tells before a write is proposed whether it fits into the quotas of its prefixes, so that a runaway writer's commands stay
+//! out of the log. Apply has the final say.
+
+use super::command::{Command, Operation, Put};
+use super::txn::{admit_puts, chosen_operations, puts_among};
+use crate::mvcc::{Error, Quotas, ReadView, Refusal, RequestError};
+use bytes::Bytes;
+
+/// Whether the command could be rejected, if it ran all of its branches. It reads nothing.
+pub fn may_exceed(quotas: &Quotas, command: &Command) -> bool {
+    fn collect<'c>(operation: &'c Operation, puts: &mut Vec<&'c Put>) {
+        match operation {
+            Operation::Put(put) => puts.push(put),
+            Operation::Txn(txn) => {
+                (txn.success.iter().chain(&txn.failure)).for_each(|it| collect(it, puts));
+            }
+            Operation::Range(_) | Operation::DeleteRange(_) => {}
+        }
+    }
+    let exceeds = |puts: &[&Put]| admit_puts(quotas, puts, |_| Ok(0)).is_err();
+    match command {
+        Command::Put(put) => exceeds(&[put]),
+        Command::Txn(txn) => {
+            let mut puts = Vec::new();
+            (txn.success.iter().chain(&txn.failure)).for_each(|it| collect(it, &mut puts));
+            exceeds(&puts)
+        }
+        _ => false,
+    }
+}
+
+/// The refusal that the command would get if it were applied to this view.
+pub fn refused(view: &ReadView<'_>, command: &Command) -> Result<Option<Refusal>, Error> {
+    let puts = match command {
+        Command::Put(put) => vec![put],
+        Command::Txn(txn) => puts_among(&chosen_operations(view, txn)?),
+        _ => Vec::new(),
+    };
+    let value_bytes = |key: &Bytes| Ok(view.source().get(key)?.map_or(0, |it| it.1.len()));
+    let admitted = admit_puts(view.quotas(), &puts, value_bytes);
+    admitted.err().map(RequestError::into_refusal).transpose()
+}
