@@ -7,9 +7,8 @@
 use super::archive_base;
 use super::archive_list::{self, Row};
 use super::archive_progress::Meter;
-use super::go;
 use super::invocation::{in_session, runtime};
-use super::options::{Global, Moment, parse, with_environment};
+use super::options::{Access, Global, KeyFile, Moment, parse, with_environment};
 use super::outcome::{Done, Failure};
 use super::print::counted;
 use super::restore_revision::{Asked, Chosen};
@@ -25,10 +24,10 @@ use quorate_base::types::Revision;
 use quorate_server::start::from_archive::{self, Reached, RestoreError};
 use quorate_server::start::restore::{Made, make_with_bump};
 use quorate_store::archive::descent::{self, Timeline};
-use quorate_store::archive::{ArchiveLine, Bucket, CLOCK_SLACK_MS, Goal, Keys, choice};
+use quorate_store::archive::{ArchiveLine, Bucket, Goal, choice};
 use serde_json::json;
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 
 const ABOUT: &str = "Inspects and tests the archive that `serve --archive` writes";
@@ -65,29 +64,12 @@ enum ArchiveCommand {
 }
 
 #[derive(Args)]
-struct KeyFile {
-    /// A file with the age keys of an encrypted archive [env: QUORATE_ARCHIVE_KEY_FILE]
-    #[arg(long, value_name = "FILE")]
-    archive_key_file: Option<PathBuf>,
-}
-
-#[derive(Args)]
 struct Source {
     /// The members' --archive, such as s3://BUCKET/PREFIX
     #[arg(env = "QUORATE_ARCHIVE")]
     url: BucketUrl,
     #[command(flatten)]
     access: Access,
-}
-
-#[derive(Args)]
-pub(super) struct Access {
-    /// Use only this timeline (see `archive list`)
-    #[arg(long)]
-    line: Option<ArchiveLine>,
-    /// Get the bucket's credentials from the cloud's instance metadata service [env: QUORATE_ARCHIVE_MACHINE_ROLE]
-    #[arg(long)]
-    archive_machine_role: bool,
 }
 
 /// The flags of `snapshot restore` that apply only to an archive.
@@ -159,34 +141,6 @@ fn failure(error: &RestoreError) -> Failure {
     Failure::error(error.to_string())
 }
 
-impl KeyFile {
-    /// Reads the file that the flag or its environment variable names. As with `serve`, an empty variable counts as
-    /// unset.
-    fn give_to(&self, bucket: &Bucket, env: &Env) -> anyhow::Result<()> {
-        let variable = std::env::var_os("QUORATE_ARCHIVE_KEY_FILE").filter(|it| !it.is_empty());
-        if let Some(path) = self
-            .archive_key_file
-            .clone()
-            .or(variable.map(PathBuf::from))
-        {
-            bucket.set_keys(Keys::from_file(&path, env)?);
-        }
-        Ok(())
-    }
-}
-
-impl Access {
-    /// Whether the flag or its environment variable is set. As with `serve`, an empty variable counts as unset.
-    fn uses_machine_role(&self) -> bool {
-        let variable = std::env::var("QUORATE_ARCHIVE_MACHINE_ROLE").unwrap_or_default();
-        self.archive_machine_role || go::parse_bool(&variable) == Ok(true)
-    }
-
-    fn open(&self, url: &BucketUrl, env: &Env) -> anyhow::Result<Bucket> {
-        Bucket::open(url, self.uses_machine_role(), env)
-    }
-}
-
 async fn list(
     bucket: &Bucket,
     wanted: Option<ArchiveLine>,
@@ -237,17 +191,7 @@ impl RestoreFlags {
         env: &Env,
     ) -> anyhow::Result<(Made<String>, String)> {
         let goal = match (self.at, self.entry) {
-            (Some(Moment::Revision(revision)), _) => Goal::Revision(revision),
-            (Some(Moment::Time(time)), _) => {
-                let now = env.clock.unix_ms();
-                let time = time.unix_ms(now);
-                anyhow::ensure!(
-                    time <= now + CLOCK_SLACK_MS,
-                    "{} is in the future",
-                    time_text(time)
-                );
-                Goal::Time(time)
-            }
+            (Some(moment), _) => moment.in_archive(env.clock.unix_ms())?,
             (None, Some(index)) => Goal::Entry(index),
             (None, None) => Goal::Newest,
         };

@@ -1,8 +1,8 @@
-//! Shows the progress of a long restore from the archive.
+//! Shows the progress of a long restore.
 
 use super::outcome::complain;
 use parking_lot::Mutex;
-use quorate_server::start::from_archive::Progress;
+use std::fmt::Display;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ impl Meter {
         }
     }
 
-    pub(super) fn show(&self, progress: Progress) {
+    pub(super) fn show(&self, progress: impl Display) {
         if self.is_due() {
             complain(&progress.to_string());
         }

@@ -17,6 +17,7 @@
 //! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] [`verify_newest`] | the archive in a bucket |
+//! | [`upgraded`] | finds a member that has a new call |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -65,9 +66,11 @@ mod run;
 mod signal;
 mod snapshot;
 mod suggestion;
+mod teams;
 mod terminal;
 mod txn;
 mod upgrade;
+mod upgraded;
 mod users;
 mod verify;
 mod verify_newest;

@@ -9,7 +9,7 @@ use super::terminal::own_name;
 use super::usage::{self, elsewhere};
 use super::{
     adopt, alarm, check, deletion, doctor, elect, endpoint, kv, lease, lock, ls, maintenance,
-    manual, member, mirror, past, repl, snapshot, txn, upgrade, users, watch,
+    manual, member, mirror, past, repl, snapshot, teams, txn, upgrade, users, watch,
 };
 use clap::CommandFactory;
 use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
@@ -112,6 +112,8 @@ async fn execute(
         Command::Doctor(options) => {
             Box::pin(doctor::run(session, &options, has_endpoints_flag)).await
         }
+        Command::Top(options) => teams::top::run(session, &options).await,
+        Command::Quota { command } => teams::quota::run(session, &command).await,
         Command::Member { command } => member::run(session, &command).await,
         Command::Auth { command } => users::auth::run(session, &command).await,
         Command::User { command } => users::user::run(session, &command).await,
@@ -123,8 +125,8 @@ async fn execute(
         Command::MoveLeader { arguments } => maintenance::move_leader(session, &arguments).await,
         Command::Snapshot { command } => snapshot::run(session, &command).await,
         Command::History(options) => past::history(session, &options).await,
-        Command::Diff(options) => past::diff(session, &options).await,
-        Command::Revert(options) => past::revert(session, &options).await,
+        Command::Diff(options) => Box::pin(past::diff(session, &options)).await,
+        Command::Revert(options) => Box::pin(past::revert(session, &options)).await,
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
         Command::MakeMirror(options) => Box::pin(mirror::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,

@@ -2,10 +2,10 @@
 
 use super::options::UpgradeCommand;
 use super::outcome::{Done, Failure};
-use super::past::is_unimplemented;
 use super::print::Format;
 use super::session::Session;
 use super::terminal::{columns, one_line};
+use super::upgraded::ask_upgraded;
 use quorate_client::{Client, ClientError};
 use quorate_node::{MemberBuild, UpgradeOverview};
 use quorate_proto::quorate::{UpgradeRequest, UpgradeResponse};
@@ -14,7 +14,10 @@ pub(super) async fn run(session: &Session, command: UpgradeCommand) -> Result<Do
     if matches!(session.format, Format::Fields | Format::Protobuf) {
         return Err(Failure::bad_feature("upgrade prints only text or -w json"));
     }
-    let json = ask_upgraded(session, command).await?.json;
+    let call = async |client: &Client| ask(client, command).await;
+    let json = ask_upgraded(session, "upgrade", session.client().await?, call)
+        .await?
+        .json;
     if session.format == Format::Json {
         return Ok(Done::text(json + "\n"));
     }
@@ -26,27 +29,6 @@ pub(super) async fn run(session: &Session, command: UpgradeCommand) -> Result<Do
         text += &format!("\n{}", columns(titles, overview.members.iter().map(row)));
     }
     Ok(Done::text(text))
-}
-
-/// During an upgrade, only some of the endpoints have these calls.
-async fn ask_upgraded(
-    session: &Session,
-    command: UpgradeCommand,
-) -> Result<UpgradeResponse, Failure> {
-    let mut endpoints = session.global.endpoints.iter();
-    let mut outcome = ask(session.client().await?, command).await;
-    let is_older = outcome.as_ref().is_err_and(is_unimplemented);
-    let is_unanswered = |error: &ClientError| is_unimplemented(error) || error.is_passing();
-    while is_older && outcome.as_ref().is_err_and(is_unanswered) {
-        let Some(endpoint) = endpoints.next() else {
-            return Err(Failure::error(
-                "no endpoint that responded supports `upgrade`: they run etcd, or a release of Quorate that stays at \
-                 feature level 14. Add an upgraded member to --endpoints",
-            ));
-        };
-        outcome = ask(&session.client_of(endpoint)?, command).await;
-    }
-    Ok(outcome?)
 }
 
 async fn ask(client: &Client, command: UpgradeCommand) -> Result<UpgradeResponse, ClientError> {

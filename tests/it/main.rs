@@ -56,6 +56,7 @@ mod request_log;
 mod request_table;
 mod scripts;
 mod service;
+mod teams;
 mod ui;
 mod watch;
 mod watch_members;

@@ -1,10 +1,11 @@
 //! `quorate doctor`: shows the diagnosis that the members make.
 //!
 //! [`sources`] asks them, [`text`] formats the result for people, and [`bundle`] saves a bug report.
-//! [`agreement`] compares their answers, and [`saturation`] names the busiest clients.
+//! [`agreement`] compares their answers, and [`saturation`] and [`largest`] name the busiest clients and the largest prefix.
 
 mod agreement;
 mod bundle;
+mod largest;
 mod saturation;
 mod sources;
 mod text;
@@ -36,16 +37,7 @@ pub(super) async fn run(
     options: &Doctor,
     has_endpoints_flag: bool,
 ) -> Result<Done, Failure> {
-    if matches!(session.format, Format::Fields | Format::Protobuf) {
-        return Err(Failure::bad_feature(
-            "doctor prints only -w simple, table or json",
-        ));
-    }
-    if options.data_dir.is_some() && has_endpoints_flag {
-        return Err(Failure::bad_arguments(
-            "use either --data-dir or --endpoints",
-        ));
-    }
+    check_flags(session, options, has_endpoints_flag)?;
     // The shell is always about its own endpoints.
     let is_in_shell = session.doctor.get().is_some();
     let has_endpoints = is_in_shell
@@ -94,11 +86,19 @@ pub(super) async fn run(
             add_finding(&mut report.verdict, finding);
         }
     }
-    let mut document = json!(report);
-    document["endpoint"] = json!(best.map(|(source, _)| &source.endpoint));
-    document["notes"] = json!(notes);
+    let as_json = |report: &Report, notes: &[String]| {
+        let mut document = json!(report);
+        document["endpoint"] = json!(best.map(|(source, _)| &source.endpoint));
+        document["notes"] = json!(notes);
+        document
+    };
+    // A bug report has no keys and no user names.
+    let shared = as_json(&report, &shared_notes);
+    if let Some((source, _)) = best {
+        notes.extend(largest::describe(source, &mut report).await);
+    }
     let mut done = Done::text(match session.format {
-        Format::Json => format!("{document}\n"),
+        Format::Json => format!("{}\n", as_json(&report, &notes)),
         _ => {
             let endpoint = best.map_or("", |(source, _)| &source.endpoint);
             // Some of the suggested commands take only one endpoint.
@@ -108,12 +108,29 @@ pub(super) async fn run(
     });
     done.failure = failure_for(report.verdict.health);
     if let Some(path) = &options.bundle {
-        document["notes"] = json!(shared_notes);
-        let saved = bundle::save(session, &sources, &document, path).await;
+        let saved = bundle::save(session, &sources, &shared, path).await;
         let saved = saved.unwrap_or_else(Done::failed);
         (done.stderr, done.failure) = (saved.stderr, saved.failure.or(done.failure));
     }
     Ok(done)
+}
+
+fn check_flags(
+    session: &Session,
+    options: &Doctor,
+    has_endpoints_flag: bool,
+) -> Result<(), Failure> {
+    if matches!(session.format, Format::Fields | Format::Protobuf) {
+        return Err(Failure::bad_feature(
+            "doctor prints only -w simple, table or json",
+        ));
+    }
+    if options.data_dir.is_some() && has_endpoints_flag {
+        return Err(Failure::bad_arguments(
+            "use either --data-dir or --endpoints",
+        ));
+    }
+    Ok(())
 }
 
 fn failure_for(health: Health) -> Option<Failure> {

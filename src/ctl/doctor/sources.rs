@@ -29,6 +29,7 @@ pub(super) struct Source {
     /// A member from before `doctor` has a view, but no report.
     pub(super) view: Option<View>,
     pub(super) is_saturated: bool,
+    pub(super) shows_clients: bool,
 }
 
 impl Source {
@@ -133,6 +134,7 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
         let client = session.client_of(endpoint)?;
         let response = client.diagnose(DiagnoseRequest {}).await;
         let is_saturated = response.as_ref().is_ok_and(|it| it.is_saturated);
+        let shows_clients = response.as_ref().is_ok_and(|it| it.shows_clients);
         let report = response.and_then(|response| {
             serde_json::from_str::<Report>(&response.json)
                 .map_err(|error| Status::data_loss(format!("unreadable diagnosis: {error}")).into())
@@ -151,6 +153,7 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
             client,
             report,
             is_saturated,
+            shows_clients,
         })
     });
     join_all(asking).await.into_iter().collect()

@@ -1,6 +1,6 @@
 //! `--hex-keys`: a program's arguments can't contain zero bytes, but keys can.
 
-use super::{Command, RoleCommand};
+use super::{Command, QuotaCommand, RoleCommand, Top};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
@@ -14,6 +14,13 @@ impl Command {
             Self::Del(del) => (&mut del.arguments, 0, ALL),
             Self::Ls(ls) => (&mut ls.arguments, 0, ALL),
             Self::Put(put) => (&mut put.arguments, 0, 1),
+            Self::Quota {
+                command: QuotaCommand::Set { prefix, .. } | QuotaCommand::Remove { prefix },
+            }
+            | Self::Top(Top {
+                prefixes: Some(prefix),
+                ..
+            }) => return decode(prefix),
             Self::History(history) => (&mut history.range.arguments, 0, ALL),
             Self::Diff(diff) => (&mut diff.range.arguments, 0, ALL),
             Self::Revert(revert) => (&mut revert.range.arguments, 0, ALL),
@@ -39,13 +46,19 @@ impl Command {
             },
             _ => return Ok(()),
         };
-        for argument in arguments.iter_mut().skip(skipped).take(keys) {
-            *argument = decoded(argument).ok_or_else(|| {
-                format!("invalid key {argument:?}: --hex-keys expects two hex digits for each byte")
-            })?;
-        }
-        Ok(())
+        arguments
+            .iter_mut()
+            .skip(skipped)
+            .take(keys)
+            .try_for_each(decode)
     }
+}
+
+fn decode(argument: &mut OsString) -> Result<(), String> {
+    *argument = decoded(argument).ok_or_else(|| {
+        format!("invalid key {argument:?}: --hex-keys expects two hex digits for each byte")
+    })?;
+    Ok(())
 }
 
 fn decoded(text: &OsStr) -> Option<OsString> {

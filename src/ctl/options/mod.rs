@@ -6,6 +6,7 @@
 )]
 
 mod adopt;
+mod archive;
 mod auth;
 mod cluster;
 mod doctor;
@@ -19,10 +20,12 @@ mod mirror;
 pub mod moment;
 mod past;
 mod surplus;
+mod teams;
 #[cfg(test)]
 mod tests;
 
 pub(super) use adopt::Adopt;
+pub(super) use archive::{Access, KeyFile};
 pub(super) use auth::{AuthCommand, Permission, Prompt, RoleCommand, UserAdd, UserCommand};
 pub(super) use cluster::{Cluster, EndpointCommand, MemberCommand};
 pub(super) use doctor::Doctor;
@@ -37,7 +40,8 @@ pub(super) use maintenance::{
 
 pub(super) use mirror::MakeMirror;
 pub use moment::Moment;
-pub(super) use past::{Diff, History, PastRange, Revert};
+pub(super) use past::{Diff, History, OldState, PastRange, Revert};
+pub(super) use teams::{QuotaCommand, Top};
 
 use super::go;
 use super::terminal::has_etcds_name;
@@ -75,6 +79,8 @@ pub(super) enum Command {
     /// Runs commands interactively, with history and completion
     Shell,
     /// Runs several requests in one transaction
+    // Scripts can use this abbreviation, which is also a prefix of `top`.
+    #[command(alias = "t")]
     Txn(Txn),
     /// Discards the history before a revision
     Compaction(Compaction),
@@ -102,6 +108,14 @@ pub(super) enum Command {
     // Scripts can use this abbreviation, which is also a prefix of `downgrade`.
     #[command(alias = "do")]
     Doctor(Doctor),
+    /// Shows who is using the cluster, or which prefixes take its space
+    #[command(after_help = "Exits with 6 if the figures lack a member, or some of the keys.")]
+    Top(Top),
+    /// Limits the space of prefixes
+    Quota {
+        #[command(subcommand)]
+        command: QuotaCommand,
+    },
     /// Membership related commands
     Member {
         #[command(subcommand)]

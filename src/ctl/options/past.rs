@@ -1,8 +1,11 @@
 //! `history`, `diff`, `revert`.
 
 use super::Moment;
+use super::archive::{Access, KeyFile};
 use clap::Args;
+use quorate_base::config::BucketUrl;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 #[derive(Args, Debug)]
 pub(crate) struct PastRange {
@@ -37,16 +40,44 @@ impl History {
     }
 }
 
+/// Where the older state comes from, if not from the cluster's own history.
+#[derive(Args, Debug)]
+#[command(next_help_heading = "Going back further than the last compaction")]
+pub(crate) struct OldState {
+    /// Take the older state from this archive, such as s3://BUCKET/PREFIX
+    #[arg(long, value_name = "URL")]
+    pub(crate) archive: Option<BucketUrl>,
+    /// Take it from this snapshot file, at its newest revision unless you give another
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["archive", "line"])]
+    pub(crate) snapshot: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) access: Access,
+    #[command(flatten)]
+    pub(crate) key: KeyFile,
+}
+
+impl OldState {
+    pub(crate) fn is_set(&self) -> bool {
+        self.archive.is_some() || self.snapshot.is_some()
+    }
+}
+
 #[derive(Args, Debug)]
 pub(crate) struct Diff {
     #[command(flatten)]
     pub(crate) range: PastRange,
     /// The older revision, or a time such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
-    #[arg(long, value_name = "REVISION|TIME")]
-    pub(crate) from: Moment,
+    #[arg(
+        long,
+        value_name = "REVISION|TIME",
+        required_unless_present = "snapshot"
+    )]
+    pub(crate) from: Option<Moment>,
     /// The newer revision or time (0 means now)
     #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
     pub(crate) to: Moment,
+    #[command(flatten)]
+    pub(crate) old_state: OldState,
 }
 
 #[derive(Args, Debug)]
@@ -54,13 +85,17 @@ pub(crate) struct Revert {
     #[command(flatten)]
     pub(crate) range: PastRange,
     /// The revision to go back to, or a time such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
-    #[arg(long, value_name = "REVISION|TIME")]
-    pub(crate) to: Moment,
+    #[arg(
+        long,
+        value_name = "REVISION|TIME",
+        required_unless_present = "snapshot"
+    )]
+    pub(crate) to: Option<Moment>,
     /// Restore only deleted keys, and leave changed and new keys as they are
     #[arg(long)]
     pub(crate) missing: bool,
     /// Restore only the keys of the deletion that ends at this revision, and not those that were deleted again later
-    #[arg(long, value_name = "REVISION")]
+    #[arg(long, value_name = "REVISION", conflicts_with_all = ["archive", "snapshot"])]
     pub(crate) deletion: Option<i64>,
     /// Also restore keys whose lease is gone. They never expire
     #[arg(long)]
@@ -71,4 +106,6 @@ pub(crate) struct Revert {
     /// Don't ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) old_state: OldState,
 }

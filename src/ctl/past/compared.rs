@@ -1,5 +1,6 @@
-//! Compares two revisions in the client, for etcd and for members without the `Diff` call. Holds one page of each in memory.
+//! Compares two revisions in the client, for etcd and for an [`Older`] state. Holds one page of each in memory.
 
+use super::older::Older;
 use super::{is_unimplemented, watched};
 use crate::session::retry::retry;
 use bytes::{BufMut, BytesMut};
@@ -114,8 +115,31 @@ fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
         .clamp(PAGE_KEYS, most)
 }
 
+/// The older side of a comparison.
+enum Then<'c> {
+    Cluster(Pages<'c>),
+    /// With the number of its next page, and the rest of the last one.
+    Older(&'c Older, usize, vec::IntoIter<KeyValue>),
+}
+
+impl Then<'_> {
+    async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
+        let (older, number, pairs) = match self {
+            Self::Cluster(pages) => return pages.next().await,
+            Self::Older(older, number, pairs) => (older, number, pairs),
+        };
+        let unreadable = |error| Status::internal(format!("cannot read a temporary file: {error}"));
+        while pairs.len() == 0
+            && let Some(page) = older.page(*number).map_err(unreadable)?
+        {
+            (*number, *pairs) = (*number + 1, page.into_iter());
+        }
+        Ok(pairs.next())
+    }
+}
+
 pub(super) struct Compared<'c> {
-    then: Pages<'c>,
+    then: Then<'c>,
     now: Pages<'c>,
     /// For each of the two revisions, the next key-value pair that has not been compared yet.
     waiting: (Option<KeyValue>, Option<KeyValue>),
@@ -123,9 +147,18 @@ pub(super) struct Compared<'c> {
 }
 
 impl<'c> Compared<'c> {
-    pub(super) fn new(client: &'c Client, request: &DiffRequest, retries: bool) -> Self {
+    /// `older` replaces the revision `request.from`.
+    pub(super) fn new(
+        client: &'c Client,
+        older: Option<&'c Older>,
+        request: &DiffRequest,
+        retries: bool,
+    ) -> Self {
         Self {
-            then: Pages::new(client, request, request.from, retries),
+            then: match older {
+                Some(older) => Then::Older(older, 0, Vec::new().into_iter()),
+                None => Then::Cluster(Pages::new(client, request, request.from, retries)),
+            },
             now: Pages::new(client, request, request.to, retries),
             waiting: (None, None),
             has_begun: false,

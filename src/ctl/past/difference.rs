@@ -1,10 +1,13 @@
 //! The keys of a range that differ between two revisions. The member computes them if it can.
 
 use super::compared::Compared;
+use super::older::{Older, cleaning_up};
 use super::times::Times;
-use super::{current_revision, is_unimplemented, json, shown, warn_unless_text};
-use crate::options::Diff;
-use crate::outcome::{Done, Failure, write_out};
+use super::{
+    advise_older, current_revision, is_unimplemented, json, load_older, shown, warn_unless_text,
+};
+use crate::options::{Diff, Moment};
+use crate::outcome::{Done, Failure, complain, write_out};
 use crate::print::Format;
 use crate::session::Session;
 use crate::session::retry::retry;
@@ -28,6 +31,7 @@ fn mark_of(difference: &Difference) -> char {
 
 pub(super) struct Differences<'c> {
     client: &'c Client,
+    older: Option<&'c Older>,
     /// The request for the next page.
     request: DiffRequest,
     page: vec::IntoIter<Difference>,
@@ -39,9 +43,10 @@ pub(super) struct Differences<'c> {
 }
 
 impl<'c> Differences<'c> {
-    pub(super) fn new(client: &'c Client, request: DiffRequest) -> Self {
+    pub(super) fn new(client: &'c Client, older: Option<&'c Older>, request: DiffRequest) -> Self {
         Self {
             client,
+            older,
             request,
             page: Vec::new().into_iter(),
             is_last_page: false,
@@ -76,7 +81,18 @@ impl<'c> Differences<'c> {
                 let lease = difference.then.as_ref().map_or(0, |pair| pair.lease);
                 difference.lease_ended =
                     self.is_for_undo && lease != 0 && self.has_ended(lease).await?;
+                let created = difference.then.as_ref().map(|pair| pair.create_revision);
+                if let Some(now) = difference.now.as_mut().filter(|_| self.older.is_some())
+                    && Some(now.create_revision) != created
+                {
+                    // The guard for locks compares this with the target, whose revisions may be those of another history.
+                    now.create_revision = Revision::MAX;
+                }
                 return Ok(Some(difference));
+            }
+            if self.older.is_some() {
+                self.compare_here().await?;
+                continue;
             }
             let next = self.page.next();
             if next.is_some() || self.is_last_page {
@@ -96,27 +112,49 @@ impl<'c> Differences<'c> {
                 }
                 Err(error) if !is_unimplemented(&error) => return Err(error),
                 // etcd has no `Diff`.
-                Err(_) => {
-                    if self.is_for_undo && self.request.to == 0 {
-                        // All pages of the check must show the same revision.
-                        let now = retry(|| current_revision(self.client, &self.request.key));
-                        self.request.to = now.await?;
-                    }
-                    let rest = Compared::new(self.client, &self.request, self.is_for_undo);
-                    self.fallback = Some(Box::new(rest));
-                }
+                Err(_) => self.compare_here().await?,
             }
         }
+    }
+
+    async fn compare_here(&mut self) -> Result<(), ClientError> {
+        if self.request.to == 0 {
+            // All pages must show the same revision.
+            let now = || current_revision(self.client, &self.request.key);
+            self.request.to = match self.is_for_undo {
+                true => retry(now).await?,
+                false => now().await?,
+            };
+        }
+        let rest = Compared::new(self.client, self.older, &self.request, self.is_for_undo);
+        self.fallback = Some(Box::new(rest));
+        Ok(())
     }
 }
 
 pub(crate) async fn diff(session: &Session, options: &Diff) -> Result<Done, Failure> {
+    let outcome = cleaning_up(&options.old_state, print_diff(session, options)).await;
+    outcome.inspect_err(|failure| advise_older(session, &options.old_state, failure))
+}
+
+async fn print_diff(session: &Session, options: &Diff) -> Result<Done, Failure> {
     let range = options.range.of()?;
     let client = session.client().await?;
-    let times = Times::of(client, [&options.from, &options.to]).await?;
-    let revisions = (times.at(&options.from)?, times.at(&options.to)?);
+    let older = load_older(session, &options.old_state, options.from, &range).await?;
+    let from = match &older {
+        Some(older) => Moment::Revision(older.revision),
+        None => options.from.unwrap_or(Moment::Revision(0)),
+    };
+    let times = Times::of(client, [&from, &options.to]).await?;
+    let revisions = (times.at(&from)?, times.at(&options.to)?);
+    if let Some(older) = &older {
+        complain(&format!(
+            "comparing with revision {}{}",
+            older.revision, older.remark
+        ));
+    }
     if session.format == Format::Json {
-        return diff_as_json(client, range, revisions).await;
+        return diff_as_json(client, older.as_ref(), range, revisions).await;
     }
     warn_unless_text(session, "diff");
     let request = DiffRequest {
@@ -126,7 +164,7 @@ pub(crate) async fn diff(session: &Session, options: &Diff) -> Result<Done, Fail
         to: revisions.1,
         keys_only: true,
     };
-    let mut differences = Differences::new(client, request);
+    let mut differences = Differences::new(client, older.as_ref(), request);
     while let Some(difference) = differences.next().await? {
         let (mark, key) = (mark_of(&difference), shown(key_of(&difference)));
         write_out(format!("{mark} {key}\n").as_bytes())?;
@@ -138,6 +176,7 @@ pub(crate) async fn diff(session: &Session, options: &Diff) -> Result<Done, Fail
 /// values.
 async fn diff_as_json(
     client: &Client,
+    older: Option<&Older>,
     (key, range_end): (Bytes, Bytes),
     (from, to): (Revision, Revision),
 ) -> Result<Done, Failure> {
@@ -150,7 +189,7 @@ async fn diff_as_json(
         to,
         keys_only: false,
     };
-    let mut differences = Compared::new(client, &request, false);
+    let mut differences = Compared::new(client, older, &request, false);
     // Read first, so that nothing is printed if a revision is unavailable.
     let mut next = differences.next().await?;
     write_out(json::diff_start(from, to).as_bytes())?;

@@ -1,6 +1,7 @@
 //! `history`, `diff`, `revert`: look at earlier revisions, and go back to one.
 //!
 //! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the client-side fallback for etcd.
+//! * [`older`]: the older of the two, from the archive or a snapshot file.
 //! * [`times`]: which revision was current at a given time.
 //! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: the watch-based fallback for etcd.
 //! * [`json`]: the output of `history` and `diff` for programs.
@@ -10,6 +11,7 @@ mod compared;
 mod difference;
 mod history;
 mod json;
+mod older;
 mod remote;
 mod revert;
 mod times;
@@ -22,15 +24,18 @@ pub use times::Times;
 
 use super::go;
 use super::kv::range;
-use super::options::PastRange;
+use super::options::{Moment, OldState, PastRange};
 use super::outcome::{Failure, complain};
 use super::print::{Format, counted};
 use super::session::Session;
 use bytes::Bytes;
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use tonic::Code;
+
+/// How the error begins for a time that lies before the member's record.
+const UNRECORDED: &str = "this member doesn't know which revision was current at";
 
 impl PastRange {
     /// The key and the range end, as etcd's API expects them.
@@ -61,6 +66,37 @@ async fn current_header(client: &Client, key: &Bytes) -> Result<ResponseHeader, 
         ..RangeRequest::default()
     };
     Ok(client.range(request).await?.header.unwrap_or_default())
+}
+
+/// The older state of `range`, if the flags name a source for it.
+async fn load_older(
+    session: &Session,
+    flags: &OldState,
+    moment: Option<Moment>,
+    range: &(Bytes, Bytes),
+) -> Result<Option<older::Older>, Failure> {
+    if flags.is_set() {
+        // A missing permission shouldn't show only after a long download.
+        let request = RangeRequest {
+            key: range.0.clone(),
+            range_end: range.1.clone(),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        session.client().await?.range(request).await?;
+    } else if flags.access.line.is_some() {
+        return Err(Failure::bad_arguments("--line needs --archive"));
+    }
+    older::Older::load(flags, moment, range, &session.env).await
+}
+
+/// Names the way back beyond the cluster's own history, if a command has failed for lack of it.
+fn advise_older(session: &Session, flags: &OldState, failure: &Failure) {
+    let is_too_old =
+        Reason::parse(&failure.text) == Reason::Compacted || failure.text.starts_with(UNRECORDED);
+    if is_too_old && !flags.is_set() {
+        session.advise("to go back further, add --archive URL or --snapshot FILE.");
+    }
 }
 
 /// Warns that a command prints text instead of the requested format. It doesn't fail, because scripts that set

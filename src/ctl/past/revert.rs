@@ -1,27 +1,46 @@
 //! `revert`: shows the preview of an undo, asks, and reports the result. [`quorate_server::undo`] does the work.
 
+use super::older::cleaning_up;
 use super::remote::Remote;
 use super::times::Times;
-use super::{counted, current_header, range, shown, warn_unless_text};
-use crate::options::Revert;
+use super::{advise_older, counted, current_header, load_older, range, shown, warn_unless_text};
+use crate::archive_progress::Meter;
+use crate::options::{Moment, Revert};
 use crate::outcome::{Done, Failure, complain, write_out};
 use crate::session::Session;
 use crate::session::password::read_word;
 use bytes::Bytes;
 use quorate_server::undo::{Checked, Kind, Plan, Preview, Row, Written};
 use std::os::unix::ffi::OsStrExt;
+use tokio::sync::oneshot;
 
 /// Keys listed before the confirmation prompt.
 const LINES: usize = 20;
 
 pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, Failure> {
-    let (key, range_end) = keys_of(options)?;
+    let outcome = cleaning_up(&options.old_state, plan_and_write(session, options)).await;
+    outcome.inspect_err(|failure| advise_older(session, &options.old_state, failure))
+}
+
+async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Failure> {
+    let keys = keys_of(options)?;
     warn_unless_text(session, "revert");
+    if matches!(options.to, Some(Moment::Revision(..=0))) {
+        return Err(Failure::bad_arguments(
+            "--to must be a revision of at least 1, or a time",
+        ));
+    }
     let client = session.client().await?;
-    let times = Times::of(client, [&options.to]).await?;
+    let older = load_older(session, &options.old_state, options.to, &keys).await?;
+    let (key, range_end) = keys;
+    let to = match &older {
+        Some(older) => Moment::Revision(older.revision),
+        None => options.to.unwrap_or(Moment::Revision(0)),
+    };
+    let times = Times::of(client, [&to]).await?;
     let header = current_header(client, &key).await?;
     let mut plan = Plan {
-        target: times.at(&options.to)?,
+        target: times.at(&to)?,
         seen: header.revision,
         key,
         range_end,
@@ -30,17 +49,18 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
         include_locks: options.include_locks,
         ..Plan::default()
     };
-    if plan.target <= 0 {
-        let text = "--to must be a revision of at least 1, or a time";
-        return Err(Failure::bad_arguments(text));
-    }
-    let cluster = Remote(client);
+    let cluster = Remote(client, older.as_ref());
     if let Some(last_revision) = options.deletion {
         plan.limit_to_deletion(&cluster, last_revision).await?;
     }
     plan.find_swept(&cluster).await?;
     let preview = plan.preview(&cluster, LINES).await?;
-    let target = format!("revision {}{}", plan.target, times.remark(plan.target));
+    let remark = older.as_ref().map(|it| it.remark.clone());
+    let target = format!(
+        "revision {}{}",
+        plan.target,
+        remark.unwrap_or_else(|| times.remark(plan.target))
+    );
     write_out(preview_text(&plan, &preview, &target).as_bytes())?;
     let announced = preview.reverted.total();
     if announced == 0 {
@@ -54,10 +74,22 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
     }
     write_out(format!("this changes {}\n", session.cluster_name(Some(&header))).as_bytes())?;
     if !options.yes {
-        confirm()?;
+        confirm(session).await?;
     }
+    carry_out(session, options, &plan, &cluster, &preview).await
+}
+
+async fn carry_out(
+    session: &Session,
+    options: &Revert,
+    plan: &Plan,
+    cluster: &Remote<'_>,
+    preview: &Preview,
+) -> Result<Done, Failure> {
+    let (announced, meter) = (preview.reverted.total(), Meter::start());
+    let show = |keys| meter.show(format_args!("reverted {keys} of {announced} keys"));
     let mut written = Written::default();
-    let outcome = plan.write(&cluster, &mut written, &|_| {}).await;
+    let outcome = plan.write(cluster, &mut written, &show).await;
     let progress = format!("{} of {}", written.keys, counted(announced, "key"));
     let failed = |failure: Failure, context: String| Failure {
         text: format!("{context}: {}", failure.text),
@@ -65,9 +97,9 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
     };
     outcome.map_err(|error| failed(error.into(), format!("revert stopped after {progress}")))?;
     let mut done = Done::text(written_text(&written, plan.seen));
-    match plan.check(&cluster).await {
+    match plan.check(cluster).await {
         Ok(checked) => {
-            let text = checked_text(&plan, &checked) + &earlier_text(session, options, &checked);
+            let text = checked_text(plan, &checked) + &earlier_text(session, options, &checked);
             let is_complete = checked.is_complete(announced, &written);
             // Unless a lease is gone, scripts expect the summary on the last line, whatever other clients have written.
             done.stdout = match is_complete && checked.lease_gone == 0 {
@@ -82,7 +114,7 @@ pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, 
                 let text = format!("revert is incomplete: it wrote {progress}{again}");
                 done.failure = Some(Failure::partial(text));
             } else {
-                done.failure = skipped_keys(plan.skipped(&preview));
+                done.failure = skipped_keys(plan.skipped(preview));
             }
         }
         Err(error) => {
@@ -100,9 +132,14 @@ fn keys_of(options: &Revert) -> Result<(Bytes, Bytes), Failure> {
     }
 }
 
-fn confirm() -> Result<(), Failure> {
+async fn confirm(session: &Session) -> Result<(), Failure> {
     write_out(b"Continue? [y/N] ")?;
-    match read_word()?.as_str() {
+    // On another thread, so that a signal that this command catches can still end it.
+    let (sender, answer) = oneshot::channel();
+    let read = Box::new(move || drop(sender.send(read_word())));
+    let spawned = session.env.threads.spawn("prompt", read);
+    spawned.map_err(|error| Failure::error(format!("cannot read the answer: {error}")))?;
+    match answer.await.unwrap_or(Ok(String::new()))?.as_str() {
         "y" | "Y" | "yes" => Ok(()),
         _ => Err(Failure::interrupted(
             "canceled, nothing was changed (--yes skips the question)",

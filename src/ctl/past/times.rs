@@ -1,7 +1,7 @@
 //! Translates between times and revisions. Each member keeps its own record, which has no times from before that member
 //! was created.
 
-use super::is_unimplemented;
+use super::{UNRECORDED, is_unimplemented};
 use crate::options::Moment;
 use crate::outcome::Failure;
 use quorate_base::telemetry::time_text;
@@ -59,7 +59,7 @@ impl Times {
                 |note| format!("its records start at {}", time_text(note.unix_ms)),
             );
             return Err(Failure::error(format!(
-                "this member doesn't know which revision was current at {}: {known}. Specify a revision, or \
+                "{UNRECORDED} {}: {known}. Specify a revision, or \
                  try another member with --endpoints",
                 time_text(time)
             )));
