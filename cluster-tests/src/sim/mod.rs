@@ -12,6 +12,7 @@
 //! | `channels` | gRPC over the simulated network |
 //! | `go_client` | a model of etcd's Go client, for the [clients judge](crate::judge::clients) |
 //! | `plain_client` | a model of clients with one endpoint and no retries |
+//! | `quota_client` | sets, fills and removes quotas |
 //! | `undo_client` | has accidents, and undoes them |
 //! | [`knobs`] | the values of the constants that the product lets a simulation vary |
 //! | [`marks`] | counts coverage marks, and kills members at them |
@@ -56,6 +57,7 @@ pub mod net;
 pub mod notes;
 mod plain_client;
 pub mod process;
+mod quota_client;
 pub mod regressions;
 mod roster;
 pub mod run_seed;

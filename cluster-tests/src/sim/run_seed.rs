@@ -1,7 +1,7 @@
 //! Runs one seed's cluster, clients and schedule, and records the run.
 
 use super::world::{Setup, World};
-use super::{archive, channels, go_client, logs, notes, plain_client, undo_client};
+use super::{archive, channels, go_client, logs, notes, plain_client, quota_client, undo_client};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
@@ -51,7 +51,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         world.setup().has_undo_client,
         world.setup().auto_compaction_s,
     );
-    let has_lulls = world.setup().has_lulls;
+    let (has_lulls, has_quota_client) = (world.setup().has_lulls, world.setup().has_quota_client);
     let bucket = world.bucket().map(|it| it.for_operator(plan.seed));
     let extend = move |load: &mut Load| {
         logs::run_is_at(load.recorder().now());
@@ -65,6 +65,9 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
             .spawn(plain_client::work(context.clone(), padding_max));
         if has_undo_client {
             load.clients.spawn(undo_client::work(context.clone()));
+        }
+        if has_quota_client {
+            load.clients.spawn(quota_client::work(context.clone()));
         }
         if let Some(bucket) = bucket {
             load.clients

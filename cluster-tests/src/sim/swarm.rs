@@ -18,6 +18,7 @@
 //! | values | in one run in four, some have up to 48 kB |
 //! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention |
 //! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
+//! | quotas | in one run in three, unless the workloads are given, a client sets, fills and removes them |
 //! | segments | in half of the runs, the Raft log's have only 16 to 256 KiB |
 //! | versions | in one run in six, about half of the members start with the feature level of the last release |
 //! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
@@ -114,6 +115,8 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     let mut setup = setup(streams);
     setup.archive =
         (wishes.archive || streams.has(4, "archive")).then(|| ArchiveSettings::draw(seed));
+    // A run with chosen workloads is aimed at something else.
+    setup.has_quota_client = wishes.workloads.is_empty() && streams.has(3, "quotas");
     setup.flags = flags(streams, &nemeses, &workloads);
     let is_steady = wishes.rate.is_some() || streams.has(8, "steady");
     setup.has_lulls = !is_steady;

@@ -55,6 +55,8 @@ pub struct Setup {
     pub padding_bytes_max: u64,
     /// Whether a client has accidents and undoes them.
     pub has_undo_client: bool,
+    /// Whether a client sets and fills quotas.
+    pub has_quota_client: bool,
     /// Whether clients send fewer calls while nothing changes.
     pub has_lulls: bool,
     /// How many ticks in a row a member can skip while it has no traffic and no disk job. Its timers are that much late.

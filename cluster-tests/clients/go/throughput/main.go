@@ -20,18 +20,19 @@ import (
 const keys = 10_000
 
 var (
-	call        = flag.String("call", "put", "put, get or list")
+	call        = flag.String("call", "put", "put, get, list, page or txn-list")
 	callers     = flag.Int("callers", 256, "concurrent calls")
 	connections = flag.Int("connections", 16, "connections, which are spread over the endpoints")
 	valueBytes  = flag.Int("value-bytes", 256, "the size of a put")
 	duration    = flag.Duration("duration", 5*time.Second, "how long to send calls")
 	interval    = flag.Duration("interval", 0, "each caller starts a call this often, even if its earlier ones haven't ended")
 	retries     = flag.Bool("retry", false, "repeat a failed call until the end, instead of exiting")
+	prefix      = flag.String("prefix", "bench/", "what the keys of puts and gets begin with")
 )
 
 // send uses the same keys and values as cluster-tests/src/bench/load.rs.
 func send(client *clientv3.Client, value []byte, random *rand.ChaCha8) error {
-	ctx, key := context.Background(), fmt.Sprintf("bench/%016x", rand.Uint64N(keys)*0x9e3779b97f4a7c15)
+	ctx, key := context.Background(), fmt.Sprintf("%s%016x", *prefix, rand.Uint64N(keys)*0x9e3779b97f4a7c15)
 	var options []clientv3.OpOption
 	switch *call {
 	case "put":
@@ -40,6 +41,11 @@ func send(client *clientv3.Client, value []byte, random *rand.ChaCha8) error {
 		return err
 	case "list":
 		key, options = "bench/", append(options, clientv3.WithPrefix())
+	case "page":
+		options = append(options, clientv3.WithRange("bench0"), clientv3.WithLimit(500))
+	case "txn-list":
+		_, err := client.Txn(ctx).Then(clientv3.OpPut("flood", "v"), clientv3.OpGet("bench/", clientv3.WithPrefix())).Commit()
+		return err
 	}
 	found, err := client.Get(ctx, key, options...)
 	if err == nil && found.Count == 0 {
@@ -91,7 +97,7 @@ func openLoop(client *clientv3.Client, end time.Time) []time.Duration {
 
 func main() {
 	flag.Parse()
-	if flag.NArg() == 0 || !slices.Contains([]string{"put", "get", "list"}, *call) {
+	if flag.NArg() == 0 || !slices.Contains([]string{"put", "get", "list", "page", "txn-list"}, *call) {
 		log.Fatal("usage: throughput [FLAGS] ENDPOINT...")
 	}
 	time.AfterFunc(*duration+time.Minute, func() { log.Fatal("a call got no response") })

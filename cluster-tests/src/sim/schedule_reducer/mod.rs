@@ -181,7 +181,7 @@ async fn plainer(
     mut case: Case,
     fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
 ) -> Result<Case> {
-    let changes: [fn(&mut Setup); 10] = [
+    let changes: [fn(&mut Setup); 11] = [
         |it| it.timer_slack_ms = 0,
         |it| it.has_lulls = false,
         |it| it.archive = None,
@@ -189,6 +189,7 @@ async fn plainer(
         |it| it.lacks_hard_links = false,
         |it| it.padding_bytes_max = 0,
         |it| it.has_undo_client = false,
+        |it| it.has_quota_client = false,
         |it| it.segment_bytes = None,
         |it| it.old_levels.clear(),
         |it| it.auto_compaction_s = None,
