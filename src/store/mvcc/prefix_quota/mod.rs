@@ -4,11 +4,12 @@
 //! therefore always adds exactly its own size, and can be checked without a read.
 //!
 //! * [`quota`]: one prefix's limit and usage.
-//! * [`table`]: all quotas, by prefix.
+//! * [`table`]: all quotas, by prefix; [`prefixes`]: its search.
 //! * [`count`]: computes the usage from the stored versions and events.
 //! * [`rows`]: stores the quotas.
 
 pub mod count;
+mod prefixes;
 pub mod quota;
 pub(in crate::mvcc) mod rows;
 pub mod table;

@@ -1,5 +1,6 @@
 //! All quotas, by prefix. Copying the table is cheap, and a change copies only the quotas near it.
 
+use super::prefixes::Prefixes;
 use super::quota::{Charge, Quota};
 use crate::mvcc::Refusal;
 use bytes::Bytes;
@@ -11,11 +12,13 @@ use std::sync::Arc;
 /// All members must reject the same commands, so a change to these limits needs a feature level.
 pub const QUOTAS_MAX: usize = 4096;
 pub const PREFIX_BYTES_MAX: usize = 1024;
+/// Each batch copies the nodes above the quotas that it charges, so they have only eight children.
+const NODE_BITS: u8 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quotas {
-    /// Sorted, and none begins with another. They have their own list, because every write searches them.
-    prefixes: Arc<[Bytes]>,
+    /// None begins with another.
+    prefixes: Arc<Prefixes>,
     quotas: VectorSync<Quota>,
 }
 
@@ -34,9 +37,11 @@ impl Default for Quotas {
 }
 
 impl Quotas {
-    pub(in crate::mvcc) fn of_sorted(quotas: impl IntoIterator<Item = Quota>) -> Self {
-        let quotas: VectorSync<Quota> = quotas.into_iter().collect();
-        let prefixes = quotas.iter().map(|it| it.prefix.clone()).collect();
+    pub(in crate::mvcc) fn of_sorted(sorted: impl IntoIterator<Item = Quota>) -> Self {
+        let mut quotas = VectorSync::new_with_bits(NODE_BITS);
+        quotas.extend(sorted);
+        let prefixes = quotas.iter().map(|it: &Quota| it.prefix.clone()).collect();
+        let prefixes = Arc::new(Prefixes::new(prefixes));
         Self { prefixes, quotas }
     }
 
@@ -49,11 +54,11 @@ impl Quotas {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.prefixes.is_empty()
+        self.quotas.is_empty()
     }
 
     pub fn len(&self) -> usize {
-        self.prefixes.len()
+        self.quotas.len()
     }
 
     /// In the order of their prefixes.
@@ -69,12 +74,9 @@ impl Quotas {
 
     /// The index of the quota that covers `key`.
     pub(in crate::mvcc) fn place_of(&self, key: &[u8]) -> Option<usize> {
-        let place = self.place_after(key).checked_sub(1)?;
-        key.starts_with(&self.prefixes[place]).then_some(place)
-    }
-
-    fn place_after(&self, key: &[u8]) -> usize {
-        self.prefixes.partition_point(|it| it[..] <= *key)
+        let place = self.prefixes.place_after(key).checked_sub(1)?;
+        key.starts_with(&self.prefixes.sorted[place])
+            .then_some(place)
     }
 
     pub fn covers(&self, key: &[u8]) -> bool {
@@ -107,8 +109,10 @@ impl Quotas {
         if self.get(prefix).is_some() {
             return None;
         }
-        let around = self.place_of(prefix).map(|place| &self.prefixes[place]);
-        let next = self.prefixes.get(self.place_after(prefix));
+        let around = self
+            .place_of(prefix)
+            .map(|place| &self.prefixes.sorted[place]);
+        let next = self.prefixes.sorted.get(self.prefixes.place_after(prefix));
         match around.or(next.filter(|it| it.starts_with(prefix))) {
             _ if !(1..=PREFIX_BYTES_MAX).contains(&prefix.len()) => Some(Conflict::Length),
             Some(other) => Some(Conflict::Overlaps(other.clone())),
