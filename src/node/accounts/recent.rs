@@ -81,6 +81,22 @@ struct Reading {
 }
 
 impl Counter {
+    /// Whether the client's reads are a flood, in a store of this size.
+    fn is_flood(&self, store_bytes: impl Fn() -> u64) -> bool {
+        let [.., listed] = &self.amounts;
+        let listed = listed.load(Ordering::Relaxed);
+        let excess = self.before.excess + listed.saturating_sub(FREE_BYTES_PER_SECOND);
+        excess > BURST_BYTES && excess > BURST_BYTES + 2 * store_bytes()
+    }
+
+    /// The bytes that each connection has read, in the last second, or in this one if the client has only begun.
+    fn average(&self) -> u64 {
+        match self.before.excess {
+            0 => self.reading_at_end().average,
+            _ => self.before.average,
+        }
+    }
+
     fn reading_at_end(&self) -> Reading {
         let [.., listed] = &self.amounts;
         let listed = listed.load(Ordering::Relaxed);
@@ -118,10 +134,7 @@ impl ConnectionAccount {
     pub fn is_flood(&self, store_bytes: impl Fn() -> u64) -> bool {
         let own = self.listed_bytes[0].max(self.listed_bytes[1]);
         self.users.iter().any(|(_, counter)| {
-            let Reading { excess, average } = counter.before;
-            excess > BURST_BYTES
-                && own >= average / BYSTANDER_FRACTION
-                && excess > BURST_BYTES + 2 * store_bytes()
+            own >= counter.average() / BYSTANDER_FRACTION && counter.is_flood(&store_bytes)
         })
     }
 }
@@ -174,6 +187,12 @@ impl Recent {
             }
         }
         (client, known.is_none())
+    }
+
+    /// Whether a client's reads are a flood, whichever of its connections they come from.
+    pub fn is_flood(&self, remote: &str, user: &str, store_bytes: u64, now: Instant) -> bool {
+        let client = Arc::new((host(remote).to_owned(), user.to_owned()));
+        (self.counter(self.second(now), client)).is_flood(|| store_bytes)
     }
 
     pub fn note_long_queues(&self, now: Instant) {
@@ -351,5 +370,7 @@ mod tests {
         assert_eq!(floods(&[2 * MB; 200], 2, 10 * MB), [true; 200]);
         let beside = floods(&[100 * MB, 100 * MB, MB], 2, 10 * MB);
         assert_eq!(beside, [true, true, false]);
+        let at_once = floods(&[100 * MB, 100 * MB, MB], 1, 10 * MB);
+        assert_eq!(at_once, [true, true, false]);
     }
 }

@@ -10,11 +10,13 @@
 mod connections;
 mod entry_limit;
 mod flood;
+mod listing;
 mod usual_rate;
 
 pub(crate) use connections::Sender;
 use connections::{Connections, REMEMBERED_FOR};
 use entry_limit::EntryLimit;
+pub use listing::ListingTurn;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -30,6 +32,7 @@ struct State {
     entries: EntryLimit,
     rest_end: Option<Instant>,
     from_leader: Option<usize>,
+    listing: listing::Turns,
 }
 
 /// Counts a write toward its connection until it is dropped.

@@ -48,6 +48,8 @@ struct Queued {
     of_floods: usize,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
+    /// The thread's total wait for a processor, if a rest could follow the last read.
+    waited: Option<Duration>,
 }
 
 struct Shared {
@@ -189,24 +191,24 @@ fn run_next(
     let took = begun.elapsed();
     let micros = took.as_micros().min(CHARGED_MICROSECONDS_MAX);
     let cost = usize::try_from(micros).unwrap_or(0) * COST_PER_MICROSECOND;
-    queued.lock().charge(kind, paid, cost);
-    if let Some(waited) =
-        waited_before.and_then(|before| time_waited_for_cpu()?.checked_sub(before))
-    {
-        arrived.wait_while_for(
-            &mut queued.lock(),
-            |it| it.has_only_floods(is_flood),
-            rest_after(took, waited),
-        );
+    let waited_after = may_rest.then(time_waited_for_cpu).flatten();
+    let mut queued = queued.lock();
+    queued.charge(kind, paid, cost);
+    let waited_last = std::mem::replace(&mut queued.waited, waited_after);
+    if let Some((before, after)) = waited_before.zip(waited_after) {
+        let work = took.saturating_sub(after.saturating_sub(before));
+        // A page is too short to be interrupted, so the wait before it counts too.
+        let waited = after.saturating_sub(waited_last.unwrap_or(before));
+        let rest = rest_after(work, waited, is_flood);
+        arrived.wait_while_for(&mut queued, |it| it.has_only_floods(is_flood), rest);
     }
 }
 
 /// How long to rest after a read that `waited` for a processor. With a free one, resting would help nobody. The rest is
 /// limited by the read's own work, so that a busy neighbor can't make lists much slower still.
-fn rest_after(took: Duration, waited: Duration) -> Duration {
-    (waited * 16)
-        .min(took.saturating_sub(waited) * 10)
-        .min(REST_MAX)
+fn rest_after(work: Duration, waited: Duration, is_flood: bool) -> Duration {
+    let rest_per_work = if is_flood { 20 } else { 10 };
+    (waited * 16).min(work * rest_per_work).min(REST_MAX)
 }
 
 #[cfg(test)]
@@ -260,9 +262,10 @@ mod tests {
     #[test]
     fn thread_rests_only_if_processors_are_scarce_and_only_floods_wait() {
         let millis = Duration::from_millis;
-        let rests = [(10, 0), (11, 1), (90, 80), (900, 400)]
-            .map(|(took, waited)| rest_after(millis(took), millis(waited)));
+        let rests = [(10, 0), (10, 1), (10, 80), (500, 400)]
+            .map(|(work, waited)| rest_after(millis(work), millis(waited), false));
         assert_eq!(rests, [0, 16, 100, 200].map(millis));
+        assert_eq!(rest_after(millis(1), millis(80), true), millis(20));
         let mut queued = Queued::default();
         assert!(!queued.has_only_floods(false));
         for (id, rests) in [(1, false), (1, true), (2, false), (2, true)] {

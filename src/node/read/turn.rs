@@ -99,7 +99,7 @@ impl Reads {
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let (patience, waiter) = (limits.patience(memory.budget()), limits.waiter());
-        let wait = Wait {
+        let mut wait = Wait {
             cost,
             ..limits.wait()
         };
@@ -140,7 +140,14 @@ impl Reads {
                 (Some(until), Some(_)) => timeout_at(until, turn).await?,
                 (Some(until), None) => is_exempt = timeout_at(until, turn).await.is_err(),
             }
+            wait.is_flood = self.is_flood(limits);
         }
+    }
+
+    /// Whether a long list belongs to a flood by now. A flood's first lists arrive together, before its account shows anything.
+    pub(super) fn is_flood(&self, limits: ReadLimits<'_>) -> bool {
+        let (recent, live_bytes) = (&self.replica.accounts.recent, self.replica.live_bytes());
+        limits.is_flood || recent.is_flood(limits.remote, limits.user, live_bytes, Instant::now())
     }
 }
 

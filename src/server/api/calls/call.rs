@@ -169,15 +169,15 @@ impl Call {
 
     /// The limits for a read whose result is in memory `copies` times while it is encoded.
     pub(in crate::api) fn read_limits(&self, copies: usize) -> ReadLimits<'_> {
-        let memory = &self.info.memory;
+        let (memory, (remote, user)) = (&self.info.memory, self.service.names(&self.caller));
         ReadLimits {
             deadline: self.deadline.at,
             client_deadline: self.info.client_deadline,
             copies: copies + usize::from(memory.is_for_gateway) * GATEWAY_COPIES,
             connection: self.service.inner.connection,
             is_flood: self.service.inner.standing.is_flood(),
-            user: self.caller.name().unwrap_or(""),
-            remote: self.remote().unwrap_or(""),
+            user,
+            remote,
         }
     }
 

@@ -4,10 +4,11 @@
 use super::rpc::{Kind, Rpc};
 use super::service::EtcdService;
 use parking_lot::Mutex;
+use quorate_base::memory::SMALL_BYTES;
 use quorate_node::{Client, ConnectionAccount, Load};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
 /// The queues count as long above these levels. For writes, that is a full batch.
@@ -21,8 +22,6 @@ pub(super) struct Standing {
     /// Only this connection takes the lock, so it is never contended.
     account: Mutex<ConnectionAccount>,
     is_flood: AtomicBool,
-    /// The size of the recent responses to writes that list keys.
-    listed_by_writes: AtomicUsize,
 }
 
 impl Standing {
@@ -44,7 +43,6 @@ pub(in crate::api) struct Tab {
 struct State {
     caller: Caller,
     load: Load,
-    is_listing_write: bool,
     /// The member that answers a relayed call charges it.
     is_relayed: bool,
 }
@@ -68,16 +66,9 @@ impl Tab {
     }
 
     /// Notes that a unary call can change keys.
-    pub(in crate::api) fn set_written(&self, bytes: usize, lists: bool) {
+    pub(in crate::api) fn set_written(&self, bytes: usize) {
         let mut state = self.state.lock();
         (state.load.writes, state.load.written_bytes) = (1, bytes as u64);
-        state.is_listing_write = lists;
-    }
-
-    /// The size that the response to a write that lists keys will probably have.
-    pub(in crate::api) fn expected_listing(&self) -> usize {
-        let standing = &self.service.inner.standing;
-        standing.listed_by_writes.load(Ordering::Relaxed)
     }
 
     /// Notes the response to a unary call.
@@ -127,7 +118,7 @@ impl Tab {
         let (remote, user) = self.service.names(&state.caller);
         let (recent, own) = (&node.replica.accounts.recent, &mut standing.account.lock());
         let (_, is_first) = recent.count(own, remote, user, load, now);
-        if load.listed_bytes > 0 && (load.writes == 0 || state.is_listing_write) {
+        if load.listed_bytes > 0 && !is_small_write(load) {
             let is_flood = own.is_flood(|| node.replica.live_bytes());
             standing.is_flood.store(is_flood, Ordering::Relaxed);
         }
@@ -145,25 +136,22 @@ impl Tab {
     }
 }
 
+fn is_small_write(load: Load) -> bool {
+    load.writes > 0 && load.listed_bytes <= SMALL_BYTES as u64
+}
+
 impl Drop for Tab {
     fn drop(&mut self) {
         if !matches!(self.rpc.kind, Kind::Hot | Kind::Unary) {
             return;
         }
         let state = std::mem::take(self.state.get_mut());
-        if state.is_listing_write {
-            // A few small responses in between don't make the next large one a surprise.
-            let bytes = usize::try_from(state.load.listed_bytes).unwrap_or(usize::MAX);
-            let expected = bytes.max(self.expected_listing() / 2);
-            let standing = &self.service.inner.standing;
-            standing.listed_by_writes.store(expected, Ordering::Relaxed);
-        }
         let load = Load {
             calls: 1,
             ..state.load
         };
         // Reading the clock would be a noticeable part of what a small write costs.
-        let now = match load.writes > 0 && !state.is_listing_write {
+        let now = match is_small_write(load) {
             true => self.begun,
             false => Instant::now(),
         };

@@ -3,14 +3,13 @@
 use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate, written};
-use quorate_base::types::{RangeEnd, Revision};
+use quorate_base::types::Revision;
 use quorate_node::{Origin, ReadLimits};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use quorate_store::state_machine::command::{DeleteRange, Operation, Txn};
 use quorate_store::state_machine::{Command, Outcome};
 use tokio::time::Instant;
 use tonic::Status;
@@ -133,9 +132,7 @@ pub(in crate::api) async fn propose(
     validate::entry_size(call.message_bytes(), call.limits().max_request_bytes)
         .map_err(status::invalid)?;
     if let Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) = command {
-        call.info
-            .tab
-            .set_written(call.message_bytes(), lists(&command));
+        call.info.tab.set_written(call.message_bytes());
     }
     let node = call.node();
     let admitted = node.reads.admit_write(
@@ -160,11 +157,15 @@ pub(in crate::api) async fn propose(
     let deadline = admission
         .extra_time
         .map_or(call.deadline, |extra| call.extended_deadline(extra));
+    let origin = Origin {
+        read_bytes: admission.listed_bytes,
+        ..call.origin()
+    };
     let proposed = node
         .writes
-        .propose_from(origin(call, &command), &call.caller, command, deadline.at)
+        .propose_from(origin, &call.caller, command, deadline.at)
         .await;
-    drop(admission.disk_space);
+    drop((admission.disk_space, admission.listing_turn));
     let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
     node.replica
         .meters
@@ -173,32 +174,5 @@ pub(in crate::api) async fn propose(
     match (reply.result).map_err(|it| status::refused_write(node, it))? {
         Outcome::Omitted { bytes } => Err(status::answer_too_long(bytes)),
         outcome => Ok((reply.revision, outcome)),
-    }
-}
-
-fn origin<'c>(call: &'c Call, command: &Command) -> Origin<'c> {
-    Origin {
-        read_bytes: usize::from(lists(command)) * call.info.tab.expected_listing(),
-        ..call.origin()
-    }
-}
-
-/// Whether a write can return many pairs.
-fn lists(command: &Command) -> bool {
-    fn is_long(delete: &DeleteRange) -> bool {
-        delete.prev_kv && delete.range.end != RangeEnd::Single
-    }
-    fn has_list(txn: &Txn) -> bool {
-        txn.success.iter().chain(&txn.failure).any(|it| match it {
-            Operation::Range(query) => query.range.end != RangeEnd::Single,
-            Operation::DeleteRange(delete) => is_long(delete),
-            Operation::Txn(txn) => has_list(txn),
-            Operation::Put(_) => false,
-        })
-    }
-    match command {
-        Command::Txn(txn) => has_list(txn),
-        Command::DeleteRange(delete) => is_long(delete),
-        _ => false,
     }
 }
