@@ -38,6 +38,15 @@ pub struct Outcome {
     pub simulated_us: u64,
 }
 
+fn time_limit_us(plan: &Plan) -> u64 {
+    let waits = plan.schedule.steps.iter().map(|step| match step.fault {
+        Fault::Members { .. } => OVERTIME_MS,
+        _ => STEP_OVERTIME_MS,
+    });
+    let waits_ms: u64 = waits.sum();
+    (plan.schedule.ends_ms + waits_ms + OVERTIME_MS) * 1000
+}
+
 /// Runs the plan on this thread. A process can run only one simulation, because it takes over the process's randomness,
 /// clocks and network.
 pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome> {
@@ -82,12 +91,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         };
         *place.lock() = Some(recording);
     });
-    let waits = plan.schedule.steps.iter().map(|step| match step.fault {
-        Fault::Members { .. } => OVERTIME_MS,
-        _ => STEP_OVERTIME_MS,
-    });
-    let waits_ms: u64 = waits.sum();
-    let limit_us = (plan.schedule.ends_ms + waits_ms + OVERTIME_MS) * 1000;
+    let limit_us = time_limit_us(plan);
     while !world.tick()? {
         if world.now() > limit_us {
             bail!(
