@@ -3,7 +3,7 @@
 use super::outcome::Failure;
 use super::past::is_unimplemented;
 use super::session::Session;
-use quorate_client::{Client, ClientError};
+use quorate_client::{Client, ClientError, Reason};
 
 /// Makes a call that only upgraded members have. If `client` reaches another one, it tries each endpoint.
 pub(super) async fn ask_upgraded<T>(
@@ -24,6 +24,12 @@ pub(super) async fn ask_upgraded<T>(
             )));
         };
         outcome = ask(&session.client_of(endpoint)?).await;
+    }
+    if outcome
+        .as_ref()
+        .is_err_and(|it| it.reason() == Reason::PermissionDenied)
+    {
+        session.advise("this needs the root role.");
     }
     Ok(outcome?)
 }

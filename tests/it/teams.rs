@@ -10,6 +10,7 @@ use quorate::proto::etcdserverpb::{
 };
 use quorate::proto::quorate::teams_client::TeamsClient;
 use quorate::proto::quorate::{QuotaListRequest, QuotaRemoveRequest, QuotaSetRequest, TopRequest};
+use quorate::proto::v3lockpb::LockRequest;
 use serde_json::Value;
 use std::path::Path;
 use tonic::Code;
@@ -196,6 +197,12 @@ async fn only_root_changes_quotas_and_every_member_enforces_them() {
         }
     }
     assert_eq!(accepted, 2);
+    let lock = LockRequest {
+        name: "u/lock".into(),
+        lease: 0,
+    };
+    let refusal = cluster.lock(0).lock(of(&user, lock)).await.unwrap_err();
+    assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
     cluster.converged().await;
 }
 
@@ -326,4 +333,28 @@ fn snapshot_file_undoes_one_prefix_behind_a_compaction_but_moves_no_lock() {
         let all = server.text(&["get", "--prefix", ""]);
         assert_eq!(all, "a/1\nsecond\na/lock\nv\nb/1\nlater\n");
     }
+}
+
+#[test]
+fn revert_takes_the_snapshot_of_another_cluster_only_if_told_to() {
+    let (_origin, file) = backed_up("quorate");
+    let revert = [
+        "revert",
+        "--prefix",
+        "a/",
+        "--yes",
+        "--snapshot",
+        file.to_str().unwrap(),
+    ];
+    let server = Server::started(&[]);
+    server.text(&["put", "a/own", "v"]);
+    let (error, _) = server.fails(&revert);
+    assert!(error.contains("is only at revision 2"), "{error}");
+    for _ in 0..3 {
+        server.text(&["put", "a/own", "w"]);
+    }
+    let (error, _) = server.fails(&revert);
+    assert!(error.contains("disagrees about a/own"), "{error}");
+    server.text(&[&revert[..], &["--other-cluster"]].concat());
+    assert_eq!(server.text(&["get", "--prefix", ""]), "a/1\nthird\n");
 }

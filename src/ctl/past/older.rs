@@ -26,11 +26,13 @@ use std::sync::Arc;
 
 const PAGE_KEYS: usize = 4096;
 const PAGE_BYTES: usize = 4 << 20;
+const NO_DIRECTORY: &str = "cannot create a directory in TMPDIR";
 
 pub(super) struct Older {
     pub(super) revision: Revision,
     /// Where the state comes from, to follow its revision in a sentence.
     pub(super) remark: String,
+    pub(super) keys: usize,
     file: Box<dyn DiskFile>,
     /// The offset and the size of each page in the file.
     pages: Vec<(u64, usize)>,
@@ -82,7 +84,10 @@ impl Older {
         flags.key.give_to(&bucket, env)?;
         let all = from_archive::timelines(&bucket, flags.access.line).await?;
         let line = from_archive::choose_among(&bucket, &all, goal).await?;
-        let (dir, meter) = (disk::private_temporary_dir()?, Meter::start());
+        let (dir, meter) = (
+            disk::private_temporary_dir().context(NO_DIRECTORY)?,
+            Meter::start(),
+        );
         let state = dir.path().join("state");
         env.disk.create_dir_all(&state)?;
         let show = |progress| meter.show(progress);
@@ -133,7 +138,7 @@ impl Older {
         let (disk, waiting): (Arc<dyn Disk>, _) = (env.disk.clone(), Waiting::default());
         let (abandoned, file, meter) = (waiting.abandoned(), file.to_owned(), Meter::start());
         let read = move || {
-            let dir = disk::private_temporary_dir()?;
+            let dir = disk::private_temporary_dir().context(NO_DIRECTORY)?;
             let mut report = |thousandths: u64| {
                 meter.show(format_args!("reading the snapshot: {}%", thousandths / 10));
                 check(&abandoned)
@@ -171,10 +176,11 @@ impl Older {
                 view.revision()
             },
             remark: String::new(),
+            keys: 0,
             file: disk.create(path)?,
             pages: Vec::new(),
         };
-        let (mut offset, mut keys) = (0, 0);
+        let mut offset = 0;
         loop {
             check(abandoned)?;
             let (pairs, more) = match view.pairs_at(&range, revision, PAGE_KEYS, PAGE_BYTES) {
@@ -188,8 +194,8 @@ impl Older {
             if let Some(last) = pairs.last() {
                 range.start = [&last.key[..], &[0]].concat().into();
             }
-            keys += pairs.len();
-            meter.show(format_args!("copying the keys: {keys} so far"));
+            older.keys += pairs.len();
+            meter.show(format_args!("copying the keys: {} so far", older.keys));
             let pairs = pairs.into_iter().map(on_wire).collect();
             let page = PastResponse { pairs, more }.encode_to_vec();
             let written = older.file.write_all_at(&page, offset);

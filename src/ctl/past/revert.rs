@@ -1,6 +1,7 @@
 //! `revert`: shows the preview of an undo, asks, and reports the result. [`quorate_server::undo`] does the work.
 
-use super::older::cleaning_up;
+use super::compared::Compared;
+use super::older::{Older, cleaning_up};
 use super::remote::Remote;
 use super::times::Times;
 use super::{advise_older, counted, current_header, load_older, range, shown, warn_unless_text};
@@ -10,6 +11,8 @@ use crate::outcome::{Done, Failure, complain, write_out};
 use crate::session::Session;
 use crate::session::password::read_word;
 use bytes::Bytes;
+use quorate_client::{Client, Reason};
+use quorate_proto::quorate::DiffRequest;
 use quorate_server::undo::{Checked, Kind, Plan, Preview, Row, Written};
 use std::os::unix::ffi::OsStrExt;
 use tokio::sync::oneshot;
@@ -49,6 +52,9 @@ async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Fai
         include_locks: options.include_locks,
         ..Plan::default()
     };
+    if let Some(older) = older.as_ref().filter(|_| !options.other_cluster) {
+        check_origin(client, older, &plan).await?;
+    }
     let cluster = Remote(client, older.as_ref());
     if let Some(last_revision) = options.deletion {
         plan.limit_to_deletion(&cluster, last_revision).await?;
@@ -79,6 +85,42 @@ async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Fai
     carry_out(session, options, &plan, &cluster, &preview).await
 }
 
+/// Rejects a state that contradicts the cluster's revisions. IDs can't tell, because a restore changes them.
+async fn check_origin(client: &Client, older: &Older, plan: &Plan) -> Result<(), Failure> {
+    let foreign = |evidence: String| {
+        Err(Failure::error(format!(
+            "revision {}{} is not from this cluster's past: {evidence}. To use it anyway, add --other-cluster",
+            older.revision, older.remark
+        )))
+    };
+    if older.revision > plan.seen {
+        return foreign(format!("the cluster is only at revision {}", plan.seen));
+    }
+    let request = DiffRequest {
+        key: plan.key.clone(),
+        range_end: plan.range_end.clone(),
+        to: plan.seen,
+        ..DiffRequest::default()
+    };
+    let mut differences = Compared::new(client, Some(older), &request, true);
+    while let Some(difference) = differences.next().await? {
+        let Some(now) = difference.now else { continue };
+        let created = difference.then.map(|it| it.create_revision);
+        let is_another_key =
+            now.create_revision <= older.revision && created != Some(now.create_revision);
+        if is_another_key || now.mod_revision <= older.revision {
+            return foreign(format!(
+                "it disagrees about {}, which the cluster already had then",
+                shown(&now.key)
+            ));
+        }
+    }
+    if older.keys == 0 {
+        complain("Warning: the older state has no key in this range. Is it from this cluster?");
+    }
+    Ok(())
+}
+
 async fn carry_out(
     session: &Session,
     options: &Revert,
@@ -95,6 +137,12 @@ async fn carry_out(
         text: format!("{context}: {}", failure.text),
         ..failure
     };
+    if outcome
+        .as_ref()
+        .is_err_and(|it| it.reason() == Reason::OverQuota)
+    {
+        session.advise("raise the quota, and run this command again for the remaining keys.");
+    }
     outcome.map_err(|error| failed(error.into(), format!("revert stopped after {progress}")))?;
     let mut done = Done::text(written_text(&written, plan.seen));
     match plan.check(cluster).await {

@@ -148,7 +148,10 @@ async fn of_clients(session: &Session) -> Result<Screen, Failure> {
 async fn of_prefixes(session: &Session, prefix: &[u8]) -> Result<Screen, Failure> {
     let client = session.client().await?;
     // This cheap call needs the root role, as the other view does.
-    client.writers(WritersRequest {}).await?;
+    ask_upgraded(session, "top", client, async |it| {
+        it.writers(WritersRequest {}).await
+    })
+    .await?;
     let sizes = prefixes::measure(client, Bytes::copy_from_slice(prefix), PREFIXES_MAX).await?;
     let rows = sizes.rows.iter();
     let table = rows

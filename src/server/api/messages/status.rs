@@ -130,9 +130,10 @@ pub(in crate::api) fn refused_write(node: &Node, refusal: Refusal) -> Status {
         return refused(refusal);
     };
     Status::resource_exhausted(format!(
-        "{OVER_QUOTA}: {} has a limit of {} bytes, and uses {} for live keys and {} for old versions. Nothing was \
-         changed. Overwritten and deleted values count until they are compacted: delete what you don't need and wait \
-         for a compaction, or ask an administrator to compact or to raise the limit with `quorate quota set`",
+        "{OVER_QUOTA}: {} has a limit of {} bytes, and uses {} for live keys and {} for old versions. This \
+         request doesn't fit, and had no effect. Overwritten and deleted values count until they are compacted: \
+         delete what you don't need and wait for a compaction, or ask an administrator to compact or to \
+         raise the limit with `quorate quota set`",
         shown_prefix(&quota.prefix),
         quota.limit,
         quota.live_bytes(),
