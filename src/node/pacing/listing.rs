@@ -3,7 +3,6 @@
 //! Such a list is read while its entry is applied, so every other write and linearizable read of the member waits for it. One
 //! at a time, they wait for only one.
 
-use super::Pacing;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, OwnedMutexGuard};
@@ -28,25 +27,26 @@ pub struct ListingTurn {
     paced_since: Option<Instant>,
 }
 
-impl Pacing {
-    pub(crate) async fn turn_to_list(
-        &self,
-        connection: u64,
+impl Turns {
+    /// `delays_someone` tells whether a flood must rest after this turn.
+    pub(super) async fn take(
+        self,
         is_flood: impl Fn() -> bool,
+        delays_someone: impl Fn() -> bool,
     ) -> ListingTurn {
-        let (turns, mut floods) = (self.0.lock().listing.clone(), None);
+        let mut floods = None;
         loop {
-            let member = turns.member.clone().lock_owned().await;
+            let member = self.member.clone().lock_owned().await;
             // Only now, because the writes ahead of this one may have revealed the flood.
             if floods.is_some() || !is_flood() {
                 return ListingTurn {
                     _member: member,
                     floods,
-                    paced_since: self.applies_to(connection).then(Instant::now),
+                    paced_since: delays_someone().then(Instant::now),
                 };
             }
             drop(member);
-            if let Some(end) = **floods.insert(turns.floods.clone().lock_owned().await) {
+            if let Some(end) = **floods.insert(self.floods.clone().lock_owned().await) {
                 sleep_until(end).await;
             }
         }
@@ -72,12 +72,9 @@ mod tests {
         for (is_flood, is_delayed, millis) in
             [(true, false, 30), (false, true, 30), (true, true, 190)]
         {
-            let (pacing, begun) = (Pacing::default(), Instant::now());
-            if is_delayed {
-                pacing.report_delayed_client();
-            }
-            let list = async |connection| {
-                let _turn = pacing.turn_to_list(connection, || is_flood).await;
+            let (turns, begun) = (Turns::default(), Instant::now());
+            let list = async |_| {
+                let _turn = turns.clone().take(|| is_flood, || is_delayed).await;
                 tokio::time::sleep(Duration::from_millis(10)).await;
             };
             join_all((0..3).map(list)).await;

@@ -94,6 +94,15 @@ impl Pacing {
         self.is_needed() && self.0.lock().connections.delayed(Instant::now()) != Some(connection)
     }
 
+    pub(crate) async fn turn_to_list(
+        &self,
+        connection: u64,
+        is_flood: impl Fn() -> bool,
+    ) -> ListingTurn {
+        let turns = self.0.lock().listing.clone();
+        turns.take(is_flood, || self.applies_to(connection)).await
+    }
+
     /// What a flood's commands may cost in this member's next batch.
     pub(crate) fn batch_limit(&self, leads: bool) -> Option<usize> {
         match leads {

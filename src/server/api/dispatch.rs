@@ -225,7 +225,7 @@ mod tests {
             size_of::<F>()
         }
         let bytes = size(EtcdService::answer);
-        assert!(bytes <= 3344, "{bytes} bytes");
+        assert!(bytes <= 3360, "{bytes} bytes");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use crate::api::messages::status::{because, is_unserved, reason};
 use bytes::Bytes;
-use quorate_client::OVER_QUOTA;
+use quorate_client::Reason;
 use quorate_store::auth::{AuthStore, Refusal};
 use quorate_store::state_machine::Caller;
 use tonic::Status;
@@ -107,7 +107,7 @@ impl Rule {
         match self {
             Self::PassedOn if is_unserved(&status) => status,
             // etcd has no such error, so no client expects it as `Unknown`.
-            Self::PassedOn if status.message().starts_with(OVER_QUOTA) => status,
+            Self::PassedOn if reason(&status) == Reason::OverQuota => status,
             Self::PassedOn => because(reason(&status), Status::unknown(status.message())),
             Self::Anybody | Self::ByContent | Self::Named | Self::Root => status,
         }

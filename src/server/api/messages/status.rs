@@ -111,7 +111,9 @@ pub(in crate::api) fn refused(refusal: Refusal) -> Status {
             Code::FailedPrecondition,
             "quorate: the cluster holds something else than the beginning of this history",
         ),
-        Refusal::OverQuota { .. } => return Status::resource_exhausted(OVER_QUOTA),
+        Refusal::OverQuota { .. } => {
+            return because(Reason::OverQuota, Status::resource_exhausted(OVER_QUOTA));
+        }
         Refusal::QuotaConflict => (
             Code::FailedPrecondition,
             "quorate: the prefix cannot get a quota beside the existing ones",
@@ -129,7 +131,7 @@ pub(in crate::api) fn refused_write(node: &Node, refusal: Refusal) -> Status {
     let Some(quota) = quota else {
         return refused(refusal);
     };
-    Status::resource_exhausted(format!(
+    let text = format!(
         "{OVER_QUOTA}: {} has a limit of {} bytes, and uses {} for live keys and {} for old versions. This \
          request doesn't fit, and had no effect. Overwritten and deleted values count until they are compacted: \
          delete what you don't need and wait for a compaction, or ask an administrator to compact or to \
@@ -138,7 +140,8 @@ pub(in crate::api) fn refused_write(node: &Node, refusal: Refusal) -> Status {
         quota.limit,
         quota.live_bytes(),
         quota.old_bytes(),
-    ))
+    );
+    because(Reason::OverQuota, Status::resource_exhausted(text))
 }
 
 /// A prefix in quotes. A long one is cut, because clients limit the size of an error.
