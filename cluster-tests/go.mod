@@ -1,7 +1,7 @@
 // The real etcd, to compare with: `go build -o DIR tool` makes its three programs.
 module quorate/cluster-tests
 
-go 1.26
+go 1.27
 
 tool (
 	go.etcd.io/etcd/etcdctl/v3

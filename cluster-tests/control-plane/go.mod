@@ -1,7 +1,7 @@
 // The real Kubernetes that `scripts/test past` runs. Its go.mod requires its own modules at v0.0.0, so each needs a replacement.
 module quorate/cluster-tests/control-plane
 
-go 1.26.0
+go 1.27.0
 
 tool (
 	k8s.io/kubernetes/cmd/kube-apiserver

@@ -1,7 +1,7 @@
 // etcd's own end-to-end tests, compiled to run against Quorate: scripts/lib/etcd_tests.sh.
 module quorate/cluster-tests/etcd-tests
 
-go 1.26
+go 1.27
 
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect

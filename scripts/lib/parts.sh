@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 needs_go() { command -v go > /dev/null || skip "no Go here to build $1 with"; }
-needs_node() { node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' || skip "no Node 20 here, which the page's tests need"; }
+needs_node() { node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 : 1)' || skip "no Node 26 here, which the page's tests need"; }
 needs_etcd() { [ -x "$ETCD/etcd" ] || needs_go "$(basename "$ETCD")"; setup_etcd; }
 needs_old_etcdctl() { [ -x "$OLD_ETCDCTL" ] || command -v apt-get > /dev/null || skip "no etcdctl of Debian's here"; setup_old_etcdctl; }
 needs_old_etcd() { [ -x "$OLD_ETCD" ] || command -v apt-get > /dev/null || skip "no etcd 3.4 of Debian's here"; setup_old_etcd; }

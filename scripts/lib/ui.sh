@@ -5,8 +5,8 @@ UI_PATH="$PATH:/usr/sbin:$TOOLS/usr/sbin"
 
 # Fails aloud without Node or a browser; with them installs what the checks need, once.
 setup_ui() {
-    if ! node -e 'process.exit(process.versions.node.split(".")[0] >= 20 ? 0 : 1)' 2> /dev/null; then
-        say "no Node 20 here, which the page's tests need"
+    if ! node -e 'process.exit(process.versions.node.split(".")[0] >= 26 ? 0 : 1)' 2> /dev/null; then
+        say "no Node 26 here, which the page's tests need"
         return 1
     fi
     if ! { command -v chromium || command -v chromium-browser || command -v google-chrome; } > /dev/null; then

@@ -47,11 +47,11 @@ impl Global {
             // Certificates are then checked against the domain, and not against the endpoints.
             (
                 "--discovery-srv",
-                Some(self.discovery_srv.as_str()).filter(|_| !self.insecure_discovery),
+                (!self.insecure_discovery).then_some(self.discovery_srv.as_str()),
             ),
             (
                 "--discovery-srv-name",
-                Some(self.discovery_srv_name.as_str()).filter(|_| !self.insecure_discovery),
+                (!self.insecure_discovery).then_some(self.discovery_srv_name.as_str()),
             ),
         ];
         let values = values

@@ -178,7 +178,7 @@ impl Load {
     }
 
     async fn check(&self) {
-        for turn in 0.. {
+        for turn in 0..usize::MAX {
             sleep(CHECK_INTERVAL).await;
             // After an error, the next turn tries again.
             drop(self.check_and_clean_up(turn).await);

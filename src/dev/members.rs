@@ -16,7 +16,6 @@ use quorate_fault_injection::links::topology::Topology;
 use quorate_fault_injection::process::Process;
 use quorate_fault_injection::process_handle::Signal;
 use quorate_server::diagnosis::events::Event;
-use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -330,7 +329,7 @@ impl Members {
         let dir = home.join(name(member)).join("member");
         let process = self.process(member)?;
         process.kill();
-        let damaged = flip_record(&dir, &mut StdRng::from_os_rng());
+        let damaged = flip_record(&dir, &mut rand::make_rng::<StdRng>());
         process.start()?;
         damaged.context("cannot damage the log")
     }

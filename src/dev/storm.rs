@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use quorate_base::env::Randomness;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Damages the files of a member that is down.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -91,7 +91,7 @@ impl Damage {
         self,
         member_dir: &Path,
         part: Part,
-        random: &mut impl Rng,
+        random: &mut impl RngExt,
     ) -> io::Result<Option<String>> {
         let Some(path) = part.files(member_dir)?.choose(random).cloned() else {
             return Ok(None);
@@ -134,7 +134,7 @@ impl Damage {
 }
 
 /// Flips a bit of a log record, which the next start is certain to notice. Only Quorate has such a log.
-pub fn flip_record(member_dir: &Path, random: &mut impl Rng) -> io::Result<()> {
+pub fn flip_record(member_dir: &Path, random: &mut impl RngExt) -> io::Result<()> {
     // The oldest segment always has records. Only the start of a recycled one is free of stale ones.
     let oldest = Part::Log
         .files(member_dir)?
@@ -148,7 +148,7 @@ pub fn flip_record(member_dir: &Path, random: &mut impl Rng) -> io::Result<()> {
 }
 
 /// A random byte and bit. Trailing zeros don't count, because most of a segment is preallocated.
-pub fn spot(bytes: &[u8], random: &mut impl Rng) -> (u64, u32) {
+pub fn spot(bytes: &[u8], random: &mut impl RngExt) -> (u64, u32) {
     let last = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     (
         random.random_range(0..=last as u64),

@@ -8,7 +8,7 @@ use quorate::proto::etcdserverpb::{
     TxnRequest, request_op::Request,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt::Write;
 use tonic::{Code, Status};
 

@@ -4,7 +4,7 @@ use crate::harness::{Cluster, TIMEOUT, eventually, eventually_within};
 use quorate::proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, StatusRequest,
 };
-use rand::RngCore;
+use rand::Rng;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

@@ -300,7 +300,7 @@ impl Shared {
 
     /// Transfers leadership repeatedly, rotating through the members.
     async fn transfer(self, every: Duration, except: Option<usize>) -> Result<()> {
-        for turn in 0_usize.. {
+        for turn in 0..usize::MAX {
             sleep(every).await;
             // A newly elected leader may refuse. The next attempt comes soon.
             drop(self.transfer_once(turn, except).await);

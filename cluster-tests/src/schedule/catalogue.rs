@@ -8,7 +8,7 @@ use super::kind::{
 };
 use crate::cluster::link_state::{Cut, LinkState};
 use crate::history::timeline::Window;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::ops::Range;
 

@@ -12,7 +12,7 @@ use crate::cluster::local::ELECTION_TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::Range;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use super::Step;
 use super::fault::{DiskFault, Fault, Scope, Shape, Who};
 use super::nemesis::Nemesis;
 use crate::cluster::link_state::{Cut, LinkState};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::ops::RangeInclusive;
 

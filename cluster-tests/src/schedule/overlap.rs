@@ -5,7 +5,7 @@ use super::fault::{Fault, Shape, Who};
 use super::generate::{ScheduleSpec, step};
 use super::nemesis::{AT_NEWCOMER, COMBINED, REPAIRS, StepPattern, fitting};
 use crate::cluster::link_state::Cut;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
@@ -24,7 +24,7 @@ impl ScheduleSpec<'_> {
             .map(|nemesis| (nemesis.make)(random));
         let faults: Vec<Fault> = faults.filter(|it| !is_exclusive(it)).collect();
         let (count, mut steps) = (random.random_range(2..=4), Vec::new());
-        for fault in faults.choose_multiple(random, count) {
+        for fault in faults.sample(random, count) {
             let late = random.random_range(0..=for_ms / 3);
             let length = random.random_range(for_ms / 3..=for_ms - late);
             steps.push(step(COMBINED, at_ms + late, length, fault.clone()));

@@ -11,6 +11,8 @@ use crate::schedule::fault::{Fault, Shape, describe_link};
 use crate::schedule::roles::Roles;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result, bail, ensure};
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use serde_json::Value;
 
 impl ScriptState {
@@ -130,7 +132,7 @@ impl ScriptState {
         };
         line.finish()?;
         let who = self.address_book.names.list(&nodes);
-        let mut random = self.random.clone();
+        let mut random = StdRng::from_rng(&mut self.random);
         let cluster = self.cluster()?;
         if let "kill" | "lose-disk" | "restart" = verb.as_str() {
             // Send all signals first, so that members killed together don't see each other die.
@@ -161,7 +163,6 @@ impl ScriptState {
         if verb == "power-cut" {
             cluster.cut_power(&nodes, &mut random)?;
         }
-        self.random = random;
         let what = match verb.as_str() {
             "kill" => "killed",
             "boot" => "started",

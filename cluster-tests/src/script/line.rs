@@ -1,7 +1,7 @@
 //! The words of one script line. Commands consume them one at a time, and leftover words are an error.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use goldenscript::{Argument, Command};
+use goldenscript::{Argument, Command, Context};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Display;
 use std::str::FromStr;
@@ -16,19 +16,20 @@ pub struct ScriptLine {
 }
 
 impl ScriptLine {
-    pub fn of(command: &Command) -> Result<Self> {
+    pub fn of(command: &Command, context: &Context) -> Result<Self> {
         let mut line = Self {
             verb: command.name.clone(),
-            at: command.prefix.clone(),
+            at: context.prefix.clone(),
             ..Self::default()
         };
-        for Argument { key, value, .. } in &command.args {
-            match key {
-                None => line.positional.push_back(value.clone()),
-                Some(key) => {
+        for argument in &command.args {
+            match argument {
+                Argument::Positional(value) => line.positional.push_back(value.clone()),
+                Argument::KeyValue(key, value) => {
                     let earlier = line.keyed.insert(key.clone(), value.clone());
                     ensure!(earlier.is_none(), "{key}= is given twice");
                 }
+                other => bail!("{other} is neither a word nor key=value"),
             }
         }
         Ok(line)
@@ -122,8 +123,10 @@ mod tests {
     struct Reader(Vec<Result<ScriptLine>>);
 
     impl goldenscript::Runner for Reader {
-        fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
-            self.0.push(ScriptLine::of(command));
+        type Command = Command;
+
+        fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
+            self.0.push(ScriptLine::of(command, context));
             Ok(String::new())
         }
     }

@@ -2,7 +2,7 @@
 
 use super::line::ScriptLine;
 use super::state::ScriptState;
-use goldenscript::{Command, Runner};
+use goldenscript::{Command, Context, Runner};
 use std::error::Error;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
@@ -41,12 +41,13 @@ fn plain(error: &anyhow::Error) -> Box<dyn Error> {
 }
 
 impl Runner for ScriptRunner {
-    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
-        let mut line = ScriptLine::of(command).map_err(|error| plain(&error))?;
+    type Command = Command;
+
+    fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
+        let mut line = ScriptLine::of(command, context).map_err(|error| plain(&error))?;
         let performed = self.runtime.block_on(self.story.perform(&mut line));
         if let Ok(output) = &performed {
-            let number = command.line_number;
-            let lines = output.lines().map(|line| format!("line {number}: {line}"));
+            let lines = output.lines().map(|line| format!("{command} -> {line}"));
             self.transcript.extend(lines);
         }
         performed.map_err(|error| {

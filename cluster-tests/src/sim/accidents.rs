@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_server::start::restore::{Restore, restore};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

@@ -8,7 +8,7 @@ use quorate::env::network::BoxFuture;
 use quorate::env::threads::{Job, Joiner, Pause};
 use quorate::env::{Clock, Disk, Env, Randomness, Threads, Worker};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

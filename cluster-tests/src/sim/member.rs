@@ -15,7 +15,7 @@ use quorate::config::Config;
 use quorate::env::network::BoxFuture;
 use quorate::env::threads::Pause;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

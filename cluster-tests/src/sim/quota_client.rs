@@ -12,7 +12,7 @@ use quorate_base::types::prefix_end;
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
 use quorate_proto::quorate::teams_client::TeamsClient;
 use quorate_proto::quorate::{QuotaRemoveRequest, QuotaSetRequest};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::time::Duration;

@@ -40,7 +40,7 @@ use anyhow::Result;
 use quorate_store::mvcc::feature_level::FLOOR;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -106,7 +106,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
         });
     let mut random = streams.of("workloads");
     let count = random.random_range(2..=4);
-    let drawn = Workload::ALL.choose_multiple(&mut random, count).copied();
+    let drawn = Workload::ALL.sample(&mut random, count).copied();
     let workloads = or(&wishes.workloads, drawn.collect());
     let nemeses = or(&wishes.nemeses, nemeses(streams, nodes));
     let rate = wishes

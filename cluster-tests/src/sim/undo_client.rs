@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest, 
 use quorate_proto::quorate::insight_client::InsightClient;
 use quorate_proto::quorate::{DeletionsRequest, DeletionsResponse, DiffRequest, Difference};
 use quorate_server::undo::{Cluster, Plan, Written};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::time::Duration;

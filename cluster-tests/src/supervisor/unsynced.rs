@@ -7,7 +7,7 @@
 //! When in doubt, data is kept, so that no store is blamed for a loss that could not happen. New names, truncations and
 //! writes through `mmap` are never undone.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -3,7 +3,7 @@
 
 use super::client::Client;
 use crate::history::call::{Act, Answer, Call, Compare, Done, Found, Range, Relation, Target, Txn};
-use rand::Rng;
+use rand::RngExt;
 
 const LISTS: u32 = 4;
 /// The length at which a client moves on to new lists.

@@ -3,7 +3,7 @@
 
 use super::client::Client;
 use crate::history::call::{Act, Call, Compare, Pair, Range, Relation, Target, Txn};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 const ACCOUNTS: usize = 6;
@@ -72,10 +72,7 @@ fn opening() -> Txn {
 /// Transfers between two accounts if neither has changed since it was read. Otherwise the transaction reads all
 /// accounts.
 async fn transfer(client: &mut Client, known: &mut Vec<Pair>) {
-    let two: Vec<Pair> = known
-        .choose_multiple(&mut client.random, 2)
-        .cloned()
-        .collect();
+    let two: Vec<Pair> = known.sample(&mut client.random, 2).cloned().collect();
     let [from, to] = two.as_slice() else { return };
     let balance = |pair: &Pair| pair.value.parse::<i64>().unwrap_or(0);
     let amount = client.random.random_range(1..=5).min(balance(from));

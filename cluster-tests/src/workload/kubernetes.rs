@@ -6,7 +6,7 @@ use super::client::{Client, ClientContext};
 use super::watcher::{self, Watch};
 use crate::history::call::{Act, Answer, Call, Compare, Done, Pair, Range, Relation, Target, Txn};
 use crate::history::watch::WatchRequest;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 const PREFIX: &str = "kubernetes/pods/";

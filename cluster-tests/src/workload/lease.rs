@@ -3,7 +3,7 @@
 
 use super::client::Client;
 use crate::history::call::{Act, Call, Range, Txn};
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 use tokio::time::Instant;
 

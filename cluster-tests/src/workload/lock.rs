@@ -6,7 +6,7 @@
 
 use super::client::Client;
 use crate::history::call::{Act, Answer, Call, Compare, Range, Relation, Target, Txn};
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 use tokio::time::Instant;
 

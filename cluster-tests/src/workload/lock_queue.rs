@@ -8,7 +8,7 @@ use super::client::{Client, DEADLINE};
 use crate::history::call::{Act, Call, Range, Txn, queue_key};
 use crate::history::operation::Outcome;
 use futures_util::future::OptionFuture;
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -2,7 +2,7 @@
 
 use super::client::Client;
 use crate::history::call::{Act, Answer, Call, Compare, Range, Relation, Target, Txn};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeMap;
 
 const REGISTERS: u32 = 5;

@@ -3,7 +3,7 @@
 
 use super::client::Client;
 use crate::history::call::Range;
-use rand::Rng;
+use rand::RngExt;
 
 const SET_MAX: u64 = 60;
 

@@ -21,7 +21,7 @@ use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     AuthenticateRequest,
 };
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 use std::sync::Arc;
 use std::time::Duration;
@@ -260,7 +260,7 @@ pub async fn log_in(url: &str) -> Result<String> {
 
 /// Keeps renewing the shared root token, at each member in turn.
 async fn renew_root_token(members: Members) {
-    for turn in 0_usize.. {
+    for turn in 0..usize::MAX {
         sleep(TOKEN_AGE_MAX).await;
         let all = members.all();
         let Some((node, url)) = all.get(turn % all.len().max(1)) else {

@@ -6,7 +6,7 @@ use super::watcher::{self, Watch};
 use crate::history::call::{Act, Call, Range, Txn};
 use crate::history::watch::WatchRequest;
 use crate::tasks::reap;
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 use tokio::task::JoinSet;
 

@@ -270,7 +270,7 @@ impl Reservation {
                 .memory
                 .state(pool)
                 .used
-                .fetch_update(SeqCst, SeqCst, grow)
+                .try_update(SeqCst, SeqCst, grow)
                 .is_err()
             {
                 return false;

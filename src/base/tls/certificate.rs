@@ -141,13 +141,7 @@ fn address_of(bytes: &[u8]) -> Option<IpAddr> {
 
 fn text_of(value: &Any) -> Option<String> {
     match value.tag() {
-        Tag::BmpString => {
-            let units = value.value().chunks_exact(2);
-            let units: Vec<_> = units
-                .map(|unit| u16::from_be_bytes([unit[0], unit[1]]))
-                .collect();
-            String::from_utf16(&units).ok()
-        }
+        Tag::BmpString => String::from_utf16be(value.value()).ok(),
         _ => String::from_utf8(value.value().to_vec()).ok(),
     }
 }

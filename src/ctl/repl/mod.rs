@@ -73,7 +73,7 @@ async fn interact(
             if done.failure.is_some() {
                 input::discard();
             }
-            report(session, done, "");
+            _ = report(session, done, "");
         }
     }
     Ok(Done::default())
@@ -92,8 +92,8 @@ async fn run_script(
         match perform(line::parse(&text, &session.global)).await {
             None => break,
             Some(done) if done.failure.is_some() => return Ok(done),
-            Some(done) => report(session, done, ""),
-        };
+            Some(done) => _ = report(session, done, ""),
+        }
     }
     Ok(Done::default())
 }

@@ -15,7 +15,7 @@
 
 use super::link_state::{Cut, LinkState};
 use super::network_conditions::SharedLink;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -211,7 +211,7 @@ impl Expiry {
     async fn revoke(&self, term: u64, ended: Ended) {
         let Ended { id, granted_at } = ended;
         let fence =
-            Some(Fence { term, granted_at }).filter(|_| !planted(Canary::LeaseExpiryByLocalClock));
+            (!planted(Canary::LeaseExpiryByLocalClock)).then_some(Fence { term, granted_at });
         let deadline = Instant::now() + self.shared.time_limit;
         let command = Command::LeaseRevoke { id, fence };
         let reply = self

@@ -66,7 +66,7 @@ impl SharedDiskSpace {
         }
         let take = |left: u64| left.checked_sub(bytes);
         [&self.backlog_room, &self.allowance].into_iter().any(|it| {
-            it.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+            it.try_update(Ordering::Relaxed, Ordering::Relaxed, take)
                 .is_ok()
         })
     }

@@ -152,10 +152,9 @@ fn remove<T>(tree: Tree<T>, start: &[u8], end: &End) -> (Tree<T>, Option<Box<Nod
     let Some(mut node) = tree else {
         return (None, None);
     };
-    let removed;
-    match node.order(start, end) {
-        Ordering::Less => (node.left, removed) = remove(node.left.take(), start, end),
-        Ordering::Greater => (node.right, removed) = remove(node.right.take(), start, end),
+    let side = match node.order(start, end) {
+        Ordering::Less => &mut node.left,
+        Ordering::Greater => &mut node.right,
         Ordering::Equal => {
             let rest = match (node.left.take(), node.right.take()) {
                 (only, None) | (None, only) => only,
@@ -167,7 +166,9 @@ fn remove<T>(tree: Tree<T>, start: &[u8], end: &End) -> (Tree<T>, Option<Box<Nod
             };
             return (rest, Some(node));
         }
-    }
+    };
+    let (rest, removed) = remove(side.take(), start, end);
+    *side = rest;
     (Some(balanced(node)), removed)
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use quorate::client::Client;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::PutRequest;
-use rand::{Rng, RngCore};
+use rand::{Rng, RngExt};
 use rustix::process::Signal;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

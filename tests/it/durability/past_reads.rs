@@ -8,7 +8,7 @@ use quorate_store::mvcc::read::usage::UsageScan;
 use quorate_store::mvcc::{Event, StoreOptions, WriteTxn, Writer};
 use quorate_store::storage::EngineOptions;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key with its old and new value.

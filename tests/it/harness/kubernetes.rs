@@ -36,7 +36,7 @@ impl Kubernetes {
     /// after each group of writes, because `kubectl past` derives times from those renewals.
     pub fn at(&mut self, time: &str) {
         let time = NaiveDateTime::parse_from_str(&format!("2025-12-{time}"), "%F %T").unwrap();
-        let after_writes = Some(self.now + TimeDelta::seconds(1)).filter(|_| self.created > 0);
+        let after_writes = (self.created > 0).then(|| self.now + TimeDelta::seconds(1));
         self.now = time;
         for renewal in after_writes.into_iter().chain([time]) {
             let spec = json!({"renewTime": renewal.and_utc().to_rfc3339()});
@@ -143,7 +143,13 @@ impl Kubernetes {
 }
 
 impl goldenscript::Runner for Kubernetes {
-    fn run(&mut self, line: &goldenscript::Command) -> Result<String, Box<dyn Error>> {
+    type Command = goldenscript::Command;
+
+    fn run(
+        &mut self,
+        line: &Self::Command,
+        _: &goldenscript::Context,
+    ) -> Result<String, Box<dyn Error>> {
         Ok(self.screen(&line.name).replace(" --host-root .", ""))
     }
 }

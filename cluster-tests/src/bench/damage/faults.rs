@@ -4,7 +4,7 @@ use super::bad_sector::BadSector;
 use crate::cluster::program::Program;
 use anyhow::{Context as _, Result};
 use quorate_fault_injection::damage::{Damage, Part};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use std::fs;

@@ -97,7 +97,7 @@ impl Trial<'_> {
         let name = format!("{}-{program}", self.seed);
         let mut cluster = self.original.copy_to(&dir.join(&name)).await?;
         let (mut story, mut sectors) = (String::new(), Vec::new());
-        for node in Vec::from_iter(NODES.choose_multiple(&mut random, self.members)) {
+        for node in Vec::from_iter(NODES.sample(&mut random, self.members)) {
             let (done, sector) =
                 self.fault
                     .strike(program, &cluster.data_dir(*node), self.part, &mut random)?;

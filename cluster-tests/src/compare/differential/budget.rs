@@ -8,7 +8,7 @@ use crate::compare::requests::{Operation as _, delete, get, put, with};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 /// The range of costs for the longest path.

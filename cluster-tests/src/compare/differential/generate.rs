@@ -17,7 +17,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The small key pool. All keys are between "s" and "t". There can be at most twelve, because Go's sort is unstable for
 /// longer lists.

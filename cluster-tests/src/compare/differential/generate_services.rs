@@ -12,7 +12,7 @@ use quorate_proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
 };
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use std::collections::BTreeSet;
 

@@ -5,7 +5,7 @@ use crate::compare::lockstep::Outcome;
 use crate::compare::step::{STREAMS, Step, WatchStep};
 use crate::compare::watch::pair::Creation;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeSet;
 
 /// The maximum number of watchers per stream.

@@ -31,7 +31,7 @@ use crate::cluster::program::Program;
 use anyhow::{Context, Result, bail, ensure};
 use generate::{Area, Generator};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use revisions::Moved;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -27,7 +27,7 @@ use quorate_proto::etcdserverpb::{
 };
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, VecDeque};
 use tonic::Code;
 

@@ -17,7 +17,7 @@ use object_store::{
 use parking_lot::Mutex;
 use quorate_store::archive::names;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;

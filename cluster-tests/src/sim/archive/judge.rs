@@ -17,7 +17,7 @@ use quorate_store::archive::coverage::Stretch;
 use quorate_store::archive::{ArchiveLine, Goal, LogName, Point, names};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 const PROMISE: &str = "Every moment restored from the archive is one that the cluster had.";
@@ -121,11 +121,7 @@ impl Audit<'_> {
             .windows()
             .map(|it| self.unix_ms(it.ended) - BEFORE_END_MS);
         let ends = ends.filter(|time| times.contains(time));
-        goals.extend(
-            ends.choose_multiple(random, TIMES)
-                .into_iter()
-                .map(Goal::Time),
-        );
+        goals.extend(ends.sample(random, TIMES).into_iter().map(Goal::Time));
         goals
     }
 

@@ -30,7 +30,7 @@ pub(super) use requests::ask_for_base;
 use quirks::Quirks;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 const URL: &str = "s3://simulated/archive";

@@ -1,6 +1,6 @@
 //! The ways in which real object stores misbehave, besides losing requests and responses.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
 use std::fmt;

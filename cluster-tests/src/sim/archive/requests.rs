@@ -5,7 +5,7 @@ use crate::workload::client::ClientContext;
 use anyhow::{Context as _, Result, anyhow};
 use quorate_store::archive::Bucket;
 use quorate_store::archive::requests::Reason;
-use rand::Rng;
+use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;

@@ -63,7 +63,7 @@ use file::{Side, SimFile};
 use parking_lot::{Mutex, MutexGuard};
 use quorate::env::disk_memory::MemoryDisk;
 use quorate::env::{Disk, DiskFile};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use shadow::Shadow;
 use std::fs::{self, OpenOptions};

@@ -3,7 +3,7 @@ use crate::schedule::fault::{Fault, Who};
 use crate::schedule::generate::generate;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 
 const REDUCER: Reducer = Reducer { recovery_ms: 1000 };
@@ -146,7 +146,7 @@ impl Oracle {
         let sets = random.random_range(1..4);
         let mut some = |count| {
             let count = random.random_range(count);
-            all.choose_multiple(random, count).cloned().collect()
+            all.sample(random, count).cloned().collect()
         };
         Self {
             any_of: (0..sets).map(|_| some(1..5)).collect(),

@@ -2,7 +2,7 @@
 
 use super::messages::noise;
 use anyhow::{Context, Result};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

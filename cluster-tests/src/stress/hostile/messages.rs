@@ -4,7 +4,7 @@ use crate::cluster::program::Program;
 use crate::raw::{field, is_from_server, number};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use rand::RngCore;
+use rand::Rng;
 use rand::rngs::StdRng;
 use tonic::{Code, Status};
 

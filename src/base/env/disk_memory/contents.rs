@@ -1,6 +1,6 @@
 //! One file's data: the visible contents, the durable contents, and the unsynced changes between them.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -22,7 +22,7 @@ use super::{Disk, DiskFile};
 use contents::{BLOCK_BYTES, Change, FOLIO_BYTES};
 use names::{NameChange, Node, drop_orphans, is_root};
 use parking_lot::{Mutex, MutexGuard};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use rustix::io::Errno;
 use state::{State, no_power};

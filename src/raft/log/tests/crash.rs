@@ -12,7 +12,7 @@ use crate::log::{LogEntry, LogError, LogState, SegmentedLog, Vote};
 use quorate_base::env::disk_memory::MemoryDisk;
 use quorate_base::types::Position;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};

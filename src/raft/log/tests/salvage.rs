@@ -5,7 +5,7 @@ use crate::log::{Fact, LogBuilder, SalvagedLog, SegmentedLog, Vote};
 use quorate_base::env::Disk;
 use quorate_base::env::disk_memory::MemoryDisk;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::{Path, PathBuf};
 
 const VOTE: Vote = Vote {

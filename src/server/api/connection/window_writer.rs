@@ -59,7 +59,7 @@ impl Editor {
             return;
         }
         if head.kind == SETTINGS {
-            for setting in self.held[HEAD_BYTES..].chunks_exact_mut(6) {
+            for setting in self.held[HEAD_BYTES..].as_chunks_mut::<6>().0 {
                 // SETTINGS_INITIAL_WINDOW_SIZE
                 if let [0, 4, value @ ..] = setting {
                     value.copy_from_slice(&initial.to_be_bytes());

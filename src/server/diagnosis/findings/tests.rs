@@ -6,7 +6,7 @@ use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
     Condition, ExpiringCertificate, InspectResponse, InspectedAlarm, LinkCondition, Position,
 };
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::time::Duration;
 
 const NOW: u64 = 1_800_000_000_000;

@@ -192,7 +192,7 @@ mod tests {
     use prost_reflect::DescriptorPool;
     use quorate_proto::DESCRIPTORS;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn mutated_json_is_translated_as_in_prost_reflect() {

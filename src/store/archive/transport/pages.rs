@@ -216,7 +216,7 @@ fn elements(text: &str) -> Option<Vec<Element<'_>>> {
         };
         roots += usize::from(open.is_empty());
         found.push(Element {
-            name: String::from_utf8_lossy(name.as_ref()).into_owned(),
+            name: name.as_ref().to_owned(),
             depth: open.len(),
             span: start..after,
             inside,

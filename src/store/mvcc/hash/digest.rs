@@ -80,11 +80,8 @@ fn live_hash(key: &[u8], meta: &Meta, value_bytes: u64) -> u64 {
         meta.lease.cast_unsigned(),
         value_bytes,
     ];
-    let mut row = [0; 48];
-    for (place, word) in row.chunks_exact_mut(8).zip(words) {
-        place.copy_from_slice(&word.to_le_bytes());
-    }
-    xxh3_64_with_seed(key, xxh3_64(&row))
+    let row: [[u8; 8]; 6] = words.map(u64::to_le_bytes);
+    xxh3_64_with_seed(key, xxh3_64(row.as_flattened()))
 }
 
 /// A hash of the state at a log position.

@@ -9,8 +9,8 @@ use cluster_tests::sim::env::EPOCH_S;
 use cluster_tests::sim::trace::Trace;
 use quorate::env::Disk;
 use quorate_store::storage::{BackgroundWork, Engine, EngineOptions, Family};
-use rand::rngs::{OsRng, StdRng};
-use rand::{SeedableRng, TryRngCore};
+use rand::rngs::{StdRng, SysRng};
+use rand::{SeedableRng, TryRng};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
@@ -46,7 +46,7 @@ pub(crate) fn run() -> Result<()> {
 
 /// Two values from the kernel's randomness: one through `rand`, and one through a hash map's keys.
 fn words() -> Result<(u64, u64)> {
-    let drawn = thread::spawn(|| (OsRng.try_next_u64(), RandomState::new().hash_one(1)));
+    let drawn = thread::spawn(|| (SysRng.try_next_u64(), RandomState::new().hash_one(1)));
     let Ok((word, hash)) = drawn.join() else {
         bail!("a thread panicked");
     };

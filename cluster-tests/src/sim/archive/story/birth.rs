@@ -7,7 +7,7 @@ use super::{Story, pick};
 use crate::cluster::members::{ClusterMembers, wait_serving};
 use crate::workload::wire::pair;
 use anyhow::{Context as _, Result, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::ops::RangeInclusive;
 use std::time::Duration;

@@ -5,7 +5,7 @@ use super::{Story, contents};
 use crate::cluster::members::wait_serving;
 use anyhow::{Result, ensure};
 use quorate_store::archive::ArchiveLine;
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 
 /// The member that is late.

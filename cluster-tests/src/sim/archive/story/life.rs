@@ -7,7 +7,7 @@ use crate::cluster::members::ClusterMembers;
 use crate::schedule::effect::Skew;
 use anyhow::{Context as _, Result, ensure};
 use quorate_proto::etcdserverpb::DeleteRangeRequest;
-use rand::Rng;
+use rand::RngExt;
 use std::time::Duration;
 
 /// Long enough for the retries that a bad bucket causes.

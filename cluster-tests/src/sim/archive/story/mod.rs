@@ -33,7 +33,7 @@ use crate::sim::world::{Setup, World};
 use anyhow::{Context as _, Result};
 use ledger::Ledger;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use restores::Answers;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};

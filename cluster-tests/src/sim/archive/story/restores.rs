@@ -6,7 +6,7 @@ use super::rules::{Answer, Rules};
 use super::{DAY_MS, Story};
 use anyhow::{Context as _, Result, ensure};
 use quorate_store::archive::{ArchiveLine, Goal};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 /// The default of `--archive-keep`.

@@ -20,7 +20,7 @@
 
 use super::render;
 use bytes::Bytes;
-use goldenscript::Command as Line;
+use goldenscript::{Argument, Command as Line, Context};
 use quorate_base::types::Position;
 use quorate_store::state_machine::command::{
     Alarm, AlarmChange, AlarmKind, Command, MemberAttributes,
@@ -118,14 +118,20 @@ impl Script {
 }
 
 impl goldenscript::Runner for Script {
+    type Command = Line;
+
     #[expect(
         clippy::too_many_lines,
         reason = "one arm for each word of the scripts"
     )]
-    fn run(&mut self, line: &Line) -> Output {
+    fn run(&mut self, line: &Line, _: &Context) -> Output {
         let mut words: Vec<(Option<String>, String)> = Vec::new();
         for argument in &line.args {
-            words.push((argument.key.clone(), argument.value.clone()));
+            words.push(match argument.clone() {
+                Argument::Positional(value) => (None, value),
+                Argument::KeyValue(key, value) => (Some(key), value),
+                other => return Err(format!("{other} is neither a word nor key=value").into()),
+            });
         }
         match line.name.as_str() {
             "put" => self.apply(&[Command::Put(parse::put(&words)?)]),
