@@ -8,7 +8,6 @@ make_debs() {
     cp -R "$STAGE/$NAME" "$work/files"
     mkdir "$work/manual"
     cp docs/*.md "$work/manual/"
-    cp packaging/chart/files/archive-rules.yaml "$work/files/"
     # Not by its own name, which Debian has for a file of another form.
     cp CHANGELOG.md "$work/files/releases.md"
     printf '3.0 (native)\n' > "$work/debian/source/format"

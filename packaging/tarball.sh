@@ -30,6 +30,7 @@ stage() {
         ln -s quorate "$folder/$name"
     done
     describe "$folder/quorate" "$folder/share"
+    install -D -m 644 packaging/chart/files/alerts.yaml "$folder/share/quorate/alerts.yaml"
     cp README.md CHANGELOG.md LICENSE "$folder/"
     cp packaging/debian/quorate.service "$folder/systemd/"
     for name in quorate-archive-verify.{service,timer}; do

@@ -102,6 +102,7 @@ smoke_install() (
     printf 'from the archive to the first put and back: %d s\n' $((SECONDS - begun))
     says 'from.*key' gzip -dc "$prefix/share/man/man1/quorate-get.1.gz"
     says from-key cat "$prefix/share/bash-completion/completions/quorate"
+    cmp packaging/chart/files/alerts.yaml "$prefix/share/quorate/alerts.yaml"
     says 'kubectl past' "$prefix/bin/kubectl-past" --help
     # Another program named kubectl-past is kept.
     mkdir -p "$SMOKE_DIR/taken/bin"
@@ -171,6 +172,9 @@ smoke_debian() (
     in_debian sh -c 'dpkg --install /tmp/quorate_*.deb'
     expect "who owns /usr/bin/etcd" "etcd-server: /usr/bin/etcd" "$(in_debian dpkg --search /usr/bin/etcd)"
     says 'kubectl past' in_debian kubectl-past --help
+    for rules in quorate/alerts.yaml doc/quorate/examples/archive-rules.yaml; do
+        in_debian cat "/usr/share/$rules" | cmp packaging/chart/files/alerts.yaml -
+    done
     in_debian install -d -m 700 -o quorate -g quorate /var/lib/quorate
     url="http://$QUORATE_CLUSTER_IP:27379"
     SMOKE_CTL="$SMOKE_DIR/prefix/bin/etcdctl"

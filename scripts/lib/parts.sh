@@ -6,6 +6,7 @@ needs_node() { node -e 'process.exit(parseInt(process.versions.node) >= 26 ? 0 :
 needs_etcd() { [ -x "$ETCD/etcd" ] || needs_go "$(basename "$ETCD")"; setup_etcd; }
 needs_old_etcdctl() { [ -x "$OLD_ETCDCTL" ] || command -v apt-get > /dev/null || skip "no etcdctl of Debian's here"; setup_old_etcdctl; }
 needs_old_etcd() { [ -x "$OLD_ETCD" ] || command -v apt-get > /dev/null || skip "no etcd 3.4 of Debian's here"; setup_old_etcd; }
+needs_prometheus() { [ -x "$PROMETHEUS/promtool" ] || command -v apt-get > /dev/null || skip "no apt-get here to fetch Prometheus with"; setup_prometheus; }
 
 # On a shared machine a response may take this many times as long. The simulation, which has its own time, checks the bounds.
 BUSY=(--patience 5)
@@ -112,6 +113,14 @@ needs_machines() {
 part manual ci alone "runs the tutorial, and the production and Fix pages with TLS and users, as printed"
 prepare_manual() { needs_machines; }
 part_manual() { "$ROOT/scripts/lib/manual"; }
+
+# Alone for the same reason: a slow link would raise an alert.
+part alerts ci alone "tests the alert rules with promtool, and with a Prometheus that scrapes a cluster as the manual shows"
+prepare_alerts() { need curl; need jq; needs_prometheus; }
+part_alerts() {
+    test_alert_rules
+    test_alerts_on_cluster "$TARGET/debug/quorate"
+}
 
 part services ci alone "runs the manual's Rust and Go services through a killed, an isolated and a silent leader, and a careless client"
 prepare_services() { needs_etcd; needs_go "the Go service"; }

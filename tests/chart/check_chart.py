@@ -285,6 +285,13 @@ def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
     general = [rule["expr"] for rule in only(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]]
     if sorted(expr[-1] for expr in general if "quorate_finding" + pods_of_release[:-1] in expr) != ["1", "2", "3"]:
         yield "not every severity of a finding has an alert"
+    alerts = [rule for group in only(objects, "PrometheusRule")["spec"]["groups"] for rule in group["rules"]]
+    shipped = re.findall(r"- alert: (\w+)", pathlib.Path(chart, "files/alerts.yaml").read_text())
+    if [rule["alert"] for rule in alerts] != shipped:
+        yield "the alerts differ from files/alerts.yaml"
+    for rule in alerts:
+        if pods_of_release[:-1] not in rule["expr"] or "job=" in rule["expr"]:
+            yield f"{rule['alert']} does not select the pods of this release"
 
 
 def part_of_another(helm: str, chart: str) -> set[str]:

@@ -371,14 +371,25 @@ of which a member needs up to 25 s.
 {{- div (include "etcd.milliseconds" .) 1000 -}}
 {{- end -}}
 
-{{/* The rules in files/archive-rules.yaml, for this release's pods and settings. */}}
-{{- define "etcd.archiveRules" -}}
-{{- $pods := printf `${0}{namespace="%s",pod=~"%s-[0-9]+"}` .Release.Namespace (include "common.names.fullname" .) -}}
-{{- $behind := max 60 (mul 2 (include "etcd.seconds" .Values.archive.interval)) -}}
-{{- $rules := (first (.Files.Get "files/archive-rules.yaml" | fromYaml).groups).rules -}}
-{{- range $rules -}}
-{{- $expr := .expr | replace "2592000" (include "etcd.seconds" $.Values.archive.keep) | replace "> 60" (printf "> %d" $behind) -}}
-{{- $_ := set . "expr" (regexReplaceAll "quorate_archive_[a-z_]+" $expr $pods) -}}
+{{/* The rules of one group in files/alerts.yaml, for this release's pods and settings. Takes (list GROUP $). */}}
+{{- define "etcd.alerts" -}}
+{{- $group := first . -}}
+{{- $root := last . -}}
+{{- $name := include "common.names.fullname" $root -}}
+{{- $pods := printf `namespace="%s",pod=~"%s-[0-9]+"` $root.Release.Namespace $name -}}
+{{- range ($root.Files.Get "files/alerts.yaml" | fromYaml).groups -}}
+{{- if eq .name $group -}}
+{{- range .rules -}}
+{{- $expr := .expr | replace `job=~"quorate(:.+)?"` $pods | replace "quorate_finding{" (printf "quorate_finding{%s," $pods) -}}
+{{- if eq $group "quorate-archive" -}}
+{{- $behind := max 60 (mul 2 (include "etcd.seconds" $root.Values.archive.interval)) -}}
+{{- $expr = $expr | replace "2592000" (include "etcd.seconds" $root.Values.archive.keep) | replace "> 60" (printf "> %d" $behind) -}}
+{{- $expr = regexReplaceAll "quorate_archive_[a-z_]+" $expr (printf "${0}{%s}" $pods) -}}
 {{- end -}}
-{{- toYaml $rules -}}
+{{- $_ := set . "expr" $expr -}}
+{{- $_ = set .annotations "summary" (replace "{{ $labels.job }}" $name .annotations.summary) -}}
+{{- end -}}
+{{- toYaml .rules -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}

@@ -1,6 +1,49 @@
-# Prometheus alerts for Quorate's archive (docs/backup.md). Add this file to `rule_files`. It expects one job per cluster, and at
-# least three days of metrics. The Helm chart builds its PrometheusRule from this file.
+# Prometheus alerts for Quorate (docs/monitoring.md). Add this file to `rule_files`. It expects one job per cluster, named `quorate`
+# or `quorate:NAME`, and at least three days of metrics. The Helm chart builds its PrometheusRule from this file.
 groups:
+  - name: quorate
+    rules:
+      # Other programs have the metrics of the first three rules too, so these rules select the job by its name.
+      - alert: QuorateMembersDown
+        expr: count by (namespace, job) (up{job=~"quorate(:.+)?"} == 0) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A member of {{ $labels.job }} is not responding.
+      - alert: QuorateNoLeader
+        expr: etcd_server_has_leader{job=~"quorate(:.+)?"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            A member of {{ $labels.job }} has no leader and cannot accept writes. Check that a majority of members is up and
+            reachable.
+      - alert: QuorateQuotaNearlyFull
+        expr: etcd_mvcc_db_total_size_in_bytes{job=~"quorate(:.+)?"} / etcd_server_quota_backend_bytes > 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has used 90% of its storage quota. At 100% it rejects writes."
+      # The archive's findings are left out, because the archive has its own alerts.
+      - alert: QuorateUnavailable
+        expr: max by (namespace, job, kind) (quorate_finding{kind!~"archive-.*"}) == 3
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "A member of {{ $labels.job }} reports that writes fail: {{ $labels.kind }}. Run `quorate doctor`."
+      - alert: QuorateDegraded
+        expr: max by (namespace, job, kind) (quorate_finding{kind!~"archive-.*"}) == 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has lost redundancy: {{ $labels.kind }}. Run `quorate doctor`."
+      - alert: QuorateNeedsAttention
+        expr: max by (namespace, job, kind) (quorate_finding{kind!~"archive-.*"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} needs attention: {{ $labels.kind }}. Run `quorate doctor`."
+  # A cluster without an archive (docs/backup.md) has none of these metrics.
   - name: quorate-archive
     rules:
       # A healthy, busy cluster is up to about 11 s behind. Raise the limit if --archive-interval is longer than 30s.
