@@ -48,7 +48,7 @@ class Message:
                 self.strings.setdefault(field, []).append(data[at : at + number])
                 at += number
 
-    def messages(self, field: int) -> list["Message"]:
+    def messages(self, field: int) -> list[Message]:
         return [Message(data) for data in self.strings.get(field, [])]
 
 

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 HERE = Path(__file__).resolve().parent
 SWITCH = "10.77.0.1"
@@ -18,7 +17,6 @@ SWITCH = "10.77.0.1"
 PATIENCE = 600
 STARTED = time.monotonic()
 
-T = TypeVar("T")
 current = threading.local()
 
 
@@ -64,7 +62,7 @@ def expect_in(what: str, expected: str, text: str) -> None:
         raise Failure(f"{what} lacks {expected!r}:\n{text[-2000:]}")
 
 
-def wait_for(what: str, check: Callable[[], T]) -> T:
+def wait_for[T](what: str, check: Callable[[], T]) -> T:
     """Repeats the check until it raises no error, and returns its result."""
     deadline = time.monotonic() + PATIENCE
     while True:
@@ -76,7 +74,7 @@ def wait_for(what: str, check: Callable[[], T]) -> T:
         time.sleep(1)
 
 
-def in_parallel(action: Callable[[T], object], items: Iterable[T]) -> None:
+def in_parallel[T](action: Callable[[T], object], items: Iterable[T]) -> None:
     name = scenario()
     with ThreadPoolExecutor(initializer=lambda: setattr(current, "scenario", name)) as pool:
         list(pool.map(action, items))

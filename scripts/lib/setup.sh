@@ -47,7 +47,10 @@ install_packages() {
 need() { command -v "$1" > /dev/null || install_packages "${2:-$1}"; }
 
 # Python with environments of its own, which Debian packs apart.
-need_python() { python3 -c 'import ensurepip, venv' 2> /dev/null || install_packages python3 python3-venv; }
+need_python() {
+    python3 -c 'import ensurepip, venv' 2> /dev/null || install_packages python3 python3-venv
+    python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' || die "the tests in Python need version 3.15"
+}
 
 # What the build needs: a C++ compiler and libclang for RocksDB, make for jemalloc, protoc for the wire types.
 setup_compilers() {

@@ -40,7 +40,7 @@ class ApiServer:
             body = json.dumps(answer)
             writer.write(f"HTTP/1.1 {status} \r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
             await writer.drain()
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             # A pod that has what it asked for may go without a word.
             pass
         finally:

@@ -32,7 +32,7 @@ class Image:
     folder: str
 
     @classmethod
-    def unpack(cls, hollow: pathlib.Path, program: pathlib.Path, root: pathlib.Path) -> "Image":
+    def unpack(cls, hollow: pathlib.Path, program: pathlib.Path, root: pathlib.Path) -> Image:
         """`hollow` has the image's files and settings, and an empty program."""
         shutil.copytree(hollow / "root", root, symlinks=True)
         for folder in ("proc", "dev", "usr/lib"):
@@ -103,7 +103,7 @@ class Container:
         self._process = process
 
     @classmethod
-    async def start(cls, words: Sequence[str], variables: Mapping[str, str], log: IO[bytes]) -> "Container":
+    async def start(cls, words: Sequence[str], variables: Mapping[str, str], log: IO[bytes]) -> Container:
         process = await asyncio.create_subprocess_exec(
             *words, env=variables, stdin=asyncio.subprocess.DEVNULL, stdout=log, stderr=log
         )

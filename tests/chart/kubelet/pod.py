@@ -160,7 +160,7 @@ class Pod:
         try:
             asked.request("GET", wanted["path"])
             return 200 <= asked.getresponse().status < 400
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             asked.close()
