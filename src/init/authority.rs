@@ -1,13 +1,16 @@
-//! The two CAs, and the certificates that they issue.
+//! A CA, and the certificates and revocation lists that it issues.
 
 use crate::folder::read;
+use crate::ledger::Issued;
 use crate::member::{Host, Member};
 use anyhow::{Context, Result, anyhow, ensure};
+use aws_lc_rs::digest::{SHA256, digest};
 use chrono::{DateTime, TimeDelta, Utc};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SanType, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName,
+    DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
+    PublicKeyData, RevokedCertParams, SanType, date_time_ymd,
 };
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
@@ -17,7 +20,7 @@ use x509_cert::der::{DecodePem, Encode};
 
 const CA_VALIDITY: TimeDelta = TimeDelta::days(20 * 365);
 /// Certificates start this long ago, so that a machine with a slow clock accepts them.
-const CLOCK_SLACK: TimeDelta = TimeDelta::days(1);
+pub(crate) const CLOCK_SLACK: TimeDelta = TimeDelta::days(1);
 
 fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
@@ -25,9 +28,18 @@ fn random<const N: usize>() -> Result<[u8; N]> {
     Ok(bytes)
 }
 
+fn hex(bytes: &[u8]) -> String {
+    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
+}
+
+/// As `sha256sum` prints it.
+pub(crate) fn fingerprint(bytes: &[u8]) -> String {
+    hex(digest(&SHA256, bytes).as_ref())
+}
+
 /// `N` random bytes, in hex.
 pub(crate) fn random_text<const N: usize>() -> Result<String> {
-    Ok(random::<N>()?.map(|byte| format!("{byte:02x}")).concat())
+    Ok(hex(&random::<N>()?))
 }
 
 pub(crate) fn new_key() -> Result<KeyPair> {
@@ -108,27 +120,28 @@ fn set_serial_and_dates(
 ) -> Result<()> {
     // rcgen would derive the serial number from the key, which a renewal keeps. Browsers reject a repeated number.
     wanted.serial_number = Some(random::<16>()?.to_vec().into());
-    let convert = |time: DateTime<Utc>| {
-        let seconds = u64::try_from(time.timestamp()).context("the system clock is not set")?;
-        anyhow::Ok(date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds))
-    };
-    wanted.not_before = convert(now - CLOCK_SLACK)?;
-    wanted.not_after = convert(end)?;
+    wanted.not_before = date_time_ymd(1970, 1, 1) + since_1970(now - CLOCK_SLACK)?;
+    wanted.not_after = date_time_ymd(1970, 1, 1) + since_1970(end)?;
     Ok(())
+}
+
+fn since_1970(time: DateTime<Utc>) -> Result<Duration> {
+    let seconds = u64::try_from(time.timestamp()).context("the system clock is not set")?;
+    Ok(Duration::from_secs(seconds))
 }
 
 pub(crate) struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    pub(crate) name: String,
     /// In PEM.
     pub(crate) certificate: String,
     now: DateTime<Utc>,
-    /// When the certificates that it issues expire.
-    pub(crate) issues_until: DateTime<Utc>,
+    expiry: DateTime<Utc>,
 }
 
 impl Authority {
-    /// `role` is `peer` or `client`. The certificates that it issues are valid for `days`.
-    pub(crate) fn new(role: &str, now: DateTime<Utc>, days: u16) -> Result<Self> {
+    /// `role` is `peer` or `client`.
+    pub(crate) fn new(role: &str, now: DateTime<Utc>) -> Result<Self> {
         // The random part tells the CAs of different clusters apart in one trust store.
         let name = format!("Quorate {role} CA {}", random_text::<6>()?);
         let mut wanted = subject(DnType::CommonName, &name);
@@ -140,12 +153,13 @@ impl Authority {
             certificate: wanted.self_signed(&key)?.pem(),
             issuer: Issuer::new(wanted, key),
             now,
-            issues_until: now + TimeDelta::days(days.into()),
+            name,
+            expiry: now + CA_VALIDITY,
         })
     }
 
     /// Reads a CA that [`Self::new`] created.
-    pub(crate) fn read(folder: &Path, role: &str, now: DateTime<Utc>, days: u16) -> Result<Self> {
+    pub(crate) fn read(folder: &Path, role: &str, now: DateTime<Utc>) -> Result<Self> {
         let path = folder.join(format!("{role}-ca.crt"));
         let key_path = path.with_extension("key");
         let (certificate, key) = (read(&path)?, read_key(&key_path)?);
@@ -175,7 +189,8 @@ impl Authority {
             issuer: Issuer::new(subject(DnType::CommonName, name), key),
             certificate,
             now,
-            issues_until: end.min(now + TimeDelta::days(days.into())),
+            name: name.to_owned(),
+            expiry: end,
         })
     }
 
@@ -184,12 +199,49 @@ impl Authority {
     }
 
     /// Returns the certificate in PEM.
-    pub(crate) fn issue(&self, mut wanted: CertificateParams, key: &KeyPair) -> Result<String> {
+    pub(crate) fn issue(
+        &self,
+        mut wanted: CertificateParams,
+        key: &KeyPair,
+        days: u16,
+    ) -> Result<String> {
         // Python's strict mode, the default since 3.13, requires both key identifiers.
         wanted.is_ca = IsCa::ExplicitNoCa;
         wanted.use_authority_key_identifier_extension = true;
         wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        set_serial_and_dates(&mut wanted, self.now, self.issues_until)?;
+        set_serial_and_dates(
+            &mut wanted,
+            self.now,
+            self.expiry.min(self.now + TimeDelta::days(days.into())),
+        )?;
         Ok(wanted.signed_by(key, &self.issuer)?.pem())
+    }
+
+    /// The revocation list in PEM, after a comment for each certificate, which `install.sh` looks for. It lasts as long as
+    /// the CA, so that no program can take it for outdated.
+    pub(crate) fn revocation_list(&self, issued: &[Issued]) -> Result<String> {
+        let epoch = date_time_ymd(1970, 1, 1);
+        let (mut comments, mut revoked_certs) = (String::new(), Vec::new());
+        for it in issued.iter().filter(|it| it.issuer == self.name) {
+            let Some(seconds) = it.revoked_at else {
+                continue;
+            };
+            comments += &format!("# revoked: {:?}\n", it.owner);
+            revoked_certs.push(RevokedCertParams {
+                serial_number: it.serial.clone().into(),
+                revocation_time: epoch + Duration::from_secs(seconds.into()),
+                reason_code: None,
+                invalidity_date: None,
+            });
+        }
+        let list = CertificateRevocationListParams {
+            this_update: epoch + since_1970(self.now - CLOCK_SLACK)?,
+            next_update: epoch + since_1970(self.expiry)?,
+            crl_number: (revoked_certs.len() as u64 + 1).into(),
+            issuing_distribution_point: None,
+            revoked_certs,
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(comments + &list.signed_by(&self.issuer)?.pem()?)
     }
 }

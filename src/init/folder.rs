@@ -1,6 +1,7 @@
 //! Writes files so that a failure or a crash leaves either all of them or none.
 
 use anyhow::{Context, Result, bail};
+use quorate_base::env::private::Handover;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
@@ -105,14 +106,38 @@ pub(crate) fn list(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Replaces each file in one step, after all the new ones have been written.
+/// Renames a folder, so that a crash doesn't undo it.
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
+    let rename = || {
+        fs::rename(from, to)?;
+        File::open(parent(from))?.sync_all()
+    };
+    rename().map_err(|error| failure("move", from, &error))
+}
+
+/// Deletes a folder. A crash leaves nothing under its name.
+pub(crate) fn remove(path: &Path) -> Result<()> {
+    let temporary = tempfile::Builder::new()
+        .prefix(TEMPORARY)
+        .tempdir_in(parent(path));
+    let temporary = temporary.map_err(|error| failure("delete", path, &error))?;
+    rename(path, temporary.path())
+}
+
+/// Replaces each file that differs in one step and in this order, after all the new ones have been written. Only its owner can
+/// read a key.
 pub(crate) fn replace(files: &[(PathBuf, String)]) -> Result<()> {
+    let differs =
+        |(path, text): &&(PathBuf, String)| !fs::read(path).is_ok_and(|it| it == text.as_bytes());
+    let files = Vec::from_iter(files.iter().filter(differs));
+    let _handovers = Vec::from_iter(files.iter().map(|it| Handover::of(&it.0)));
     let mut written = Vec::new();
     for (path, text) in files {
+        let is_key = path.extension().is_some_and(|it| it == "key");
         let write = || {
             let mut file = tempfile::Builder::new()
                 .prefix(TEMPORARY)
-                .permissions(Permissions::from_mode(0o644))
+                .permissions(Permissions::from_mode(if is_key { 0o600 } else { 0o644 }))
                 .tempfile_in(parent(path))?;
             file.write_all(text.as_bytes())?;
             file.as_file().sync_all()?;

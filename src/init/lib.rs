@@ -4,8 +4,10 @@
 //! | file | what |
 //! |---|---|
 //! | [`options`] [`member`] | the command line; names and addresses |
-//! | [`actions`] [`steps`] | creates a cluster's folder, adds to it and renews it; the instructions that are printed |
-//! | [`authority`] | the two CAs, and what each certificate contains |
+//! | [`actions`] [`steps`] | what each command does; the instructions that it prints |
+//! | [`cluster`] | the folders of members and clients |
+//! | [`authority`] [`authorities`] | a CA, and what each certificate contains; both CAs, and their replacement |
+//! | [`ledger`] | every certificate that was issued, and whether it is revoked |
 //! | [`settings`] | a member's settings and scripts, and a client's variables |
 //! | [`folder`] | writes a folder completely or not at all |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -15,8 +17,13 @@
 )]
 
 mod actions;
+mod authorities;
 mod authority;
+mod cluster;
 mod folder;
+#[cfg(test)]
+mod key_tests;
+mod ledger;
 mod member;
 mod options;
 mod settings;

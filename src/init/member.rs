@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
+const METRICS_PORT: u16 = 2381;
 /// The limit for a common name in RFC 5280.
 const NAME_MAX: usize = 64;
 
@@ -109,6 +110,8 @@ pub(crate) struct Member {
     pub(crate) aliases: Vec<Host>,
     pub(crate) client_port: u16,
     pub(crate) peer_port: u16,
+    /// Serves metrics and probes, without TLS.
+    pub(crate) metrics_port: Option<u16>,
 }
 
 impl Member {
@@ -122,10 +125,10 @@ impl Member {
 
     /// A member with a host name listens on all addresses. etcd rejects names here, and Debian resolves a machine's own
     /// name to a loopback address.
-    pub(crate) fn listen_url(&self, port: u16) -> String {
+    pub(crate) fn listen_url(&self, scheme: &str, port: u16) -> String {
         match &self.host {
-            Host::Name(_) if !self.host.is_loopback() => format!("https://0.0.0.0:{port}"),
-            host => format!("https://{host}:{port}"),
+            Host::Name(_) if !self.host.is_loopback() => format!("{scheme}://0.0.0.0:{port}"),
+            host => format!("{scheme}://{host}:{port}"),
         }
     }
 
@@ -140,14 +143,28 @@ impl Member {
             "write the address without a scheme, such as n1=10.0.0.1"
         );
         let mut hosts = hosts.split(',');
-        let (host, client_port, peer_port) = split_ports(hosts.next().unwrap_or_default())?;
+        let (host, client_port, peer_port, metrics_port) =
+            split_ports(hosts.next().unwrap_or_default())?;
         Ok(Self {
             name: name.to_owned(),
             host: host.parse()?,
             aliases: hosts.map(str::parse).collect::<Result<_>>()?,
             client_port,
             peer_port,
+            metrics_port,
         })
+    }
+
+    fn ports(&self) -> Vec<u16> {
+        let ports = [self.client_port, self.peer_port].into_iter();
+        ports.chain(self.metrics_port).collect()
+    }
+
+    /// Gives up the default port for metrics if a member on the same host needs it for its clients or peers.
+    pub(crate) fn give_way_to(&mut self, other: &Self) {
+        if self.host == other.host && [other.client_port, other.peer_port].contains(&METRICS_PORT) {
+            self.metrics_port.take_if(|it| *it == METRICS_PORT);
+        }
     }
 
     /// Checks that both members can be in one cluster.
@@ -158,8 +175,8 @@ impl Member {
             !first.eq_ignore_ascii_case(second),
             "two members are named {second}: give each one its own name"
         );
-        let ports = [other.client_port, other.peer_port];
-        for port in [self.client_port, self.peer_port] {
+        let ports = other.ports();
+        for port in self.ports() {
             ensure!(
                 self.host != other.host || !ports.contains(&port),
                 "{first} and {second} both use {}:{port}: give each member its own address or ports",
@@ -176,16 +193,16 @@ impl Member {
     }
 }
 
-fn split_ports(text: &str) -> Result<(&str, u16, u16)> {
+fn split_ports(text: &str) -> Result<(&str, u16, u16, Option<u16>)> {
     let host_end = match text.find(']') {
         Some(bracket) => bracket + 1,
         // The colons of an IPv6 address without brackets don't start a port.
-        None if text.contains("::") || text.matches(':').count() > 2 => text.len(),
+        None if text.contains("::") || text.matches(':').count() > 3 => text.len(),
         None => text.find(':').unwrap_or(text.len()),
     };
     let (host, ports) = text.split_at(host_end);
     if ports.is_empty() {
-        return Ok((host, CLIENT_PORT, PEER_PORT));
+        return Ok((host, CLIENT_PORT, PEER_PORT, Some(METRICS_PORT)));
     }
     let Some((client, peer)) = ports.strip_prefix(':').and_then(|it| it.split_once(':')) else {
         bail!(
@@ -196,9 +213,16 @@ fn split_ports(text: &str) -> Result<(&str, u16, u16)> {
         let port = text.parse::<u16>().ok().filter(|port| *port != 0);
         port.with_context(|| format!("{text:?} is not a port from 1 to 65535"))
     };
-    let (client, peer) = (port(client)?, port(peer)?);
-    ensure!(client != peer, "clients and peers need different ports");
-    Ok((host, client, peer))
+    let (peer, metrics) = match peer.split_once(':') {
+        Some((peer, metrics)) => (port(peer)?, Some(port(metrics)?)),
+        None => (port(peer)?, None),
+    };
+    let client = port(client)?;
+    ensure!(
+        client != peer && metrics.is_none_or(|it| it != client && it != peer),
+        "clients, peers and metrics need different ports"
+    );
+    Ok((host, client, peer, metrics))
 }
 
 impl FromStr for Member {
@@ -214,6 +238,9 @@ impl fmt::Display for Member {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, host, .. } = self;
         write!(out, "{name}={host}:{}:{}", self.client_port, self.peer_port)?;
+        self.metrics_port
+            .iter()
+            .try_for_each(|it| write!(out, ":{it}"))?;
         self.aliases.iter().try_for_each(|it| write!(out, ",{it}"))
     }
 }

@@ -1,16 +1,18 @@
 //! The command line.
 
-use clap::{ArgGroup, Parser};
+use clap::{ArgGroup, Parser, ValueEnum};
 
 const EXAMPLES: &str = "\
 Examples:
   quorate init n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com
   quorate init --add-client app
-  quorate init --renew";
+  quorate init --renew
+  quorate init --revoke app
+  quorate init --replace-ca";
 
 const ADDRESSES: &str = "\
-An ADDRESS is a host name, an IPv4 address or an IPv6 address. Clients use port 2379, and peers use 2380.
-For other ports, write HOST:CLIENT_PORT:PEER_PORT, with an IPv6 address in brackets.
+An ADDRESS is a host name, an IPv4 address or an IPv6 address. Clients use port 2379, peers 2380, and metrics 2381.
+For other ports, write HOST:CLIENT_PORT:PEER_PORT[:METRICS_PORT], with an IPv6 address in brackets.
 To make the certificates valid for more hosts, add them after commas: n1=10.0.0.1,db.example.com";
 
 /// Writes the certificates and settings of a secure cluster, and prints the remaining steps
@@ -20,9 +22,10 @@ To make the certificates valid for more hosts, add them after commas: n1=10.0.0.
     before_help = EXAMPLES,
     after_help = ADDRESSES,
     override_usage = "quorate init [OPTIONS] NAME=ADDRESS...\n       \
-        quorate init [OPTIONS] --add-member NAME=ADDRESS | --add-client NAME | --renew",
+        quorate init [OPTIONS] --add-member NAME=ADDRESS | --add-client NAME | --renew [NAME]\n       \
+        quorate init [OPTIONS] --revoke NAME | --revoke-replaced | --replace-ca [STEP]",
     arg_required_else_help = true,
-    group = ArgGroup::new("action").args(["members", "add_member", "add_client", "renew"])
+    group = ArgGroup::new("action").args(["members", "add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca"])
 )]
 pub struct Options {
     /// The members of a new cluster
@@ -32,7 +35,7 @@ pub struct Options {
     #[arg(long, value_name = "FOLDER", default_value = "quorate-cluster")]
     pub(crate) dir: String,
     /// Copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///, encrypted with a new key
-    #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "add_client", "renew"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca"])]
     pub(crate) archive: Option<String>,
     /// Write a folder for a member that will join the running cluster
     #[arg(long, value_name = "NAME=ADDRESS")]
@@ -41,14 +44,37 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     pub(crate) add_client: Option<String>,
     /// With --add-client: name no user in the certificate, because the client logs in with a password
-    #[arg(long, conflicts_with_all = ["members", "add_member", "renew"])]
+    #[arg(long, conflicts_with_all = ["members", "add_member", "renew", "revoke", "revoke_replaced", "replace_ca"])]
     pub(crate) no_user: bool,
-    /// Replace the certificates of all members and clients. Their keys and settings don't change
+    /// Replace the certificates of one member or client, or of all. Their keys and settings don't change
+    #[arg(long, value_name = "NAME")]
+    pub(crate) renew: Option<Option<String>>,
+    /// With --renew: replace the keys too
+    #[arg(long, conflicts_with_all = ["members", "add_member", "add_client", "revoke", "revoke_replaced", "replace_ca"])]
+    pub(crate) new_keys: bool,
+    /// Revoke every certificate of a member or a client, and move its folder aside
+    #[arg(long, value_name = "NAME")]
+    pub(crate) revoke: Option<String>,
+    /// Revoke the certificates whose keys --new-keys has replaced
     #[arg(long)]
-    pub(crate) renew: bool,
-    /// How long the certificates of members and clients are valid, such as 90, 90d or 2y
-    #[arg(long, default_value_t = 730, value_parser = parse_days)]
-    pub(crate) days: u16,
+    pub(crate) revoke_replaced: bool,
+    /// Replace both CAs without downtime. Without STEP, begin, or repeat the current step
+    #[arg(long, value_name = "STEP")]
+    pub(crate) replace_ca: Option<Option<Step>>,
+    /// How long certificates are valid, such as 90, 90d or 2y [default: as before, and at first 730]
+    #[arg(long, value_parser = parse_days)]
+    pub(crate) days: Option<u16>,
+}
+
+/// The steps that replace the CAs, in their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Step {
+    /// Create the new CAs, and trust them beside the old ones
+    Trust,
+    /// Give everybody a new key, and a certificate from the new CAs
+    Switch,
+    /// Stop trusting the old CAs
+    Finish,
 }
 
 fn parse_days(text: &str) -> Result<u16, &'static str> {

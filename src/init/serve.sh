@@ -16,4 +16,7 @@ export ETCD_TRUSTED_CA_FILE="$PWD/client-ca.crt"
 export ETCD_PEER_CERT_FILE="$PWD/peer.crt"
 export ETCD_PEER_KEY_FILE="$PWD/peer.key"
 export ETCD_PEER_TRUSTED_CA_FILE="$PWD/peer-ca.crt"
+# Lists of your own take precedence.
+[ "${ETCD_CLIENT_CRL_FILE:=/etc/quorate/client.crl}" != /etc/quorate/client.crl ] || export ETCD_CLIENT_CRL_FILE="$PWD/client.crl"
+[ "${ETCD_PEER_CRL_FILE:=/etc/quorate/peer.crl}" != /etc/quorate/peer.crl ] || export ETCD_PEER_CRL_FILE="$PWD/peer.crl"
 exec quorate serve "$@"

@@ -19,6 +19,8 @@ ETCD_PEER_CERT_FILE=/etc/quorate/peer.crt
 ETCD_PEER_KEY_FILE=/etc/quorate/peer.key
 ETCD_PEER_TRUSTED_CA_FILE=/etc/quorate/peer-ca.crt
 ETCD_PEER_CLIENT_CERT_AUTH=true
+ETCD_CLIENT_CRL_FILE=/etc/quorate/client.crl
+ETCD_PEER_CRL_FILE=/etc/quorate/peer.crl
 ";
 
 const COMPACTION: &str = "
@@ -107,12 +109,28 @@ const OWN: [&str; 7] = [
     "ETCD_INITIAL_CLUSTER_STATE",
 ];
 
+fn metrics(member: &Member) -> String {
+    let url = member.metrics_port.map(|it| member.listen_url("http", it));
+    url.map_or_else(String::new, |it| setting("ETCD_LISTEN_METRICS_URLS", &it))
+}
+
+/// Whether a member with these settings reads the revocation lists from its first start.
+pub(crate) fn has_lists(settings: &str) -> bool {
+    settings
+        .lines()
+        .any(|it| it.starts_with("ETCD_PEER_CRL_FILE="))
+}
+
 /// The part of a member's settings that a new member inherits, including any lines that the user has added.
-pub(crate) fn inherited(settings: &str) -> String {
+pub(crate) fn inherited(source: &Member, settings: &str) -> String {
+    let metrics = metrics(source);
     let is_shared = |line: &&str| {
         let name = line.split('=').next().unwrap_or_default().trim();
         // A member that joins must never inherit this one from a recovery.
-        !OWN.contains(&name) && name != "ETCD_FORCE_NEW_CLUSTER" && *line != HEADING.trim_end()
+        !OWN.contains(&name)
+            && name != "ETCD_FORCE_NEW_CLUSTER"
+            && *line != HEADING.trim_end()
+            && (line.is_empty() || *line != metrics.trim_end())
     };
     let lines = settings.lines().filter(is_shared);
     lines.flat_map(|line| [line, "\n"]).collect()
@@ -126,9 +144,9 @@ pub(crate) fn for_member(member: &Member, all: &[Member], state: &str, shared: &
     );
     let values: [String; OWN.len()] = [
         member.name.clone(),
-        member.listen_url(member.client_port),
+        member.listen_url("https", member.client_port),
         member.client_url(),
-        member.listen_url(member.peer_port),
+        member.listen_url("https", member.peer_port),
         member.peer_url(),
         cluster.join(","),
         state.to_owned(),
@@ -137,13 +155,35 @@ pub(crate) fn for_member(member: &Member, all: &[Member], state: &str, shared: &
         .iter()
         .zip(values)
         .map(|(name, value)| setting(name, &value));
-    format!("{HEADING}{}{shared}", own.collect::<String>())
+    format!(
+        "{HEADING}{}{}{shared}",
+        own.collect::<String>(),
+        metrics(member)
+    )
+}
+
+const ENDPOINTS: &str = "export ETCDCTL_ENDPOINTS=";
+
+fn endpoints(members: &[Member]) -> String {
+    let urls = Vec::from_iter(members.iter().map(Member::client_url));
+    format!("{ENDPOINTS}{}", word(&urls.join(",")))
+}
+
+/// A client's variables for these members. A line that names none of them is the user's own, as for a load balancer.
+pub(crate) fn with_endpoints(variables: &str, members: &[Member]) -> String {
+    let is_ours = |line: &str| {
+        line.starts_with(ENDPOINTS) && members.iter().any(|it| line.contains(&it.client_url()))
+    };
+    let lines = variables.lines().map(|line| match is_ours(line) {
+        true => endpoints(members) + "\n",
+        false => format!("{line}\n"),
+    });
+    lines.collect()
 }
 
 /// `folder` is the absolute path of the client's folder.
 pub(crate) fn for_client(folder: &str, members: &[Member]) -> String {
-    let endpoints = Vec::from_iter(members.iter().map(Member::client_url));
-    let (folder, endpoints) = (word(folder), word(&endpoints.join(",")));
+    let (folder, endpoints) = (word(folder), endpoints(members));
     format!(
         r#"# Variables for quorate and etcdctl. Load them with: . path/to/env
 # bash and zsh find the folder by themselves. For other shells, change the next line if you move the folder.
@@ -151,7 +191,7 @@ quorate_folder={folder}
 if [ -n "${{BASH_VERSION-}}${{ZSH_VERSION-}}" ]; then
     quorate_folder=$(CDPATH='' cd -- "$(dirname -- "${{BASH_SOURCE:-$0}}")" > /dev/null && pwd)
 fi
-export ETCDCTL_ENDPOINTS={endpoints}
+{endpoints}
 export ETCDCTL_CACERT="$quorate_folder/client-ca.crt"
 export ETCDCTL_CERT="$quorate_folder/client.crt"
 export ETCDCTL_KEY="$quorate_folder/client.key"

@@ -1,9 +1,12 @@
 //! The instructions that each action prints. As in the manual, `n1$` is a root shell on that machine.
 
+use crate::cluster::Cluster;
 use crate::member::Member;
-use crate::settings::Archive;
+use crate::options::Step;
+use crate::settings::{Archive, has_lists};
 use chrono::NaiveDate;
 use quorate_base::shell::{Target, command, word};
+use std::collections::BTreeSet;
 
 /// A path in the cluster's folder, quoted for a shell.
 fn path(dir: &str, below: &str) -> String {
@@ -98,6 +101,7 @@ pub(crate) fn added_member(
     others: &[Member],
     source: &str,
     expiry: NaiveDate,
+    replaced: Option<String>,
 ) -> String {
     let name = &member.name;
     let steps = [
@@ -116,14 +120,14 @@ pub(crate) fn added_member(
             install_commands(std::slice::from_ref(member))
         ),
         format!(
-            "Add {} to your clients' endpoints, and check the cluster:{}",
+            "Add {} to your clients' endpoints. Those in {dir}/clients are up to date. Then check the cluster:{}",
             member.client_url(),
             doctor(others)
         ),
     ];
     format!(
         "Wrote {dir}/members/{name}, based on the settings of {source}. Its certificates expire on {expiry}.\n{}",
-        numbered(&steps)
+        numbered(&Vec::from_iter(steps.into_iter().chain(replaced)))
     )
 }
 
@@ -133,6 +137,7 @@ pub(crate) fn added_client(
     members: &[Member],
     is_user: bool,
     expiry: NaiveDate,
+    replaced: Option<String>,
 ) -> String {
     let mut steps = Vec::new();
     if is_user && name != "root" {
@@ -164,24 +169,147 @@ pub(crate) fn added_client(
     if !is_user {
         steps.push("Log in with a user's name and password, for example with --user.".to_owned());
     }
+    steps.extend(replaced);
     format!(
         "Wrote {dir}/clients/{name}. Its certificate expires on {expiry}.\n{}",
         numbered(&steps)
     )
 }
 
-pub(crate) fn renewed(dir: &str, members: &[Member], expiry: NaiveDate) -> String {
+fn init(cluster: &Cluster, words: &[&str]) -> String {
+    let words = [&["init"], words, &["--dir", &cluster.dir]].concat();
+    format!("\n     $ {}", command(&Target::NONE, words))
+}
+
+fn check(cluster: &Cluster) -> String {
+    format!(
+        "Check the cluster:{}{}",
+        load_root(&cluster.dir),
+        doctor(&cluster.members)
+    )
+}
+
+/// The step that brings new files to running members.
+fn reinstall(cluster: &Cluster, members: &[Member]) -> String {
+    let has_lists = |it| cluster.settings_of(it).is_ok_and(|it| has_lists(&it));
+    let restart = match members.iter().all(has_lists)
+        || cluster.ledger.0.iter().all(|it| it.revoked_at.is_none())
+    {
+        true => "Members need no restart.",
+        false => {
+            "\n   A member that was started without revocation lists needs one restart, so go one at a time, and wait until the \
+                  cluster is healthy.\n   install.sh does that restart. With serve.sh, do it yourself."
+        }
+    };
+    format!(
+        "Copy these folders in {}/members to their machines again, and run this there as root:{}\n   \
+         With serve.sh, copy only server.*, peer*, client* and serve.sh into the member's folder. {restart}",
+        cluster.dir,
+        install_commands(members)
+    )
+}
+
+pub(crate) fn replaced(cluster: &Cluster, owner: &str) -> String {
+    let step = reinstall(cluster, &cluster.members);
+    format!("The certificates of the earlier {owner} are revoked, once the members know. {step}")
+}
+
+pub(crate) fn renewed(cluster: &Cluster, owners: &BTreeSet<String>, has_new_keys: bool) -> String {
+    let (dir, mut members) = (&cluster.dir, cluster.members.clone());
+    members.retain(|it| owners.contains(&format!("members/{}", it.name)));
+    let clients = Vec::from_iter(owners.iter().filter_map(|it| it.strip_prefix("clients/")));
+    let (what, files) = match has_new_keys {
+        true => ("keys and certificates", "client.crt and client.key"),
+        false => ("certificates", "client.crt"),
+    };
     let steps = [
-        format!(
-            "Copy each folder in {dir}/members to its machine again, and run this there as root:{}\n   \
-             With serve.sh, copy only server.crt and peer.crt into the member's folder. Members need no restart.",
-            install_commands(members)
+        (!members.is_empty()).then(|| reinstall(cluster, &members)),
+        (!clients.is_empty()).then(|| format!("Give each client the new {files} from its folder in {dir}/clients: {}.", clients.join(", "))),
+        Some(check(cluster)),
+        has_new_keys.then(|| {
+            let revoke = init(cluster, &["--revoke-replaced"]);
+            format!("The old keys still work. Once the new ones are in use, revoke them, and follow the steps that this prints:{revoke}")
+        }),
+    ];
+    let steps = Vec::from_iter(steps.into_iter().flatten());
+    format!(
+        "Renewed the {what} in {dir}. They expire on {}.\n{}",
+        cluster.expiry(),
+        numbered(&steps)
+    )
+}
+
+pub(crate) fn revoked(cluster: &Cluster, owner: &str) -> String {
+    let (dir, mut steps) = (&cluster.dir, Vec::new());
+    if let Some(name) = owner.strip_prefix("members/") {
+        steps.push(format!(
+            "Remove it from the cluster, unless you have already:{}\n     $ {}    # repeat until accepted",
+            load_root(dir),
+            command(&self::cluster(&cluster.members), ["member", "remove", name])
+        ));
+        steps.push(format!(
+            "Take it out of your clients' endpoints. Those in {dir}/clients are up to date."
+        ));
+    }
+    steps.extend([reinstall(cluster, &cluster.members), check(cluster)]);
+    format!(
+        "Revoked {owner}, and moved its folder to {dir}/revoked. Its certificates work until you have done this:\n{}",
+        numbered(&steps)
+    )
+}
+
+pub(crate) fn revoked_replaced(cluster: &Cluster, owners: &[String]) -> String {
+    let done = match owners {
+        [] => "All replaced keys were revoked already. If the members don't know yet:".to_owned(),
+        _ => format!(
+            "Revoked the earlier keys of {}. They work until you have done this:",
+            owners.join(", ")
         ),
-        format!("Give each client the new client.crt from its folder in {dir}/clients."),
-        format!("Check the cluster:{}{}", load_root(dir), doctor(members)),
+    };
+    format!(
+        "{done}\n{}",
+        numbered(&[reinstall(cluster, &cluster.members), check(cluster)])
+    )
+}
+
+pub(crate) fn replacing(cluster: &Cluster, step: Step) -> String {
+    let give = |files| {
+        format!(
+            "Give each client {files} from its folder in {}/clients",
+            cluster.dir
+        )
+    };
+    let next = |step| init(cluster, &["--replace-ca", step]);
+    let (done, clients, last) = match step {
+        Step::Trust => (
+            "Step 1 of 3: the folders now trust the new CAs beside the old ones.",
+            give("client-ca.crt") + ", and restart it unless it reloads that file.",
+            Some(format!(
+                "Once every member and every client has the new files, go on:{}",
+                next("switch")
+            )),
+        ),
+        Step::Switch => (
+            "Step 2 of 3: the folders now have new keys, and certificates from the new CAs.",
+            give("client.crt and client.key") + ", and make it connect again.",
+            Some(format!(
+                "That check names the clients that still use the old CA. The last step locks them out, so wait until there are none:{}",
+                next("finish")
+            )),
+        ),
+        Step::Finish => (
+            "Step 3 of 3: the folders trust only the new CAs. Back them up again.",
+            give("client-ca.crt") + ", so that it stops trusting the old CA too.",
+            None,
+        ),
+    };
+    let steps = [
+        reinstall(cluster, &cluster.members),
+        clients,
+        check(cluster),
     ];
     format!(
-        "Renewed the certificates in {dir}. They expire on {expiry}.\n{}",
-        numbered(&steps)
+        "{done}\n{}",
+        numbered(&Vec::from_iter(steps.into_iter().chain(last)))
     )
 }

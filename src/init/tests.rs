@@ -16,12 +16,12 @@ use x509_cert::ext::pkix::{
     AuthorityKeyIdentifier, ExtendedKeyUsage, SubjectAltName, SubjectKeyIdentifier,
 };
 
-const THREE: &str = "n1=10.0.0.1 n2=fd00::2 n3=DB3.example.com.,10.0.0.3";
+pub(crate) const THREE: &str = "n1=10.0.0.1 n2=fd00::2 n3=DB3.example.com.,10.0.0.3";
 const AWKWARD: &str = r#"it's "$(echo a)" `echo b` \ $HOME; é*"#;
 
-struct Site {
+pub(crate) struct Site {
     top: tempfile::TempDir,
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
     now: DateTime<Utc>,
 }
 
@@ -33,7 +33,7 @@ impl Site {
         Self { top, dir, now }
     }
 
-    fn with(line: &str) -> Self {
+    pub(crate) fn with(line: &str) -> Self {
         let site = Self::empty();
         site.init(line).unwrap();
         site
@@ -46,24 +46,24 @@ impl Site {
         run_at(&options, self.now).map_err(|error| format!("{error:#}"))
     }
 
-    fn init(&self, line: &str) -> Result<String, String> {
+    pub(crate) fn init(&self, line: &str) -> Result<String, String> {
         self.init_words(&Vec::from_iter(line.split(' ').filter(|it| !it.is_empty())))
     }
 
     /// Checks that the command fails with this message, and changes nothing.
     #[track_caller]
-    fn rejects(&self, line: &str, message: &str) {
+    pub(crate) fn rejects(&self, line: &str, message: &str) {
         let before = tree(self.top.path());
         let error = self.init(line).unwrap_err();
         assert!(error.contains(message), "{line}: {error}");
         assert_eq!(tree(self.top.path()), before, "{line}");
     }
 
-    fn read(&self, path: &str) -> String {
+    pub(crate) fn read(&self, path: &str) -> String {
         fs::read_to_string(self.dir.join(path)).unwrap()
     }
 
-    fn certificate(&self, path: &str) -> Certificate {
+    pub(crate) fn certificate(&self, path: &str) -> Certificate {
         Certificate::from_pem(self.read(path)).unwrap()
     }
 
@@ -74,7 +74,7 @@ impl Site {
             .to_string()
     }
 
-    fn is_signed_by(&self, path: &str, role: &str) -> bool {
+    pub(crate) fn is_signed_by(&self, path: &str, role: &str) -> bool {
         let (leaf, ca) = (
             self.certificate(path),
             self.certificate(&format!("ca/{role}-ca.crt")),
@@ -101,14 +101,14 @@ impl Site {
     }
 
     /// A member's variable, as a shell reads it.
-    fn setting(&self, member: &str, name: &str) -> String {
+    pub(crate) fn setting(&self, member: &str, name: &str) -> String {
         let script = format!(". ./members/{member}/settings; printf %s \"${name}\"");
         shell("sh", &self.dir, &script).unwrap()
     }
 }
 
 /// Every file and folder below `path`, with its mode and contents.
-fn tree(path: &Path) -> BTreeMap<PathBuf, (u32, String)> {
+pub(crate) fn tree(path: &Path) -> BTreeMap<PathBuf, (u32, String)> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
@@ -235,6 +235,7 @@ fn settings_describe_one_cluster_with_its_own_token() {
             "https://db3.example.com:2379",
         ),
         ("n3", "ETCD_INITIAL_CLUSTER", cluster),
+        ("n1", "ETCD_LISTEN_METRICS_URLS", "http://10.0.0.1:2381"),
         ("n3", "ETCD_AUTO_COMPACTION_RETENTION", "1h"),
         ("n3", "QUORATE_ARCHIVE", ""),
     ] {
@@ -248,10 +249,11 @@ fn settings_describe_one_cluster_with_its_own_token() {
 #[test]
 fn addresses_are_read_back_as_they_were_saved() {
     for (text, saved) in [
-        ("a=10.0.0.1", "a=10.0.0.1:2379:2380"),
-        ("a=[FD00:0::1]", "a=[fd00::1]:2379:2380"),
-        ("a=fd00:0:0:0:0:0:0:1", "a=[fd00::1]:2379:2380"),
-        ("a=::ffff:10.0.0.1", "a=10.0.0.1:2379:2380"),
+        ("a=10.0.0.1", "a=10.0.0.1:2379:2380:2381"),
+        ("a=h:1:2:3", "a=h:1:2:3"),
+        ("a=[FD00:0::1]", "a=[fd00::1]:2379:2380:2381"),
+        ("a=fd00:0:0:0:0:0:0:1", "a=[fd00::1]:2379:2380:2381"),
+        ("a=::ffff:10.0.0.1", "a=10.0.0.1:2379:2380:2381"),
         ("a=[::1]:1:2,::2,B.", "a=[::1]:1:2,[::2],b"),
     ] {
         let member: Member = text.parse().unwrap();
@@ -277,6 +279,8 @@ fn bad_input_is_explained_and_writes_nothing() {
         ("a=h:0:1", "not a port"),
         ("a=h:1:65536", "not a port"),
         ("a=h:1:1", "different ports"),
+        ("a=h:1:2:1", "different ports"),
+        ("--new-keys", "needs --renew"),
         ("a=", "not an IP address or a host name"),
         ("a=h,", "not an IP address or a host name"),
         ("a=10.0.0.256", "not an IP address or a host name"),
@@ -362,6 +366,7 @@ fn a_new_member_joins_and_inherits_edited_settings() {
     let token = site.setting("n1", "ETCD_INITIAL_CLUSTER_TOKEN");
     for (name, value) in [
         ("ETCD_NAME", "n2"),
+        ("ETCD_LISTEN_METRICS_URLS", "http://10.0.0.9:2381"),
         ("ETCD_LISTEN_PEER_URLS", "https://10.0.0.9:2380"),
         ("ETCD_INITIAL_CLUSTER_STATE", "existing"),
         ("ETCD_INITIAL_CLUSTER_TOKEN", &token),
@@ -387,7 +392,11 @@ fn renewal_changes_only_dates_and_serial_numbers() {
     );
     let after = tree(&site.dir);
     assert!(before.keys().eq(after.keys()));
-    let changed = Vec::from_iter(before.iter().filter(|(path, old)| after[*path] != **old));
+    let changed = Vec::from_iter(before.iter().filter(|(path, old)| {
+        after[*path] != **old
+            && !path.ends_with("issued")
+            && path.extension() != Some("crl".as_ref())
+    }));
     assert_eq!(changed.len(), 3 * 2 + 2);
     for (path, (_, old)) in changed {
         let [old, new] = [old, &after[path].1].map(|it| Certificate::from_pem(it).unwrap());
@@ -454,7 +463,7 @@ fn a_damaged_folder_is_reported_before_anything_is_renewed() {
 }
 
 /// Runs a member's `install.sh` on the directory `machine`, with stand-ins for the commands that need root.
-fn install(site: &Site, member: &str, machine: &Path) -> Result<String, String> {
+pub(crate) fn install(site: &Site, member: &str, machine: &Path) -> Result<String, String> {
     let stand_ins = r#"
         id() { echo 0; }
         systemctl() { echo "systemctl $*"; }

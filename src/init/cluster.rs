@@ -1,0 +1,358 @@
+//! The folders of a cluster's members and clients.
+//!
+//! There is no separate list of them. Each folder describes itself, so adding or removing one takes a single rename. What all
+//! folders have in common is derived again by every command, which therefore completes one that was interrupted.
+
+use crate::authorities::{Authorities, Role};
+use crate::authority::{self, fingerprint, new_key, read_key};
+use crate::folder::{self, Folder, exists, read};
+use crate::ledger::{Issued, Ledger};
+use crate::member::{Member, check_name};
+use crate::settings;
+use anyhow::{Context, Result, bail, ensure};
+use chrono::{DateTime, NaiveDate, Utc};
+use rcgen::{CertificateParams, KeyPair, PublicKeyData};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+pub(crate) const ARCHIVE_KEY: &str = "archive.key";
+pub(crate) const LEDGER: &str = "issued";
+/// `install.sh` recognizes its member by the peer key on the machine. This file has the fingerprints of the replaced ones.
+const EARLIER_KEYS: &str = "earlier-keys";
+const DEFAULT_DAYS: u16 = 730;
+
+/// The place of a certificate and its key.
+pub(crate) struct Slot {
+    /// Its folder, such as `clients/app`.
+    pub(crate) owner: String,
+    /// The files' name, without the extension.
+    name: &'static str,
+    role: Role,
+    wanted: CertificateParams,
+}
+
+impl Slot {
+    fn of_member(member: &Member) -> Result<[Self; 2]> {
+        let slot = |name, role, wanted| Self {
+            owner: format!("members/{}", member.name),
+            name,
+            role,
+            wanted,
+        };
+        Ok([
+            slot("server", Role::Client, authority::for_server(member)?),
+            slot("peer", Role::Peer, authority::for_peer(member)?),
+        ])
+    }
+
+    fn of_client(name: &str, user: Option<&str>) -> Self {
+        Self {
+            owner: format!("clients/{name}"),
+            name: "client",
+            role: Role::Client,
+            wanted: authority::for_client(user),
+        }
+    }
+}
+
+pub(crate) struct Cluster {
+    pub(crate) dir: String,
+    pub(crate) now: DateTime<Utc>,
+    pub(crate) authorities: Authorities,
+    pub(crate) members: Vec<Member>,
+    pub(crate) ledger: Ledger,
+    /// From `--days`.
+    days: Option<u16>,
+    /// When the first of the certificates that this command has issued expires.
+    expires_at: Option<i64>,
+    /// Two commands at once could lose a revocation.
+    _lock: Option<File>,
+}
+
+impl Cluster {
+    pub(crate) fn new(
+        dir: String,
+        members: Vec<Member>,
+        now: DateTime<Utc>,
+        days: Option<u16>,
+    ) -> Result<Self> {
+        Ok(Self {
+            authorities: Authorities::new(Path::new(&dir).join("ca"), now)?,
+            ledger: Ledger::default(),
+            dir,
+            now,
+            members,
+            days,
+            expires_at: None,
+            _lock: None,
+        })
+    }
+
+    pub(crate) fn open(dir: &str, now: DateTime<Utc>, days: Option<u16>) -> Result<Self> {
+        let path = Path::new(dir).join("ca");
+        ensure!(
+            !matches!(path.try_exists(), Ok(false)),
+            "{} does not exist: use --dir to name the folder that `quorate init` wrote",
+            path.display()
+        );
+        let lock = File::open(&path).and_then(|it| it.lock().map(|()| it));
+        let lock = lock.with_context(|| format!("cannot lock {}", path.display()))?;
+        let members = read_members(dir)?;
+        let ledger = Ledger::read(&path.join(LEDGER))?;
+        let has_list = |it: &Member| {
+            exists(
+                &Path::new(dir)
+                    .join("members")
+                    .join(&it.name)
+                    .join("peer.crl"),
+            )
+        };
+        ensure!(
+            ledger.is_some() || !members.iter().any(has_list),
+            "{dir}/ca/{LEDGER} is missing, and says what is revoked: restore it from your copy of the folder. \
+             An empty file in its place undoes all revocations"
+        );
+        let mut cluster = Self {
+            dir: dir.to_owned(),
+            now,
+            authorities: Authorities::read(path, now)?,
+            members,
+            ledger: ledger.unwrap_or_default(),
+            days,
+            expires_at: None,
+            _lock: Some(lock),
+        };
+        // The last release kept no ledger.
+        for slot in cluster.slots()? {
+            if let Some(held) = cluster
+                .held(&slot)
+                .filter(|it| cluster.authorities.have_issued(it))
+            {
+                cluster.ledger.add(held);
+            }
+        }
+        Ok(cluster)
+    }
+
+    pub(crate) fn path(&self, below: &str) -> PathBuf {
+        Path::new(&self.dir).join(below)
+    }
+
+    fn file(&self, slot: &Slot, extension: &str) -> PathBuf {
+        self.path(&format!("{}/{}.{extension}", slot.owner, slot.name))
+    }
+
+    /// The certificate that is there now, unless it is unreadable.
+    fn held(&self, slot: &Slot) -> Option<Issued> {
+        Issued::parse(&slot.owner, &read(&self.file(slot, "crt")).ok()?).ok()
+    }
+
+    pub(crate) fn slots(&self) -> Result<Vec<Slot>> {
+        let mut slots = Vec::new();
+        for member in &self.members {
+            slots.extend(Slot::of_member(member)?);
+        }
+        for folder in folder::list(&self.path("clients"))? {
+            let path = folder.join("user");
+            let user = read(&path)?;
+            let user = Some(user.trim()).filter(|it| !it.is_empty());
+            let checked = user.map(check_name).transpose();
+            checked.with_context(|| format!("cannot read {}", path.display()))?;
+            let name = folder.file_name().unwrap_or_default().to_string_lossy();
+            slots.push(Slot::of_client(&name, user));
+        }
+        Ok(slots)
+    }
+
+    /// Whether its certificate is from the CA that issues them now.
+    pub(crate) fn is_current(&self, slot: &Slot) -> bool {
+        self.held(slot)
+            .is_some_and(|it| it.issuer == self.authorities.issuer(slot.role).name)
+    }
+
+    /// The fingerprints of all keys in the folders.
+    pub(crate) fn keys(&self) -> Result<Vec<String>> {
+        let key = |slot: &Slot| {
+            Ok(fingerprint(
+                &read_key(&self.file(slot, "key"))?.subject_public_key_info(),
+            ))
+        };
+        self.slots()?.iter().map(key).collect()
+    }
+
+    pub(crate) fn expiry(&self) -> NaiveDate {
+        let end = self
+            .expires_at
+            .and_then(|it| DateTime::from_timestamp(it, 0));
+        end.unwrap_or(self.now).date_naive()
+    }
+
+    /// Without `--days`, a certificate lasts as long as the one before it, or else as long as a member's.
+    fn issue(&mut self, slot: &Slot, key: &KeyPair) -> Result<String> {
+        let mut newest_first = self.ledger.0.iter().rev();
+        let of_member = newest_first.find(|it| it.owner.starts_with("members/"));
+        let usual = self.held(slot).as_ref().or(of_member).map(|it| it.days);
+        let days = self.days.or(usual).unwrap_or(DEFAULT_DAYS);
+        let certificate =
+            self.authorities
+                .issuer(slot.role)
+                .issue(slot.wanted.clone(), key, days)?;
+        let issued = Issued::parse(&slot.owner, &certificate)?;
+        ensure!(
+            !self
+                .ledger
+                .0
+                .iter()
+                .any(|it| it.key == issued.key && it.revoked_at.is_some()),
+            "the key in {}/{} is revoked: move that folder away, or add --new-keys",
+            self.dir,
+            slot.owner
+        );
+        self.expires_at = Some(issued.expires_at.min(self.expires_at.unwrap_or(i64::MAX)));
+        self.ledger.add(issued);
+        Ok(certificate)
+    }
+
+    fn with_pair(&mut self, folder: Folder, slot: &Slot) -> Result<Folder> {
+        let key = new_key()?;
+        let folder = folder.file(&format!("{}.crt", slot.name), self.issue(slot, &key)?);
+        Ok(folder.secret(&format!("{}.key", slot.name), key.serialize_pem()))
+    }
+
+    /// The files that are the same in every member's folder.
+    fn common_files(&self) -> Result<Vec<(String, String)>> {
+        let mut files = vec![
+            ("install.sh".to_owned(), settings::INSTALL_SCRIPT.to_owned()),
+            ("serve.sh".to_owned(), settings::SERVE_SCRIPT.to_owned()),
+        ];
+        for role in Role::BOTH {
+            let lists = self.authorities.revocation_lists(role, &self.ledger.0)?;
+            // The lists come first, because `serve.sh` needs them.
+            files.insert(0, (format!("{}.crl", role.name()), lists));
+            files.push((
+                format!("{}-ca.crt", role.name()),
+                self.authorities.certificates(role),
+            ));
+        }
+        Ok(files)
+    }
+
+    pub(crate) fn member_folder(
+        &mut self,
+        member: &Member,
+        settings: String,
+        archive_key: Option<&str>,
+    ) -> Result<Folder> {
+        let folder = archive_key.map(|key| Folder::default().secret(ARCHIVE_KEY, key));
+        let mut folder = (folder.unwrap_or_default())
+            .file("address", format!("{member}\n"))
+            .secret("settings", settings);
+        for (name, text) in self.common_files()? {
+            folder = folder.file(&name, text);
+        }
+        Slot::of_member(member)?
+            .iter()
+            .try_fold(folder, |folder, slot| self.with_pair(folder, slot))
+    }
+
+    pub(crate) fn client_folder(&mut self, name: &str, is_user: bool) -> Result<Folder> {
+        let user = is_user.then_some(name);
+        let slot = Slot::of_client(name, user);
+        let path = std::path::absolute(self.path(&slot.owner))
+            .context("cannot find the current directory")?;
+        let Some(path) = path.to_str() else {
+            bail!("the path {path:?} is not valid UTF-8: choose another folder with --dir");
+        };
+        let folder = Folder::default()
+            .file("user", format!("{}\n", user.unwrap_or_default()))
+            .file("env", settings::for_client(path, &self.members))
+            .file("client-ca.crt", self.authorities.certificates(Role::Client));
+        self.with_pair(folder, &slot)
+    }
+
+    /// If this is interrupted between a new key and its certificate, repeating it makes them match again.
+    pub(crate) fn renew(&mut self, slots: &[Slot], has_new_keys: bool) -> Result<()> {
+        let mut files = Vec::new();
+        for slot in slots {
+            let path = self.file(slot, "key");
+            let key = if has_new_keys {
+                new_key()?
+            } else {
+                read_key(&path)?
+            };
+            if has_new_keys
+                && slot.role == Role::Peer
+                && let Ok(old) = read(&path)
+            {
+                let list = path.with_file_name(EARLIER_KEYS);
+                let earlier = read(&list).unwrap_or_default();
+                files.push((list, format!("{earlier}{}\n", fingerprint(old.as_bytes()))));
+            }
+            files.extend(has_new_keys.then(|| (path, key.serialize_pem())));
+            files.push((self.file(slot, "crt"), self.issue(slot, &key)?));
+        }
+        self.publish()?;
+        folder::replace(&files)
+    }
+
+    /// Saves the ledger, and brings every folder's CAs, lists and scripts up to date. It must precede the writing of a
+    /// certificate, which could otherwise never be revoked.
+    pub(crate) fn publish(&mut self) -> Result<()> {
+        self.ledger.0.retain(|it| self.authorities.have_issued(it));
+        let mut files = vec![(self.path("ca").join(LEDGER), self.ledger.text()?)];
+        let common = self.common_files()?;
+        for folder in folder::list(&self.path("members"))? {
+            files.extend(
+                common
+                    .iter()
+                    .map(|(name, text)| (folder.join(name), text.clone())),
+            );
+        }
+        for folder in folder::list(&self.path("clients"))? {
+            files.push((
+                folder.join("client-ca.crt"),
+                self.authorities.certificates(Role::Client),
+            ));
+        }
+        folder::replace(&files)
+    }
+
+    pub(crate) fn update_endpoints(&self) -> Result<()> {
+        let mut files = Vec::new();
+        for path in folder::list(&self.path("clients"))?
+            .iter()
+            .map(|it| it.join("env"))
+        {
+            if exists(&path) {
+                let variables = settings::with_endpoints(&read(&path)?, &self.members);
+                files.push((path, variables));
+            }
+        }
+        folder::replace(&files)
+    }
+
+    pub(crate) fn settings_of(&self, member: &Member) -> Result<String> {
+        read(&self.path("members").join(&member.name).join("settings"))
+    }
+}
+
+fn read_members(dir: &str) -> Result<Vec<Member>> {
+    let mut members = Vec::new();
+    for folder in folder::list(&Path::new(dir).join("members"))? {
+        let path = folder.join("address");
+        let member = read(&path)?.trim().parse::<Member>();
+        let member = member.with_context(|| format!("cannot read {}", path.display()))?;
+        ensure!(
+            folder.ends_with(&member.name),
+            "{} belongs to the member {}: rename it, or move it out of {dir}/members",
+            folder.display(),
+            member.name
+        );
+        members.push(member);
+    }
+    ensure!(
+        !members.is_empty(),
+        "{dir}/members is empty: copy the members' folders back into it"
+    );
+    Ok(members)
+}
