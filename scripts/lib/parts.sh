@@ -99,6 +99,7 @@ part_seeds() {
     "$LAB" sim --seeds 0..2 --accidents
     "$TARGET/debug/quorate-sim" distance --round-trip-ms 80 --seconds 3
     "$TARGET/debug/quorate-sim" upgrade
+    "$TARGET/debug/quorate-sim" preferred-leader
     "$TARGET/debug/quorate-sim" idle
 }
 

@@ -25,6 +25,7 @@
 // These modules are public so that `kubectl past` can connect and report errors the same way as this client.
 pub mod go;
 pub mod invocation;
+mod move_leader;
 pub mod options;
 pub mod outcome;
 pub mod past;

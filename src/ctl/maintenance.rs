@@ -1,16 +1,13 @@
-//! `defrag`, `downgrade` and `move-leader`.
+//! `defrag` and `downgrade`.
 
 use super::endpoint::endpoints;
 use super::options::{Defrag, DowngradeCommand};
 use super::outcome::{Done, Failure, complain, write_out};
 use super::print::Answer;
-use super::roster;
 use super::session::Session;
 use super::terminal::has_etcds_name;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
-use quorate_proto::etcdserverpb::{
-    DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
-};
+use quorate_proto::etcdserverpb::{DowngradeRequest, DowngradeResponse, StatusRequest};
 use std::time::Duration;
 
 /// The default timeout. A large member needs minutes.
@@ -73,32 +70,6 @@ pub(super) async fn defragment(
 }
 
 /// Transfers leadership. The current leader must be one of the endpoints.
-pub(super) async fn move_leader(session: &Session, arguments: &[String]) -> Result<Done, Failure> {
-    let [target] = arguments else {
-        return Err(Failure::bad_arguments(
-            "move-leader command needs 1 argument",
-        ));
-    };
-    let target_id = roster::find(session, target, |why| why).await?;
-    session.must_print(&Answer::MoveLeader(MoveLeaderResponse::default(), 0, 0))?;
-    session.client().await?;
-    for endpoint in &session.global.endpoints {
-        let client = session.client_of(endpoint)?;
-        let status = client.status(StatusRequest {}).await?;
-        let member = status.header.map_or(0, |header| header.member_id);
-        if member == status.leader {
-            let response = client.move_leader(MoveLeaderRequest { target_id }).await;
-            let response = roster::explained(session, target, response).await?;
-            return session.print(&Answer::MoveLeader(response, member, target_id));
-        }
-    }
-    session.advise("--endpoints must include the current leader. `status --cluster` shows it.");
-    Err(Failure::bad_arguments(format!(
-        "no leader endpoint given at [{}]",
-        session.global.endpoints.join(" ")
-    )))
-}
-
 pub(super) async fn downgrade(
     session: &Session,
     command: Option<DowngradeCommand>,

@@ -122,7 +122,7 @@ async fn execute(
         Command::Defrag(options) => maintenance::defrag(session, &options).await,
         Command::Upgrade { command } => upgrade::run(session, command).await,
         Command::Downgrade { command } => maintenance::downgrade(session, command).await,
-        Command::MoveLeader { arguments } => maintenance::move_leader(session, &arguments).await,
+        Command::MoveLeader { arguments } => super::move_leader::run(session, &arguments).await,
         Command::Snapshot { command } => snapshot::run(session, &command).await,
         Command::History(options) => past::history(session, &options).await,
         Command::Diff(options) => Box::pin(past::diff(session, &options)).await,

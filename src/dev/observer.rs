@@ -52,6 +52,7 @@ impl ExternalObserver {
         let started = Instant::now();
         let response = self.inspect(false, limit).await.ok();
         Some(Observation {
+            clock_offset_ms: None,
             member: self.id?,
             round_trip: response.is_some().then(|| started.elapsed()),
             response,

@@ -14,8 +14,8 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
-    BundlePartRequest, ClientUseRequest, ClientUseResponse, Condition, DroppedHistory,
-    HistoryConflict, InspectRequest, InspectResponse,
+    BundlePartRequest, CertificateUse, ClientUseRequest, ClientUseResponse, Condition,
+    DroppedHistory, HistoryConflict, InspectRequest, InspectResponse,
 };
 use quorate_raft::{Client, DiskSpace, InspectSource, Links, RepairStatus, position_to_proto};
 use quorate_store::watch::Hub;
@@ -36,6 +36,8 @@ pub trait Reporter: Send + Sync {
     fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String>;
     /// This member's part of a bug report, as JSON.
     fn bundle_part(&self) -> String;
+    /// The certificates that its clients have shown.
+    fn certificate_uses(&self) -> Vec<CertificateUse>;
 }
 
 /// The unanswered calls of [`Inspector::ask_others`], at most one per member.
@@ -53,6 +55,8 @@ pub struct Observation {
     pub round_trip: Option<Duration>,
     /// The member's response. If it wasn't asked, this holds what is known locally, without an incarnation or counters.
     pub response: Option<InspectResponse>,
+    /// How far its clock is at least ahead of this member's. A slow answer makes that smaller, never larger.
+    pub clock_offset_ms: Option<i64>,
 }
 
 pub struct Inspector {
@@ -101,7 +105,13 @@ impl InspectSource for Inspector {
     }
 
     fn client_uses(&self) -> Option<ClientUseResponse> {
-        Some(self.replica.accounts.report())
+        Some(ClientUseResponse {
+            certificates: self
+                .reporter()
+                .map(|it| it.certificate_uses())
+                .unwrap_or_default(),
+            ..self.replica.accounts.report()
+        })
     }
 }
 
@@ -171,6 +181,8 @@ impl Inspector {
         let losing = checks.iter().filter(|(_, it)| it.loses_large_packets());
         Some(Condition {
             history_conflict: self.history_conflict(),
+            clock_ms: self.replica.unix_ms(),
+            leader_priority: self.replica.consensus.leader_priority(),
             losing_large_packets: losing.map(|(id, _)| *id).collect(),
             service: service.into(),
             is_starved: self.availability.is_starved(),
@@ -193,6 +205,7 @@ impl Inspector {
         Observation {
             member: identity.member_id,
             round_trip: Some(Duration::ZERO),
+            clock_offset_ms: Some(0),
             response: Some(response),
         }
     }
@@ -219,6 +232,7 @@ impl Inspector {
             let last_log = ends.max_by_key(|end| (end.term, end.index));
             Observation {
                 member: id,
+                clock_offset_ms: None,
                 round_trip: last_probe.as_ref().and_then(|probe| probe.round_trip),
                 response: Some(InspectResponse {
                     member_id: id,
@@ -257,7 +271,9 @@ impl Inspector {
                 let check = checks.entry(member).or_default();
                 check.note_applied(*self.replica.consensus.applied().borrow());
                 let is_padded = check.pads();
-                pending.calls.spawn(poll(member, links.control, is_padded));
+                pending
+                    .calls
+                    .spawn(poll(self.replica.clone(), member, links.control, is_padded));
             }
         }
         let deadline = Instant::now() + time_limit;
@@ -320,7 +336,7 @@ impl Inspector {
         let ask = |mut client: Client| async move {
             Ok(client.client_uses(ClientUseRequest {}).await?.into_inner())
         };
-        self.ask_all(ask, || Some(self.replica.accounts.report()), deadline)
+        self.ask_all(ask, || InspectSource::client_uses(self), deadline)
             .await
     }
 
@@ -358,20 +374,33 @@ impl Inspector {
 }
 
 /// Asks one member for its report. Also returns how long that took, even if it failed.
-async fn poll(member: NodeId, mut client: Client, is_padded: bool) -> (Observation, Duration) {
+async fn poll(
+    replica: Arc<Replica>,
+    member: NodeId,
+    mut client: Client,
+    is_padded: bool,
+) -> (Observation, Duration) {
     let request = match is_padded {
         true => quorate_raft::padded(InspectRequest::default()),
         false => Request::new(InspectRequest::default()),
     };
-    let begun = Instant::now();
+    let (begun, begun_ms) = (Instant::now(), replica.unix_ms());
     let answer = timeout(INSPECT_TIMEOUT, client.inspect(request)).await;
     let (response, took) = (
         answer.ok().and_then(|it| Some(it.ok()?.into_inner())),
         begun.elapsed(),
     );
     let round_trip = response.is_some().then_some(took);
+    let clock = response
+        .as_ref()
+        .and_then(|it| it.condition.as_ref())
+        .map(|it| it.clock_ms)
+        .filter(|it| *it > 0);
+    let clock_offset_ms =
+        clock.and_then(|it| it.checked_signed_diff(it.max(begun_ms).min(replica.unix_ms())));
     (
         Observation {
+            clock_offset_ms,
             member,
             round_trip,
             response,

@@ -5,9 +5,12 @@ use anyhow::Context;
 use quorate_base::config::{Config, TlsSettings};
 use quorate_base::env::network::{BoxFuture, Handshake, without_security};
 use quorate_base::env::{Env, Listener, Stream};
-use quorate_base::tls::{self, Callers, ClientTls, ClientTlsSettings, SecureListener, ServerTls};
+use quorate_base::tls::{
+    Callers, ClientTls, ClientTlsSettings, OwnCertificate, SecureListener, ServerTls,
+};
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -103,8 +106,10 @@ impl Ports {
         ];
         let for_clients: Vec<_> = for_clients.into_iter().flatten().cloned().collect();
         let own = |side| config.data_dir.join("fixtures").join(side);
-        let client = with_own_certificate(&config.client_tls, &own("client"), &for_clients, env)?;
-        let peer = with_own_certificate(&config.peer_tls, &own("peer"), &config.listen_peer, env)?;
+        let (client, for_client) =
+            with_own_certificate(&config.client_tls, &own("client"), &for_clients, env)?;
+        let (peer, for_peer) =
+            with_own_certificate(&config.peer_tls, &own("peer"), &config.listen_peer, env)?;
         let threads = 1 + env.threads.cores().div_ceil(CORES_PER_HANDSHAKE);
         let client_tls = server_tls(&for_clients, &client, Callers::Clients, threads, env)?;
         let peer_tls = server_tls(&config.listen_peer, &peer, Callers::Peers, 1, env)?;
@@ -113,9 +118,16 @@ impl Ports {
         // Members don't verify the certificates that they generate for each other.
         let checked_peer_tls = peer_tls.filter(|_| !peer.makes_own);
         let clients = ClientPorts {
-            grpc: listen(env, &config.listen_client, client_tls, "client").await?,
-            http: listen(env, &config.listen_client_http, client_tls, "HTTP client").await?,
-            metrics: listen(env, &config.listen_metrics, client_tls, "scraper").await?,
+            grpc: listen(config, env, &config.listen_client, client_tls, "client").await?,
+            http: listen(
+                config,
+                env,
+                &config.listen_client_http,
+                client_tls,
+                "HTTP client",
+            )
+            .await?,
+            metrics: listen(config, env, &config.listen_metrics, client_tls, "scraper").await?,
         };
         let ports = Self {
             peer_tls: peer_tls.cloned(),
@@ -124,6 +136,7 @@ impl Ports {
                 ..env.clone()
             },
             certificates: Certificates {
+                own: for_client.into_iter().chain(for_peer).collect(),
                 for_clients: client_tls.cloned(),
                 for_peers: checked_peer_tls.map(|port| (port.clone(), peer_calls)),
             },
@@ -136,7 +149,14 @@ impl Ports {
         config: &Config,
         env: &Env,
     ) -> anyhow::Result<SharedPorts> {
-        listen(env, &config.listen_peer, self.peer_tls.as_ref(), "peer").await
+        listen(
+            config,
+            env,
+            &config.listen_peer,
+            self.peer_tls.as_ref(),
+            "peer",
+        )
+        .await
     }
 }
 
@@ -167,6 +187,7 @@ fn server_tls(
 
 /// Binds the addresses. An address that is listed both with and without TLS accepts both.
 async fn listen(
+    config: &Config,
     env: &Env,
     addresses: &[String],
     tls: Option<&ServerTls>,
@@ -180,6 +201,12 @@ async fn listen(
             continue;
         }
         let listener = env.network.listen(&place).await;
+        let listener = listener.map_err(|error| match overlapping(config, addresses, &place) {
+            Some(other) if error.kind() == io::ErrorKind::AddrInUse => anyhow::anyhow!(
+                "{error}; it overlaps with {other}, where this member listens too, so remove one of them, or change its port"
+            ),
+            _ => error.into(),
+        });
         let listener =
             listener.with_context(|| format!("cannot listen for {whose}s on {place}"))?;
         let is_secure = addresses
@@ -196,21 +223,51 @@ async fn listen(
     Ok(SharedPorts::new(listeners))
 }
 
+/// Another of the member's own addresses that takes `place`, which is one of `addresses`.
+fn overlapping<'c>(config: &'c Config, addresses: &[String], place: &str) -> Option<&'c str> {
+    let socket = |place: &str| {
+        place
+            .replace("localhost:", "127.0.0.1:")
+            .parse::<SocketAddr>()
+            .ok()
+    };
+    let wanted = socket(place)?;
+    let lists = [
+        &config.listen_client,
+        &config.listen_client_http,
+        &config.listen_metrics,
+        &config.listen_peer,
+    ];
+    let mut others = lists.into_iter().flat_map(|list| {
+        let places = list.iter().map(|it| without_security(it).unwrap_or(it));
+        places.filter(move |it| *it != place || !std::ptr::eq(&list[..], addresses))
+    });
+    others.find(|other| {
+        socket(other).is_some_and(|it| {
+            it.port() == wanted.port()
+                && (it.ip() == wanted.ip()
+                    || it.ip().is_unspecified()
+                    || wanted.ip().is_unspecified())
+        })
+    })
+}
+
 /// Returns the TLS settings, with a self-signed certificate from `dir` added if the settings request one.
 fn with_own_certificate(
     settings: &TlsSettings,
     dir: &Path,
     addresses: &[String],
     env: &Env,
-) -> anyhow::Result<TlsSettings> {
-    let mut settings = settings.clone();
+) -> anyhow::Result<(TlsSettings, Option<OwnCertificate>)> {
+    let (mut settings, mut own) = (settings.clone(), None);
     if settings.makes_own {
-        let files = tls::own_certificate(dir, addresses, settings.own_valid_years, env);
-        let files =
-            files.with_context(|| format!("cannot create a certificate in {}", dir.display()))?;
-        settings.certificate = Some(files);
+        let made = OwnCertificate::open(dir, addresses, settings.own_valid_years, env);
+        let made =
+            made.with_context(|| format!("cannot create a certificate in {}", dir.display()))?;
+        settings.certificate = Some(made.files.clone());
+        own = Some(made);
     }
-    Ok(settings)
+    Ok((settings, own))
 }
 
 /// The TLS client for peers whose URLs require it.

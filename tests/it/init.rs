@@ -83,4 +83,17 @@ fn the_printed_steps_give_a_cluster_with_tls_users_and_an_encrypted_archive() {
     let as_app = format!(". quorate-cluster/clients/app/env; {first}; quorate put k v");
     let denied = run(&as_app).unwrap_err();
     assert!(denied.contains("permission denied"), "{denied}");
+    let lease = format!(". quorate-cluster/clients/app/env; {first}; quorate lease");
+    for call in [
+        "grant 60",
+        "list",
+        "revoke 1",
+        "timetolive 1",
+        "keep-alive --once 1",
+    ] {
+        let denied = run(&format!("{lease} {call}")).unwrap_err();
+        assert!(denied.contains("permission denied"), "{call}: {denied}");
+    }
+    as_root("quorate user add app --no-password").unwrap();
+    run(&format!("{lease} grant 60")).unwrap();
 }

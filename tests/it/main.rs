@@ -11,6 +11,7 @@
 mod harness;
 
 mod access;
+mod addresses;
 mod archive;
 mod availability;
 mod backup_job;
@@ -36,6 +37,7 @@ mod kubectl_habits;
 mod kubectl_past;
 mod kubectl_present;
 mod kubectl_reading;
+mod leader_priority;
 mod lease;
 mod library;
 mod lock;

@@ -223,6 +223,12 @@ pub const GOALS: &[Goal] = &[
         AtMost(50.0),
     ),
     goal(
+        31,
+        "flood of puts over a quota, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
+    goal(
         32,
         "30 ms apart, put c=1, p50",
         TimesAtMost(1.0),

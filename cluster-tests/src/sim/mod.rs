@@ -26,6 +26,7 @@
 //! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
 //! | [`upgrade`] | checks that members with old data reach the same state, and wait a week |
 //! | [`fairness`] | checks that no client starves during a flood |
+//! | [`preferred_leader`] | checks that leadership follows the priorities |
 //! | [`idle`] | checks that an idle cluster stays within its budget |
 //! | [`hunt`] | how many seeds it takes to catch each planted bug |
 //! | [`run_seed`] [`summary`] [`text`] | runs one seed; its result as data; its result as text |
@@ -56,6 +57,7 @@ pub mod minimize;
 pub mod net;
 pub mod notes;
 mod plain_client;
+pub mod preferred_leader;
 pub mod process;
 mod quota_client;
 pub mod regressions;

@@ -16,7 +16,7 @@
 //! | snapshots | every 50 to 500 entries; every 10 to 50 in one run in five, and with snapshot faults |
 //! | writes | in one run in five, a connection accepts only 100 to 1460 bytes at a time |
 //! | values | in one run in four, some have up to 48 kB |
-//! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention |
+//! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention, priorities |
 //! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
 //! | quotas | in one run in three, unless the workloads are given, a client sets, fills and removes them |
 //! | segments | in half of the runs, the Raft log's have only 16 to 256 KiB |
@@ -133,6 +133,10 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     };
     let schedule = spec.schedule()?;
     setup.old_levels = old_levels(streams, nodes);
+    if let Some(mut random) = streams.one_in(4, "priorities") {
+        setup.priorities =
+            Vec::from_iter((1..=nodes).map(|node| (node, random.random_range(-1..=2))));
+    }
     setup.flags.extend(limits(streams, &schedule));
     let settings = Settings {
         workloads,

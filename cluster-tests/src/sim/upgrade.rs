@@ -86,7 +86,7 @@ fn part_the_logs(world: &mut World) -> Result<()> {
 }
 
 /// Returns the member of `nodes` that leads and has committed a write.
-async fn commit_at_leader(nodes: Vec<usize>) -> Result<usize> {
+pub(super) async fn commit_at_leader(nodes: Vec<usize>) -> Result<usize> {
     let search = async {
         loop {
             for &node in &nodes {
@@ -135,7 +135,7 @@ async fn put(node: usize) -> Result<()> {
     Ok(())
 }
 
-async fn inspect(node: usize) -> Result<InspectResponse> {
+pub(super) async fn inspect(node: usize) -> Result<InspectResponse> {
     let mut peer = PeerClient::new(dial::lazily(&Endpoint::from_shared(peer_url(node))?));
     Ok(peer
         .inspect(InspectRequest { with_hash: true })

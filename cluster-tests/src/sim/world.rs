@@ -65,6 +65,8 @@ pub struct Setup {
     pub segment_bytes: Option<u32>,
     /// Some initial members, and the feature level that they report. Each of their restarts may upgrade them.
     pub old_levels: Vec<(usize, u32)>,
+    /// Some members, and their `--leader-priority`.
+    pub priorities: Vec<(usize, i32)>,
     /// The retention of periodic compactions.
     pub auto_compaction_s: Option<u64>,
     /// Additional flags for the members.
@@ -563,6 +565,8 @@ impl World {
         if let Some(seconds) = self.setup.auto_compaction_s {
             words.push(format!("--auto-compaction-retention={seconds}s"));
         }
+        let priority = self.setup.priorities.iter().find(|it| it.0 == node);
+        words.extend(priority.map(|it| format!("--leader-priority={}", it.1)));
         words.extend(self.setup.flags.iter().cloned());
         words.extend(self.setup.archive.iter().flat_map(ArchiveSettings::flags));
         config_of(&words)

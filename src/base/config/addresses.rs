@@ -7,7 +7,7 @@ use super::urls::{self, CheckedUrl};
 use std::collections::BTreeMap;
 
 const CLIENT_URL: &str = "http://localhost:2379";
-const PEER_URL: &str = "http://localhost:2380";
+pub const PEER_URL: &str = "http://localhost:2380";
 
 /// The fields of [`Config`](super::Config) that have to be checked together.
 pub(super) struct Addresses {
@@ -51,12 +51,18 @@ impl Addresses {
         let advertise_client = url_list("advertise-client-urls", CLIENT_URL)?;
         let mut advertise_peer = url_list("initial-advertise-peer-urls", PEER_URL)?;
         let mut initial_cluster = vec![(name.to_owned(), advertise_peer.clone())];
+        let joins = is_restart
+            || given
+                .text_or("initial-cluster-state", "")
+                .trim()
+                .eq_ignore_ascii_case("existing");
         let mut outdated = None;
         if is_given("initial-cluster") {
-            let listed = parse_cluster(given.text_or("initial-cluster", "")).and_then(|cluster| {
-                initial_cluster = cluster;
-                check_cluster(&initial_cluster, name, &advertise_peer)
-            });
+            let listed =
+                parse_cluster(given.text_or("initial-cluster", ""), joins).and_then(|cluster| {
+                    initial_cluster = cluster;
+                    check_cluster(&initial_cluster, name, &advertise_peer)
+                });
             match listed {
                 // Spell this member's peer URLs as the initial cluster does.
                 Ok(listed) => advertise_peer = listed,
@@ -95,14 +101,15 @@ fn texts(urls: &[CheckedUrl]) -> Vec<String> {
 
 type Cluster = Vec<(String, Vec<CheckedUrl>)>;
 
-/// `name=URL,name=URL,…`; a name can appear several times.
-fn parse_cluster(text: &str) -> Result<Cluster, ConfigError> {
+/// `name=URL,name=URL,…`; a name can appear several times. For a member that `joins`, `member add` lists the others that
+/// haven't started yet without a name.
+fn parse_cluster(text: &str, joins: bool) -> Result<Cluster, ConfigError> {
     let wrong = |reason: String| ConfigError::invalid("initial-cluster", text, reason);
     let mut cluster: Cluster = Vec::new();
     for part in urls::parts(text) {
         let (name, url) = part
             .split_once('=')
-            .filter(|(name, url)| !name.is_empty() && !url.is_empty())
+            .filter(|(name, url)| (joins || !name.is_empty()) && !url.is_empty())
             .ok_or_else(|| wrong(format!("{part:?} is not name=URL")))?;
         let urls = urls::list("initial-cluster", url)?;
         match cluster.iter_mut().find(|(known, _)| known == name) {

@@ -103,6 +103,7 @@ pub(super) fn config(
         },
         quota_bytes: quota(given)?,
         memory_limit: memory_limit(given)?,
+        leader_priority: given.number("leader-priority")?.unwrap_or(0),
         auto_compaction: auto_compaction(given)?,
         undo_retention: undo_retention(given)?,
         archive: archive::settings(given)?,

@@ -46,6 +46,7 @@ mod unknown_variables;
 mod urls;
 
 pub use crate::env::log_file::LogRotation;
+pub use addresses::PEER_URL;
 pub use archive::{Archive, ArchiveSettings, BucketKind, BucketUrl};
 pub use auth_token::{AuthToken, SignedTokens};
 pub use browsers::UiMode;
@@ -154,6 +155,7 @@ pub struct Config {
     /// The data size at which writes are rejected. `None` means no quota.
     pub quota_bytes: Option<u64>,
     pub memory_limit: MemoryLimit,
+    pub leader_priority: i32,
     pub auto_compaction: AutoCompaction,
     /// How long compacted history is retained for undo. It takes effect when this member is the leader. `None` means
     /// that the flag isn't set.

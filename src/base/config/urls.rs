@@ -2,7 +2,7 @@
 
 use super::error::ConfigError;
 use crate::env::network::secure_address;
-use crate::env::network_tcp::resolve_now;
+use crate::env::network_tcp::{ip_and_zone, resolve_now};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
@@ -49,10 +49,7 @@ impl CheckedUrl {
     /// The host as an IP address, or `None` if it is a name.
     fn ip(&self) -> Option<IpAddr> {
         match self {
-            Self::Tcp { host, .. } => {
-                let bare = host.trim_start_matches('[').trim_end_matches(']');
-                bare.parse().ok()
-            }
+            Self::Tcp { host, .. } => Some(ip_and_zone(host)?.0),
             Self::Unix { .. } => None,
         }
     }

@@ -15,10 +15,10 @@ use super::network_dns::Dialed;
 use super::race::first_success;
 use super::{network_dns, network_unix};
 use crate::env::tasks::spawn;
-use rustix::net::sockopt;
+use rustix::net::{netdevice, sockopt};
 use socket2::SockRef;
 use std::io;
-use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, Shutdown, SocketAddr, SocketAddrV6};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
@@ -38,9 +38,9 @@ impl Network for Tcp {
             if let Some(path) = network_unix::path_of(address) {
                 return network_unix::connect(path).await;
             }
-            let stream = match address.parse() {
-                Ok(numeric) => connect_any(vec![numeric]).await?,
-                Err(_) => Box::pin(connect_by_name(address)).await?,
+            let stream = match literal(address)? {
+                Some(numeric) => connect_any(vec![numeric]).await?,
+                None => Box::pin(connect_by_name(address)).await?,
             };
             stream.set_nodelay(true)?;
             Ok(Stream::tcp(stream, address.to_owned()))
@@ -49,7 +49,7 @@ impl Network for Tcp {
 
     fn allow_guess(&self, address: &str) {
         if network_unix::path_of(address).is_none()
-            && address.parse::<SocketAddr>().is_err()
+            && matches!(literal(address), Ok(None))
             && let Ok((host, _)) = host_and_port(address)
         {
             spawn(network_dns::guess(host.to_owned()));
@@ -134,12 +134,34 @@ fn bind_both_families(port: u16) -> io::Result<TcpListener> {
 /// The addresses of a `host:port`, at least one. IPv4 comes first, so that servers and clients agree
 /// on what `localhost` means.
 pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    if let Ok(numeric) = address.parse() {
+    if let Some(numeric) = literal(address)? {
         return Ok(vec![numeric]);
     }
     let (host, port) = host_and_port(address)?;
     let found = Box::pin(network_dns::addresses_of(host)).await?;
     Ok(with_port(found, port))
+}
+
+/// The IP address in a URL's host, which can have brackets, and its IPv6 zone. `None` if the host is a name.
+pub(crate) fn ip_and_zone(host: &str) -> Option<(IpAddr, Option<&str>)> {
+    let bare = host.trim_start_matches('[').trim_end_matches(']');
+    match bare.split_once("%25").or_else(|| bare.split_once('%')) {
+        Some((ip, zone)) => Some((IpAddr::V6(ip.parse().ok()?), Some(zone))),
+        None => Some((bare.parse().ok()?, None)),
+    }
+}
+
+/// The socket address in a `host:port` that needs no lookup.
+fn literal(address: &str) -> io::Result<Option<SocketAddr>> {
+    let (host, port) = host_and_port(address)?;
+    let Some((IpAddr::V6(ip), Some(zone))) = ip_and_zone(host) else {
+        return Ok(ip_and_zone(host).map(|(ip, _)| SocketAddr::new(ip, port)));
+    };
+    let index = zone.parse().or_else(|_| {
+        let index = netdevice::name_to_index(TcpSocket::new_v6()?, zone);
+        index.map_err(|error| io::Error::other(format!("network interface {zone}: {error}")))
+    })?;
+    Ok(Some(SocketAddrV6::new(ip, port, 0, index).into()))
 }
 
 fn host_and_port(address: &str) -> io::Result<(&str, u16)> {
@@ -217,6 +239,15 @@ mod tests {
     use std::ops::Range;
     use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn addresses_with_brackets_or_a_zone_need_no_lookup() {
+        let text = |address| literal(address).unwrap().map(|it| it.to_string());
+        assert_eq!(text("[127.0.0.5]:1").unwrap(), "127.0.0.5:1");
+        assert_eq!(text("[fe80::1%257]:1").unwrap(), "[fe80::1%7]:1");
+        assert_eq!(text("[fe80::1%7]:1").unwrap(), "[fe80::1%7]:1");
+        assert_eq!(text("db%25x:1"), None);
+    }
     use tokio::time::timeout;
 
     #[tokio::test]

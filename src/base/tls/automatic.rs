@@ -2,6 +2,7 @@
 //! identity.
 
 use super::client::host_of;
+use super::files::Files;
 use crate::config::CertificateFiles;
 use crate::env::network::without_security;
 use crate::env::{Env, disk};
@@ -12,58 +13,128 @@ use rcgen::{
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, date_time_ymd,
 };
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const DAYS_A_YEAR: u64 = 365;
 
-/// Returns the certificate in this directory, and generates one for the hosts in `addresses` if there is none. As in
-/// etcd, it is kept when the addresses change, because clients might have a copy.
-pub fn own_certificate(
-    dir: &Path,
-    addresses: &[String],
+/// A certificate is replaced this long before it expires. Any earlier would only hurt the clients that trust a copy of it.
+const RENEWAL_SECONDS: u64 = 86_400;
+
+/// As in etcd, the certificate is kept when the addresses change, because clients might have a copy.
+#[derive(Clone)]
+pub struct OwnCertificate {
+    pub files: CertificateFiles,
+    dir: PathBuf,
+    addresses: Vec<String>,
     valid_years: u32,
-    env: &Env,
-) -> anyhow::Result<CertificateFiles> {
-    let files = CertificateFiles {
-        cert: dir.join("cert.pem"),
-        key: dir.join("key.pem"),
-    };
-    let disk = env.disk.as_ref();
-    if disk.exists(&files.cert)? && disk.exists(&files.key)? {
-        return Ok(files);
+    env: Env,
+}
+
+impl OwnCertificate {
+    /// Generates one in `dir` for the hosts in `addresses`, unless there is one that stays valid.
+    pub fn open(
+        dir: &Path,
+        addresses: &[String],
+        valid_years: u32,
+        env: &Env,
+    ) -> anyhow::Result<Self> {
+        let own = Self {
+            files: CertificateFiles {
+                cert: dir.join("cert.pem"),
+                key: dir.join("key.pem"),
+            },
+            dir: dir.to_owned(),
+            addresses: addresses.to_vec(),
+            valid_years,
+            env: env.clone(),
+        };
+        match env.disk.exists(&own.files.cert)? && env.disk.exists(&own.files.key)? {
+            true => own.renew_if_due()?,
+            false => own.generate(None)?,
+        }
+        Ok(own)
     }
-    let hosts = addresses.iter();
-    let hosts =
-        hosts.map(|address| host_of(without_security(address).unwrap_or(address)).to_owned());
-    let hosts: BTreeSet<_> = hosts.collect();
-    let mut wanted = CertificateParams::new(hosts.into_iter().collect::<Vec<_>>())?;
-    wanted.distinguished_name = DistinguishedName::new();
-    wanted
-        .distinguished_name
-        .push(DnType::OrganizationName, "etcd");
-    wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    wanted.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let now = i64::try_from(env.clock.unix_ms())?;
-    let now = DateTime::from_timestamp_millis(now).context("the system clock is invalid")?;
-    let days = Days::new(DAYS_A_YEAR * u64::from(valid_years));
-    let end = now
-        .checked_add_days(days)
-        .context("the validity period is too long")?;
-    let midnight = |time: DateTime<Utc>| {
-        let (month, day) = (u8::try_from(time.month()), u8::try_from(time.day()));
-        anyhow::Ok(date_time_ymd(time.year(), month?, day?))
-    };
-    wanted.not_before = midnight(now)?;
-    wanted.not_after = midnight(end)?;
-    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
-    let certificate = wanted.self_signed(&key)?;
-    disk.create_dir_all(dir)?;
-    // Write the certificate last, so that its presence means that the pair is complete.
-    disk::write_file_durably(disk, &files.key, key.serialize_pem().as_bytes())?;
-    disk::write_file_durably(disk, &files.cert, certificate.pem().as_bytes())?;
-    tracing::info!(cert = %files.cert.display(), "generated a self-signed certificate");
-    Ok(files)
+
+    /// Keeps the key, so that the two files match at every moment. This reads the disk.
+    pub fn renew_if_due(&self) -> anyhow::Result<()> {
+        let files = Files::open(&[self.files.cert.clone(), self.files.key.clone()])?;
+        let (_, key) = files.pair(&self.files)?;
+        let due = self.env.clock.unix_ms() / 1000 + RENEWAL_SECONDS;
+        match files.expiries.take().into_values().any(|it| it < due) {
+            true => self.generate(Some(KeyPair::try_from(&key)?)),
+            false => Ok(()),
+        }
+    }
+
+    fn generate(&self, kept: Option<KeyPair>) -> anyhow::Result<()> {
+        let Self {
+            files,
+            dir,
+            addresses,
+            valid_years,
+            env,
+        } = self;
+        let disk = env.disk.as_ref();
+        let hosts = addresses.iter();
+        let hosts =
+            hosts.map(|address| host_of(without_security(address).unwrap_or(address)).to_owned());
+        let hosts: BTreeSet<_> = hosts.collect();
+        let mut wanted = CertificateParams::new(hosts.into_iter().collect::<Vec<_>>())?;
+        wanted.distinguished_name = DistinguishedName::new();
+        wanted
+            .distinguished_name
+            .push(DnType::OrganizationName, "etcd");
+        wanted.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        wanted.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
+        let now = i64::try_from(env.clock.unix_ms())?;
+        let now = DateTime::from_timestamp_millis(now).context("the system clock is invalid")?;
+        let days = Days::new(DAYS_A_YEAR * u64::from(*valid_years));
+        let end = now
+            .checked_add_days(days)
+            .context("the validity period is too long")?;
+        let midnight = |time: DateTime<Utc>| {
+            let (month, day) = (u8::try_from(time.month()), u8::try_from(time.day()));
+            anyhow::Ok(date_time_ymd(time.year(), month?, day?))
+        };
+        wanted.not_before = midnight(now)?;
+        wanted.not_after = midnight(end)?;
+        // rcgen would derive it from the key, and browsers reject a repeated number.
+        wanted.serial_number = Some(env.clock.unix_ms().into());
+        let key = if let Some(key) = kept {
+            key
+        } else {
+            let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
+            disk.create_dir_all(dir)?;
+            disk::write_file_durably(disk, &files.key, key.serialize_pem().as_bytes())?;
+            key
+        };
+        // Write the certificate last, so that its presence means that the pair is complete.
+        let certificate = wanted.self_signed(&key)?;
+        disk::write_file_durably(disk, &files.cert, certificate.pem().as_bytes())?;
+        tracing::info!(cert = %files.cert.display(), "generated a self-signed certificate");
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expired_certificate_is_replaced_and_a_valid_one_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = |years| {
+            let own =
+                OwnCertificate::open(dir.path(), &["tls://h:1".to_owned()], years, &Env::real());
+            let files = own.unwrap().files;
+            [files.cert, files.key]
+                .map(|it| disk::read_file(Env::real().disk.as_ref(), &it).unwrap())
+        };
+        let (expired, valid) = (open(0), open(1));
+        assert!(expired[0] != valid[0] && expired[1] == valid[1]);
+        assert_eq!(open(1), valid);
+    }
 }

@@ -180,7 +180,10 @@ pub(super) fn host_of(address: &str) -> &str {
     let host = authority
         .rsplit_once(':')
         .map_or(authority, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
+    // An IPv6 zone is no part of the address in a certificate.
+    host.strip_prefix('[')
+        .and_then(|it| it.split(['%', ']']).next())
+        .unwrap_or(host)
 }
 
 struct SecureNetwork {
@@ -213,6 +216,10 @@ impl Network for SecureNetwork {
     fn allow_guess(&self, address: &str) {
         self.network
             .allow_guess(without_security(address).unwrap_or(address));
+    }
+
+    fn generation(&self) -> u64 {
+        self.tls.config.version()
     }
 
     fn can_verify(&self) -> bool {

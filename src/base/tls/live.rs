@@ -5,10 +5,11 @@ use super::files::{Expiries, Files};
 use crate::telemetry::time_text;
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 type Make<T> = dyn Fn(&Files) -> anyhow::Result<T> + Send + Sync;
 
@@ -24,6 +25,8 @@ pub(super) struct Live<T> {
     made: ArcSwapOption<T>,
     /// How many times the value has been rebuilt.
     version: AtomicU64,
+    /// Woken at each rebuild.
+    listeners: Mutex<Vec<Weak<AtomicWaker>>>,
 }
 
 struct Followed {
@@ -47,12 +50,25 @@ impl<T> Live<T> {
             files: Mutex::new(None),
             made: ArcSwapOption::empty(),
             version: AtomicU64::new(0),
+            listeners: Mutex::default(),
         }
     }
 
     /// Changes whenever a check of the files has rebuilt the value.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
+    }
+
+    /// Whatever is registered with the result is woken when the version changes.
+    pub(super) fn listen(&self) -> Arc<AtomicWaker> {
+        let (waker, mut listeners) = (Arc::default(), self.listeners.lock());
+        if listeners.len() == listeners.capacity() {
+            listeners.retain(|it| it.strong_count() > 0);
+            let left = listeners.len();
+            listeners.reserve(left);
+        }
+        listeners.push(Arc::downgrade(&waker));
+        waker
     }
 
     /// The value as of the last check.
@@ -132,6 +148,11 @@ impl<T> Live<T> {
                 let renewed = Arc::new(renewed);
                 self.made.store(Some(renewed.clone()));
                 self.version.fetch_add(1, Ordering::Release);
+                self.listeners
+                    .lock()
+                    .iter()
+                    .filter_map(Weak::upgrade)
+                    .for_each(|it| it.wake());
                 renewed
             }
             Err(error) => {

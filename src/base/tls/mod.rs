@@ -10,11 +10,13 @@
 //! | [`handshake`] [`hello`] [`session`] | the handshake, and encryption afterward |
 //! | [`trust`] [`certificate`] [`revocation`] | verifying and parsing certificates |
 //! | [`caller_address`] | checks a peer's address against its certificate |
+//! | [`admitted`] | who has connected with a certificate |
 //! | [`automatic`] | self-signed certificates |
 //! | [`live`] [`files`] | loads the files, and reloads them when they change |
 //! | [`pem`] | PEM as editors, shells and OpenSSL save it |
 //! | [`protocol`] [`failure`] | versions and ciphers; error messages in Go's wording |
 
+mod admitted;
 mod automatic;
 mod caller_address;
 mod certificate;
@@ -34,7 +36,8 @@ mod server;
 mod session;
 mod trust;
 
-pub use automatic::own_certificate;
+pub use admitted::{Holder, Usage};
+pub use automatic::OwnCertificate;
 pub use client::{ClientTls, ClientTlsSettings};
 #[doc(hidden)]
 pub use failure::NOT_VALID_YET;

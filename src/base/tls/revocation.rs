@@ -27,8 +27,11 @@ impl Revoked {
     }
 
     pub(super) fn contains(&self, certificate: &Certificate) -> bool {
-        let Certificate { issuer, serial, .. } = certificate;
-        !self.0.is_empty() && self.0.contains(&(issuer.clone(), serial.clone()))
+        self.has(&certificate.issuer, &certificate.serial)
+    }
+
+    pub(super) fn has(&self, issuer: &[u8], serial: &[u8]) -> bool {
+        !self.0.is_empty() && self.0.contains(&(issuer.to_vec(), serial.to_vec()))
     }
 }
 

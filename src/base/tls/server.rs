@@ -1,7 +1,9 @@
 //! The server side of TLS: a port's certificate, and which clients it accepts.
 
+use super::admitted::{Admitted, Holder, Usage, Visit};
 use super::caller_address::AddressCheck;
 use super::certificate::Certificate;
+use super::client::host_of;
 use super::files::{Expiries, Files};
 use super::handshake::{Refusal, run_handshake, server_name};
 use super::live::Live;
@@ -11,6 +13,7 @@ use super::trust::{ClientVerifier, Rules, Trust};
 use crate::config::TlsSettings;
 use crate::env::{Stream, Worker};
 use anyhow::Context;
+use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -20,6 +23,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Waker;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,6 +36,15 @@ const LOGGED_MAX: usize = 256;
 pub enum Callers {
     Clients,
     Peers,
+}
+
+impl Callers {
+    fn endpoint(self) -> &'static str {
+        match self {
+            Self::Clients => "client",
+            Self::Peers => "peer",
+        }
+    }
 }
 
 /// A port's TLS configuration. Cheap to clone. The files are checked for changes before each connection.
@@ -48,6 +61,7 @@ struct Shared {
     workers: Vec<Worker>,
     turn: AtomicUsize,
     address_check: AddressCheck,
+    admitted: Admitted,
     /// When each combination of host and error was last logged.
     logged: Mutex<HashMap<String, Instant>>,
 }
@@ -57,6 +71,8 @@ struct Port {
     config: Arc<ServerConfig>,
     /// `None` if client certificates aren't requested.
     verifier: Option<Arc<ClientVerifier>>,
+    /// See [`ServerTls::old_authorities`].
+    old_authorities: Vec<Vec<u8>>,
 }
 
 impl ServerTls {
@@ -76,6 +92,7 @@ impl ServerTls {
             workers,
             turn: AtomicUsize::new(0),
             address_check: AddressCheck::default(),
+            admitted: Admitted::default(),
             logged: Mutex::default(),
         }))
     }
@@ -97,6 +114,27 @@ impl ServerTls {
     /// Why the files that are now on disk wouldn't work after a restart. This can read the disk.
     pub fn error_on_disk(&self, unix_ms: u64) -> Option<String> {
         self.0.port.error_on_disk(unix_ms)
+    }
+
+    /// The subjects, in DER, of the CAs that are still trusted, although this port's own certificate is from a newer one.
+    pub fn old_authorities(&self) -> Vec<Vec<u8>> {
+        self.0
+            .port
+            .latest()
+            .map(|it| it.old_authorities.clone())
+            .unwrap_or_default()
+    }
+
+    /// Who is connected with a certificate, or was within about a day, unless it has been revoked since.
+    pub fn holders(&self) -> Vec<(Holder, Usage)> {
+        let verifier = self.0.port.latest().and_then(|it| it.verifier.clone());
+        let mut holders = self.0.admitted.recent();
+        holders.retain(|(it, _)| {
+            verifier
+                .as_ref()
+                .is_none_or(|verifier| !verifier.has_revoked(&it.issuer, &it.serial))
+        });
+        holders
     }
 
     /// Checks that the certificate files are usable.
@@ -164,17 +202,26 @@ impl ServerTls {
         {
             return Err(refuse(io::Error::other(error)));
         }
+        let visit = self.0.admitted.enter(Holder {
+            issuer: certificate.issuer,
+            serial: certificate.serial,
+            common_name: certificate.common_name.clone().unwrap_or_default(),
+            host: host_of(stream.peer()).to_owned(),
+        });
         let is_user = self.0.callers == Callers::Clients && self.0.settings.client_cert_auth;
         let name = certificate
             .common_name
             .filter(|name| is_user && !name.is_empty());
         let mut admission = Admission {
             port: port.clone(),
+            callers: self.0.callers,
+            visit,
+            reader: port.listen(),
             version,
             presented,
             since,
         };
-        let check_trust = Box::new(move || admission.check_still_trusted());
+        let check_trust = Box::new(move |waker: &Waker| admission.check_still_trusted(waker));
         Ok(TlsSession::new(connection).of(name, check_trust))
     }
 
@@ -188,10 +235,7 @@ impl ServerTls {
     }
 
     fn log_rejection(&self, remote: &str, refusal: &Refusal) {
-        let endpoint = match self.0.callers {
-            Callers::Clients => "client",
-            Callers::Peers => "peer",
-        };
+        let endpoint = self.0.callers.endpoint();
         let (error, name) = (&refusal.error, refusal.server_name.as_deref().unwrap_or(""));
         let hung_up = matches!(
             error.kind(),
@@ -238,9 +282,12 @@ impl ServerTls {
 }
 
 /// The certificate chain with which a connection was accepted. After a CA or revocation list changes, it is verified
-/// again at the connection's next read. Pings trigger that for idle connections.
+/// again, even if the connection is idle.
 struct Admission {
     port: Arc<Live<Port>>,
+    callers: Callers,
+    visit: Visit,
+    reader: Arc<AtomicWaker>,
     /// The version of the configuration that last verified the chain.
     version: u64,
     presented: Vec<CertificateDer<'static>>,
@@ -250,14 +297,23 @@ struct Admission {
 
 impl Admission {
     /// Fails with `PermissionDenied` if the connection's certificate is no longer trusted.
-    fn check_still_trusted(&mut self) -> io::Result<()> {
+    fn check_still_trusted(&mut self, waker: &Waker) -> io::Result<()> {
+        self.reader.register(waker);
         let version = self.port.version();
         if version == self.version {
             return Ok(());
         }
         let port = self.port.latest();
         if port.is_some_and(|port| !port.admits(&self.presented, self.since)) {
-            tracing::warn!("closed connection whose certificate is no longer trusted");
+            let Holder {
+                common_name, host, ..
+            } = &self.visit.holder;
+            tracing::warn!(
+                endpoint = self.callers.endpoint(),
+                "remote-addr" = host,
+                "common-name" = common_name,
+                "closed connection whose certificate is no longer trusted"
+            );
             let why = "the certificate is no longer trusted";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
@@ -291,6 +347,14 @@ impl Port {
             }
             (trust, _) => trust,
         };
+        let own = files
+            .certificates(&pair.cert)?
+            .first()
+            .and_then(|it| Certificate::read(it).ok());
+        let old_authorities = trust
+            .as_ref()
+            .zip(own)
+            .map(|(trust, own)| trust.preceding(&own.issuer));
         let rules = Rules::of(&settings.allowed)?;
         let verifier = trust.map(|trust| Arc::new(ClientVerifier::new(trust, rules)));
         let config = ServerConfig::builder_with_provider(provider)
@@ -310,6 +374,7 @@ impl Port {
         Ok(Self {
             config: Arc::new(config),
             verifier,
+            old_authorities: old_authorities.unwrap_or_default(),
         })
     }
 

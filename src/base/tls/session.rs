@@ -9,11 +9,12 @@ use rustls::Connection;
 use std::io::{self, BufRead, IoSlice, Write};
 use std::mem::{self, MaybeUninit};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use tokio::io::ReadBuf;
 
-/// A check that runs before each read. It fails if the caller's certificate is no longer trusted.
-type TrustCheck = Box<dyn FnMut() -> io::Result<()> + Send + Sync>;
+/// A check that runs before each read. It fails if the caller's certificate is no longer trusted, and wakes the reader
+/// when that may have changed.
+type TrustCheck = Box<dyn FnMut(&Waker) -> io::Result<()> + Send + Sync>;
 
 /// The read size, which is the size of the largest record.
 const RECEIVED_BYTES: usize = 16 << 10;
@@ -141,7 +142,7 @@ impl Session for TlsSession {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if let Some(check_trust) = &mut self.check_trust {
-            check_trust()?;
+            check_trust(context.waker())?;
         }
         let before = buffer.remaining();
         loop {

@@ -105,6 +105,17 @@ impl Trust {
         Self::of(usable, provider)
     }
 
+    /// The subjects of the listed CAs that aren't newer than the one named `current`, in DER.
+    pub(super) fn preceding(&self, current: &[u8]) -> Vec<Vec<u8>> {
+        let authorities = || self.listed.iter().map(|it| &it.1).filter(|it| it.is_ca);
+        let since = authorities()
+            .find(|it| it.subject == current)
+            .map(Certificate::valid_from);
+        let older =
+            authorities().filter(|it| it.subject != current && Some(it.valid_from()) <= since);
+        older.map(|it| it.subject.clone()).collect()
+    }
+
     /// Rejects the certificates in these revocation lists.
     pub(super) fn without(
         mut self,
@@ -309,6 +320,10 @@ pub(super) struct ClientVerifier {
 }
 
 impl ClientVerifier {
+    pub(super) fn has_revoked(&self, issuer: &[u8], serial: &[u8]) -> bool {
+        self.trust.revoked.has(issuer, serial)
+    }
+
     pub(super) fn new(trust: Trust, rules: Rules) -> Self {
         let hints = trust.listed.iter();
         let hints = hints.filter_map(|(_, ca)| content_of(&ca.subject).ok());

@@ -2,7 +2,7 @@
 
 use crate::terminal::{columns, one_line};
 use quorate_base::shell::{Target, command};
-use quorate_server::diagnosis::advice::PEER_PROXY;
+use quorate_server::diagnosis::advice::{OLD_CA, PEER_PROXY};
 use quorate_server::diagnosis::report::{MemberRow, Report};
 use quorate_server::diagnosis::text::{bytes_text, latency_text};
 
@@ -43,12 +43,11 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
             report.seen_by, report.cluster_id, report.time, report.term
         ));
     }
-    // If the diagnosis found problems, show only advice that could explain them. That is just the advice about a proxy
-    // between members.
-    let advice = report
-        .advice
-        .iter()
-        .filter(|it| verdict.findings.is_empty() || it.kind == PEER_PROXY);
+    // If the diagnosis found problems, show only advice that could explain them, or that keeps the operator from making
+    // them worse.
+    let advice = report.advice.iter().filter(|it| {
+        verdict.findings.is_empty() || [PEER_PROXY, OLD_CA].contains(&it.kind.as_str())
+    });
     for (index, it) in advice.enumerate() {
         if index == 0 {
             lines.extend([String::new(), "Advice:".to_owned()]);

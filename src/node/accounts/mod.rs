@@ -61,6 +61,7 @@ impl Accounts {
             row(&mut rows, &client).leases.push(lease);
         }
         ClientUseResponse {
+            certificates: Vec::new(),
             clients: rows.into_values().collect(),
         }
     }

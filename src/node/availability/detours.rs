@@ -73,7 +73,7 @@ impl Detours {
             return false;
         };
         let mut client = links.client(Lane::Relay);
-        let answer = client.hello(padded(HelloRequest {}));
+        let answer = client.hello(padded(HelloRequest::default()));
         let answer = timeout(self.consensus.election_timeout() * 4, answer).await;
         matches!(answer, Ok(Ok(_)))
     }

@@ -27,13 +27,25 @@ pub(super) async fn run(node: &Node, mode: AutoCompaction, time_limit: Duration)
         AutoCompaction::Periodic(period) => format!("{period:?}"),
         AutoCompaction::Revisions(count) => count.to_string(),
     };
+    let started_ms = node.replica.unix_ms();
+    // Times from this run are left out, so that a clock that jumps ahead can't make its revisions look old.
+    let before_start = |age: Duration| {
+        let then = node
+            .replica
+            .unix_ms()
+            .saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
+        node.times.newest_at(then.min(started_ms))
+    };
     loop {
         schedule.sample(node.replica.revision());
         sleep(schedule.pause()).await;
         if !node.replica.is_leader() {
             continue;
         }
-        let Some(revision) = schedule.due(Instant::now(), node.replica.revision()) else {
+        let Some(revision) = schedule
+            .due(Instant::now(), node.replica.revision())
+            .or_else(|| schedule.overdue(Instant::now(), before_start))
+        else {
             continue;
         };
         let started = Instant::now();
@@ -86,9 +98,8 @@ struct Periodic {
     /// Oldest first.
     samples: VecDeque<Revision>,
     last: Revision,
+    started: Instant,
     succeeded: Instant,
-    /// The time from the last success to the next compaction.
-    wait: Duration,
 }
 
 impl Schedule {
@@ -101,7 +112,7 @@ impl Schedule {
                 samples: VecDeque::new(),
                 last: 0,
                 succeeded: now,
-                wait: retention,
+                started: now,
             }),
             AutoCompaction::Revisions(retained) => Self::Revisions { retained, last: 0 },
         })
@@ -140,6 +151,22 @@ impl Schedule {
         }
     }
 
+    /// What is due although the samples don't yet cover a retention period, as after a restart. `newest_before` gives the
+    /// revision of that long ago, or 0.
+    fn overdue(
+        &self,
+        now: Instant,
+        newest_before: impl Fn(Duration) -> Revision,
+    ) -> Option<Revision> {
+        let Self::Periodic(it) = self else {
+            return None;
+        };
+        let has_rested = it.last == 0 || now.duration_since(it.succeeded) >= it.interval();
+        let is_young = now.duration_since(it.started) < it.retention;
+        Some(newest_before(it.retention))
+            .filter(|target| is_young && has_rested && *target > it.last.max(1))
+    }
+
     fn done(&mut self, revision: Revision, now: Instant) {
         match self {
             Self::Periodic(periodic) => {
@@ -169,13 +196,11 @@ impl Periodic {
         }
     }
 
-    fn due(&mut self, now: Instant) -> Option<Revision> {
+    fn due(&self, now: Instant) -> Option<Revision> {
         let oldest = *self.samples.front()?;
-        if now.duration_since(self.succeeded) < self.wait || oldest == self.last {
-            return None;
-        }
-        self.wait = self.interval();
-        Some(oldest)
+        let is_time = now.duration_since(self.started) >= self.retention
+            && now.duration_since(self.succeeded) >= self.interval();
+        (is_time && oldest != self.last).then_some(oldest)
     }
 }
 
@@ -234,6 +259,22 @@ mod tests {
         // The compaction is overdue, so it runs immediately, to the revision from ten minutes ago.
         assert_eq!(compacted[0], (25, 841));
         assert_eq!(compacted[1].0, 35);
+    }
+
+    #[test]
+    fn history_from_before_a_restart_is_compacted_on_time() {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(AutoCompaction::Periodic(24 * HOUR), start).unwrap();
+        assert_eq!(schedule.overdue(start, |_| 0), None, "nothing is that old");
+        assert_eq!(schedule.overdue(start, |_| 50), Some(50));
+        schedule.done(50, start);
+        assert_eq!(schedule.overdue(start + MINUTE, |_| 60), None);
+        assert_eq!(schedule.overdue(start + HOUR, |_| 60), Some(60));
+        assert_eq!(
+            schedule.overdue(start + 24 * HOUR, |_| 60),
+            None,
+            "the samples take over"
+        );
     }
 
     #[test]

@@ -161,7 +161,7 @@ async fn ask(
     let me = pins.me();
     loop {
         let mut client = links.to(node, member)?.control;
-        let seen = quorate_raft::ask(time_limit, client.hello(peer::HelloRequest {})).await;
+        let seen = quorate_raft::ask(time_limit, client.hello(peer::HelloRequest::default())).await;
         let is_late = match &seen {
             // An earlier claim has committed, but its response was lost or is still on its way.
             Seen::Answered(hello) => hello.has_joined_restore,

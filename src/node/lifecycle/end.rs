@@ -130,6 +130,9 @@ impl End {
                 if has_led && !consensus.leads(term) {
                     answer_forwarded(consensus, links).await;
                 }
+                if matches!(self, Self::Asked) {
+                    consensus.announce_stop().await;
+                }
             }
             Self::Removed => {
                 match Deployment::of(config).clears_removed_data() {

@@ -266,7 +266,7 @@ impl Others<'_> {
 
     async fn ask(&self, node: NodeId, member: &MemberNode) -> Option<PeerStatus> {
         let mut client = self.links.to(node, member).ok()?.control;
-        let greeted = match ask(CALL_TIMEOUT, client.hello(peer::HelloRequest {})).await {
+        let greeted = match ask(CALL_TIMEOUT, client.hello(peer::HelloRequest::default())).await {
             Seen::Answered(hello) => Some(hello.incarnation),
             Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
                 return Some(PeerStatus::Dismissed);

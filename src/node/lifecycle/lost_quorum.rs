@@ -51,7 +51,7 @@ async fn loss(consensus: &Consensus, links: &Links, own: &Target, is_pod: bool) 
             return Some(place);
         };
         let mut client = links.control;
-        let seen = ask(time_limit, client.hello(peer::HelloRequest {})).await;
+        let seen = ask(time_limit, client.hello(peer::HelloRequest::default())).await;
         // Count a rejection as no response, because it can come from a member with an empty directory, or from another
         // member that has taken over the address.
         seen.answer().is_none().then_some(place)

@@ -9,6 +9,7 @@ use super::progress::Progress;
 use crate::Deployment;
 use crate::membership::first_eight;
 use quorate_base::config::Config;
+use quorate_base::config::PEER_URL;
 use quorate_base::shell::{Target, member_update};
 use quorate_base::types::HexId;
 use quorate_raft::{Location, Locator, Membership};
@@ -51,6 +52,8 @@ pub(super) async fn locate(
     match located.map_err(|duplicate| anyhow::anyhow!("{}", duplicate.message()))? {
         Location::Registered => {}
         Location::Alone { .. } if Deployment::of(config).registers_own_url() => {}
+        // People remove the flag once their member has data, and its default is no move.
+        Location::Alone { .. } if advertised == PEER_URL => {}
         Location::Alone { registered } => tracing::warn!(
             registered = registered.join(","),
             command = update,

@@ -70,10 +70,9 @@ async fn ask(
         .filter(|(node, _)| **node != me && is_asked(node))
         .filter_map(|(node, member)| Some((*node, links.to(*node, member).ok()?.control)))
         .map(|(node, mut client)| {
-            (
-                node,
-                async move { client.hello(peer::HelloRequest {}).await },
-            )
+            (node, async move {
+                client.hello(peer::HelloRequest::default()).await
+            })
         });
     let (mut answers, mut responded) = (survey(time_limit, Vec::from_iter(calls)), Vec::new());
     while let Some((node, seen)) = answers.next().await {

@@ -612,6 +612,7 @@ impl OpenMember {
         let applier = Applier::new(self.log.clone(), machine, dir, snapshots, workers, hub)
             .with_slow_apply(self.config.warning_apply_duration);
         let parts = Parts {
+            leader_priority: self.config.leader_priority,
             log: self.log.clone(),
             log_reader: self.env.threads.worker("raft-log-read")?,
             applier,

@@ -76,6 +76,8 @@ struct Candidate {
     /// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
     /// how long that follower's log is.
     probed: Option<Position>,
+    /// It only breaks ties, because a member that lacks entries can lose the election, and so delay it.
+    priority: Option<i32>,
     knows_damage: bool,
 }
 
@@ -96,7 +98,8 @@ pub(crate) fn successor(
             answers,
             has_usable_state: !consensus.has_unusable_state(node),
             matched,
-            probed: probed.map(position_from_proto),
+            probed: probed.map(position_from_proto).max(matched),
+            priority: consensus.leader_priority_of(node),
             knows_damage: consensus.knows_damage(node),
         };
         (node, facts)
@@ -148,5 +151,40 @@ mod tests {
         assert_eq!(chosen(&[full, healthy(7)]), Some(2));
         assert_eq!(chosen(&[damaged, full]), Some(2));
         assert_eq!(chosen(&[damaged, Candidate::default()]), None);
+    }
+
+    #[test]
+    fn priority_decides_only_between_equally_good_successors() {
+        let against_healthy = |it| {
+            best(
+                [
+                    (
+                        1,
+                        Candidate {
+                            priority: Some(9),
+                            ..it
+                        },
+                    ),
+                    (2, healthy(7)),
+                ]
+                .into_iter(),
+            )
+        };
+        assert_eq!(against_healthy(healthy(7)), Some(1));
+        assert_eq!(against_healthy(healthy(6)), Some(2));
+        assert_eq!(
+            against_healthy(Candidate {
+                has_space: false,
+                ..healthy(7)
+            }),
+            Some(2)
+        );
+        assert_eq!(
+            against_healthy(Candidate {
+                knows_damage: true,
+                ..healthy(7)
+            }),
+            Some(2)
+        );
     }
 }

@@ -108,7 +108,7 @@ impl Membership {
         time_limit: Duration,
     ) -> Option<peer::HelloResponse> {
         let mut control = self.links.to(node, member).ok()?.control;
-        let hello = control.hello(peer::HelloRequest {});
+        let hello = control.hello(peer::HelloRequest::default());
         Some(timeout(time_limit, hello).await.ok()?.ok()?.into_inner())
     }
 }

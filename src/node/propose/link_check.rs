@@ -74,7 +74,7 @@ impl LinkCheck {
 
 /// Needs no timeout, because a silent connection is closed.
 pub(super) async fn send_padded_call(mut client: Client) -> Outcome {
-    match client.hello(padded(HelloRequest {})).await {
+    match client.hello(padded(HelloRequest::default())).await {
         Ok(_) => Outcome::Answered,
         Err(status) if was_never_sent(&status) => Outcome::NotSent,
         Err(_) => Outcome::Lost,

@@ -63,7 +63,7 @@ pub(crate) struct TimeKeeper {
 impl TimeKeeper {
     /// Runs until the node has stopped, or it is dropped.
     pub(crate) async fn run(self, times: &Times, reads: &Reads) {
-        let (replica, availability) = (&reads.replica, &reads.availability);
+        let availability = &reads.availability;
         // Until recovery ends, the state is older than the saved notes.
         if availability.recovered().await.is_err() {
             return;
@@ -77,7 +77,8 @@ impl TimeKeeper {
                 tracing::warn!(%file, %error, "cannot read revision timestamps; they are lost");
             }
         }
-        let mut saved = (Instant::now(), replica.revision());
+        // The first note is saved at once, or a member that keeps restarting would never save one.
+        let mut saved = (Instant::now(), times.newest_at(u64::MAX));
         let mut confirmed: Option<Note> = None;
         loop {
             availability
@@ -90,8 +91,8 @@ impl TimeKeeper {
                 continue;
             };
             times.0.lock().add(note);
-            if saved.0.elapsed() >= SAVED_EVERY && saved.1 != note.revision {
-                saved = (Instant::now(), note.revision);
+            if Instant::now() >= saved.0 && saved.1 != note.revision {
+                saved = (Instant::now() + SAVED_EVERY, note.revision);
                 let bytes = times.0.lock().encoded();
                 let (disk, file) = (self.disk.clone(), self.file.clone());
                 match self.worker.run(move || write(&*disk, &file, &bytes)).await {

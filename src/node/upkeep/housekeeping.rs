@@ -2,6 +2,7 @@
 //! state, and when to count the keys.
 
 use super::log_purge::{LogLimits, LogPurge};
+use super::preferred_leader::PreferredLeader;
 use super::stalled_leader::StalledLeader;
 use crate::membership::hand_over_to_intact;
 use quorate_raft::{Consensus, FatalError, RepairStatus, Snapshots, Status};
@@ -26,6 +27,7 @@ pub(crate) struct Housekeeping {
     last_snapshot: Progress,
     log_purge: LogPurge,
     stalled_leader: StalledLeader,
+    preferred_leader: PreferredLeader,
     catch_up: CatchUp,
     halt: mpsc::Sender<FatalError>,
     /// Unreadable rows are reported here, and the scrubber decides when to repair them.
@@ -63,6 +65,7 @@ impl Housekeeping {
             last_snapshot,
             log_purge: LogPurge::new(snapshot_entries, log_limits),
             stalled_leader: StalledLeader::new(TICK),
+            preferred_leader: PreferredLeader::new(TICK),
             catch_up: CatchUp::default(),
             halt,
             repairs,
@@ -84,6 +87,9 @@ impl Housekeeping {
     async fn tick(&mut self) -> std::io::Result<()> {
         let status = self.consensus.status();
         self.stalled_leader.check(&self.consensus, &status).await?;
+        self.preferred_leader
+            .check(&self.consensus, &status)
+            .await?;
         self.snapshot_if_due(&status).await?;
         self.log_purge
             .purge(&self.consensus, self.snapshots.transfers(), &status)

@@ -87,6 +87,7 @@ pub struct Parts {
     pub pins: Pins,
     pub links: Links,
     pub timers: Timers,
+    pub leader_priority: i32,
     pub randomness: Arc<dyn Randomness>,
     /// The number of entries between two snapshots that housekeeping takes.
     pub snapshot_entries: u64,
@@ -128,6 +129,7 @@ pub(super) struct Inner {
     pub(super) disk_space: SharedDiskSpace,
     pub(super) runtime: Handle,
     pub(super) timers: Timers,
+    pub(super) leader_priority: i32,
     membership_doubts: Notify,
     election: Arc<ElectionState>,
     /// See [`announce_changes`].
@@ -200,6 +202,7 @@ impl Consensus {
             disk_space: SharedDiskSpace::default(),
             runtime: Handle::current(),
             timers,
+            leader_priority: parts.leader_priority,
             membership_doubts: Notify::new(),
             election,
             changes,

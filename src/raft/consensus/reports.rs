@@ -30,7 +30,18 @@ impl Consensus {
             is_unwatched: !self.inner.hub.has_watchers(),
             // The peer service adds that.
             knows_damage: false,
+            leader_priority: self.leader_priority(),
         }
+    }
+
+    pub fn leader_priority(&self) -> i32 {
+        self.inner.leader_priority
+    }
+
+    /// The priority that another member has recently reported.
+    pub fn leader_priority_of(&self, node: NodeId) -> Option<i32> {
+        let report = self.links().peers().of(node).report(REPORT_LIFETIME);
+        report.map(|it| it.leader_priority)
     }
 
     /// Whether another member has recently reported that it can't serve from its state.

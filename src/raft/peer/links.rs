@@ -185,9 +185,12 @@ struct Inner {
     members: Arc<Mutex<HashMap<NodeId, MemberNode>>>,
     /// The actual URLs of members that are not at their registered ones ([`super::locator`]).
     moved: Arc<Mutex<HashMap<NodeId, Vec<String>>>>,
-    /// For each node, the addresses that were dialed and the connections.
-    open: Mutex<HashMap<NodeId, (Vec<String>, PeerLinks)>>,
+    open: Mutex<HashMap<NodeId, (Dialled, PeerLinks)>>,
 }
+
+/// The addresses of a peer's connections, and the network's generation. Connections with old certificates are replaced while they
+/// still work, because a write would be lost if the peer closed them for a revocation.
+type Dialled = (Vec<String>, u64);
 
 impl Links {
     pub fn new(
@@ -392,14 +395,15 @@ impl Links {
                 "no dialable peer URL among {urls:?}"
             )));
         }
+        let wanted = (addresses, self.inner.network.generation());
         let mut open = self.inner.open.lock();
         if let Some((dialled, links)) = open.get(&node)
-            && *dialled == addresses
+            && *dialled == wanted
         {
             return Ok(links.clone());
         }
-        let links = self.connect(node, addresses.clone(), self.inner.times);
-        open.insert(node, (addresses, links.clone()));
+        let links = self.connect(node, wanted.0.clone(), self.inner.times);
+        open.insert(node, (wanted, links.clone()));
         self.inner.changes.send_replace(());
         Ok(links)
     }

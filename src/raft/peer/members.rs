@@ -98,7 +98,7 @@ impl Consensus {
 
 /// Prompts a removed member to check its membership. It gets no more entries, so the log won't inform it.
 pub(crate) async fn notify_removed(mut client: Client) {
-    let mut request = Request::new(peer::HelloRequest {});
+    let mut request = Request::new(peer::HelloRequest::default());
     let metadata = request.metadata_mut();
     metadata.insert(CHECK_MEMBERSHIP, MetadataValue::from(1_u64));
     // A member that misses this finds out with its next probe.

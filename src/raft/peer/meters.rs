@@ -106,6 +106,7 @@ impl PeerMeter {
         if !state.is_reachable() {
             condition.failing_ms.get_or_insert(0);
         }
+        condition.has_stopped = state.stopping.is_some();
         (condition != LinkCondition::default()).then_some(LinkCondition { peer, ..condition })
     }
 }
@@ -176,6 +177,11 @@ impl PeerTable {
         self.read(node, |it, now| {
             it.connected_for(now).is_some() && it.disk() == Some(Disk::HasRoom)
         })
+    }
+
+    /// Whether a peer has announced its stop, and hasn't started again.
+    pub fn is_stopping(&self, node: NodeId) -> bool {
+        self.read(node, |it, _| it.stopping.is_some())
     }
 
     /// Whether a peer is on standby: it accepts no entries because its disk is full.

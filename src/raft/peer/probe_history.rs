@@ -58,6 +58,7 @@ impl ProbeHistory {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let (since, error) = self.failure.clone().unzip();
         LinkCondition {
+            has_stopped: false,
             peer: 0,
             reversed_ms: self.port_closed.map(|since| millis(now - since)),
             failing_ms: since.map(|since| millis(now - since)),

@@ -18,6 +18,8 @@ use tokio::time::Instant;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a probe. It is long enough to tolerate the delays on a heavily loaded machine.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The announcement of a stop must not delay it much.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait before reporting a member that has never responded. Initial members start one after another.
 const STARTUP_GRACE: Duration = Duration::from_secs(10);
 /// The interval between repeated warnings that a member is unreachable or has a high round-trip time.
@@ -46,7 +48,7 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             probes.spawn(async move {
                 let answer = async {
                     let peer = peer.map_err(|error| error.to_string())?;
-                    let call = peer.call(Lane::Control, peer::HelloRequest {});
+                    let call = peer.call(Lane::Control, peer::HelloRequest::default());
                     let seen = ask(PROBE_TIMEOUT, call).await;
                     match &seen {
                         Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
@@ -87,12 +89,26 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
 }
 
 impl Consensus {
+    /// Tells the responding peers that this member's coming silence is intended.
+    pub async fn announce_stop(&self) {
+        let (stopping_process, mut peers) = (self.links().pins().process(), self.links().to_all());
+        peers.retain(|node, _| self.peers().is_responding(*node));
+        let calls = peers.into_values().map(|mut links| async move {
+            ask(
+                ANNOUNCEMENT_TIMEOUT,
+                links.control.hello(peer::HelloRequest { stopping_process }),
+            )
+            .await;
+        });
+        join_all(calls).await;
+    }
+
     /// Asks the peers that have reported a full disk whether it is still full, without waiting for the next probe.
     pub async fn recheck_full_peers(&self, limit: Duration) {
         let (peers, mut full) = (self.peers(), self.links().to_all());
         full.retain(|node, _| peers.connected_for(*node).is_some() && !peers.has_disk_space(*node));
         let calls = full.into_iter().map(|(node, mut links)| async move {
-            let seen = ask(limit, links.control.hello(peer::HelloRequest {})).await;
+            let seen = ask(limit, links.control.hello(peer::HelloRequest::default())).await;
             if let Some(answer) = seen.answer() {
                 peers.of(node).state.lock().set_disk(answer.disk());
             }

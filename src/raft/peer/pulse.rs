@@ -27,6 +27,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::Status;
 
+const LANES: [Lane; 3] = [Lane::Control, Lane::Entries, Lane::Relay];
 const PULSE_INTERVAL: Duration = Duration::from_millis(200);
 /// Fewer new bytes than this are assumed to be pings. They need no pulse message, because pings get their own
 /// responses.
@@ -96,28 +97,52 @@ pub(super) fn with_orders(
 impl Links {
     /// Keeps the connections to every member open, until it is dropped.
     pub async fn keep_open(self) {
-        let mut kept: BTreeMap<NodeId, (PeerLinks, TaskSet<()>)> = BTreeMap::new();
+        let mut kept: BTreeMap<NodeId, (PeerLinks, TaskSet<()>, TaskSet<()>)> = BTreeMap::new();
+        let mut draining = TaskSet::new();
         let mut changes = self.changes();
         loop {
             let peers = self.to_keep_open();
-            kept.retain(|node, (links, _)| peers.get(node).is_some_and(|now| now.is(links)));
+            while draining.try_join_next().is_some() {}
+            let replaced = kept.extract_if(.., |node, it| {
+                !peers.get(node).is_some_and(|now| now.is(&it.0))
+            });
+            for (node, (links, _, streams)) in replaced {
+                for lane in LANES {
+                    self.peers()
+                        .of(node)
+                        .state
+                        .lock()
+                        .exclude(links.health(lane));
+                }
+                draining.spawn(drain(links, streams));
+            }
             for (node, links) in peers {
                 kept.entry(node).or_insert_with(|| {
                     let meter = self.peers().of(node);
-                    let mut tasks = TaskSet::new();
-                    for lane in [Lane::Control, Lane::Entries, Lane::Relay] {
+                    let (mut tasks, mut streams) = (TaskSet::new(), TaskSet::new());
+                    for lane in LANES {
                         let reversal = self.is_main(lane).then(|| self.reversal().clone());
                         let (links, opened) = (links.clone(), Arc::new(Notify::new()));
                         if lane != Lane::Relay {
-                            tasks.spawn(keep_calling(links.clone(), lane, opened.clone()));
+                            streams.spawn(keep_calling(links.clone(), lane, opened.clone()));
                         }
                         tasks.spawn(keep_open(links, lane, meter.clone(), reversal, opened));
                     }
-                    (links, tasks)
+                    (links, tasks, streams)
                 });
             }
             // The sender lives as long as `self`.
             changes.changed().await.ok();
+        }
+    }
+}
+
+/// Keeps the streams of replaced connections until the batches on them are answered.
+async fn drain(links: PeerLinks, _streams: TaskSet<()>) {
+    loop {
+        sleep(REDIAL_INTERVAL).await;
+        if links.health(Lane::Entries).batches.value() == 0 {
+            return;
         }
     }
 }

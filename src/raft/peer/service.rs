@@ -622,6 +622,9 @@ impl Peer for PeerService {
         request: Request<peer::HelloRequest>,
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let caller = self.caller(&request).await?;
+        if let process @ 1.. = request.get_ref().stopping_process {
+            self.shared.meters.of(caller.node).state.lock().stopping = Some(process);
+        }
         if !self.donor().status.lock().repairing.is_empty() {
             // Otherwise the caller would count on this member for a quorum.
             return Err(Status::unavailable("this member is repairing its files"));

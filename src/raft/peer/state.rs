@@ -32,6 +32,8 @@ pub(super) struct PeerState {
     /// The peer's last report, and when it arrived.
     report: Option<(MemberReport, Instant)>,
     kept_open: Vec<Weak<LinkHealth>>,
+    /// The process that announced its stop, until another one answers.
+    pub(super) stopping: Option<u64>,
     pub(super) last_probe: Option<LastProbe>,
     pub(super) probes: ProbeHistory,
     pub(super) round_trip: RoundTrip,
@@ -130,6 +132,7 @@ impl PeerState {
             .then_some(round_trip)
             .ok_or("only some of the connections work");
         self.probes.record(outcome, received, now);
+        self.stopping.take_if(|it| *it != answer.process);
         self.last_probe = Some(LastProbe {
             round_trip: Some(round_trip),
             last_log: answer.last_log,
@@ -156,6 +159,12 @@ impl PeerState {
     pub(super) fn include(&mut self, connection: &Arc<LinkHealth>) {
         self.kept_open.retain(|health| health.strong_count() > 0);
         self.kept_open.push(Arc::downgrade(connection));
+    }
+
+    /// Undoes [`Self::include`] for a connection that has been replaced.
+    pub(super) fn exclude(&mut self, connection: &Arc<LinkHealth>) {
+        self.kept_open
+            .retain(|it| it.as_ptr() != Arc::as_ptr(connection));
     }
 
     pub(super) fn is_responding(&self, now: Instant) -> bool {

@@ -106,7 +106,7 @@ pub async fn able_peers(links: &Links, index: u64) -> BTreeSet<NodeId> {
         .into_iter()
         .map(|(node, mut peer)| async move {
             let limit = ASK_TIMEOUT.max(links.election_timeout(node));
-            let hello = ask(limit, peer.control.hello(peer::HelloRequest {}))
+            let hello = ask(limit, peer.control.hello(peer::HelloRequest::default()))
                 .await
                 .answer()?;
             let has_entries = hello.last_log.map_or(0, |it| it.index) >= index;
@@ -223,7 +223,7 @@ impl Sender<'_> {
 
 async fn report_of(links: &Links, node: NodeId) -> Option<peer::MemberReport> {
     let mut client = links.to_all().remove(&node)?.control;
-    let seen = ask(ASK_TIMEOUT, client.hello(peer::HelloRequest {})).await;
+    let seen = ask(ASK_TIMEOUT, client.hello(peer::HelloRequest::default())).await;
     seen.answer()?.report
 }
 

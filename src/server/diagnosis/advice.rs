@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 
 pub const PEER_PROXY: &str = "peer-proxy";
+pub const OLD_CA: &str = "old-ca";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]

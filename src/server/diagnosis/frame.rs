@@ -160,6 +160,8 @@ pub struct Evidence {
     pub revision: i64,
     /// The entries that it has discarded since the previous frame.
     pub discarded: u64,
+    /// How far its clock is at least ahead of the observer's.
+    pub clock_offset_ms: Option<i64>,
     /// `None` if it doesn't respond, or hasn't sent a full report.
     pub condition: Option<Condition>,
     pub repairs: RepairReport,

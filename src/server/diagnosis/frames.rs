@@ -43,6 +43,7 @@ struct Tracked {
     reported: u64,
     votes: bool,
     round_trip: Option<Duration>,
+    clock_offset_ms: Option<i64>,
     /// The start time of the current measuring interval, and the member's report at that time.
     begun: Option<(u64, InspectResponse)>,
     /// The rates of the last complete interval.
@@ -259,6 +260,7 @@ impl Tracked {
             self.glimpse(t, report);
             return;
         }
+        self.clock_offset_ms = seen.and_then(|seen| seen.clock_offset_ms);
         // A slow answer belongs to an earlier frame's poll.
         let took = self
             .round_trip
@@ -390,6 +392,7 @@ impl Tracked {
                 slow_sync_ms: self.slow_disk.slow_micros(t).map_or(0.0, millis),
                 revision: report.revision,
                 discarded: self.discarded,
+                clock_offset_ms: self.clock_offset_ms,
                 repairs: report
                     .repairs
                     .clone()
@@ -459,6 +462,7 @@ mod tests {
     /// An observation of a member. `ends` has the last entry of each term in its log, newest first.
     fn report(id: NodeId, role: &str, leader: NodeId, ends: &[Position]) -> Observation {
         Observation {
+            clock_offset_ms: None,
             member: id,
             round_trip: Some(Duration::from_micros(200)),
             response: Some(InspectResponse {

@@ -14,7 +14,7 @@
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
 //! | [`histories`] | whether two members have data of different origins |
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
-//! | [`advice`] [`proxies`] | what the setup lacks, even if the cluster is healthy |
+//! | [`advice`] [`proxies`] [`old_authority`] | what the setup lacks, even if the cluster is healthy |
 //! | [`restored`] | the notice after a restore |
 //! | [`events`] [`outage`] | what has happened between two frames; how long writes had to wait |
 //! | [`monitor`] | the loop that runs all of this in a member |
@@ -33,6 +33,7 @@ mod histories;
 mod journal;
 mod monitor;
 pub mod offline;
+mod old_authority;
 pub mod outage;
 mod proxies;
 pub mod report;

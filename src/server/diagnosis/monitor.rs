@@ -1,12 +1,13 @@
 //! Diagnoses the cluster once a second, and whenever `quorate doctor` asks.
 
-use super::advice;
+use super::advice::{self, Advice};
 use super::archive::ArchiveState;
 use super::events::{Event, EventDetector};
 use super::findings::{REPORT_AGE_MS_MAX, assess, not_reporting};
 use super::frame::{Frame, id_text};
 use super::frames::{Frames, REPORT_WAIT};
 use super::journal::{Change, Journal, log_elections};
+use super::old_authority;
 use super::proxies::ProxyCheck;
 use super::report::Report;
 use super::restored;
@@ -19,8 +20,9 @@ use quorate_base::config::{Config, QUORATE_VERSION};
 use quorate_base::env::Env;
 use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_base::telemetry::time_text;
+use quorate_base::tls::ServerTls;
 use quorate_node::{Member, Node, PendingInspections};
-use quorate_proto::peer::Condition;
+use quorate_proto::peer::{CertificateUse, Condition};
 use quorate_store::mvcc::Quota;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -40,6 +42,7 @@ const EVENTS_MAX: usize = 256;
 pub struct Monitor {
     node: Arc<Node>,
     own: SelfCheck,
+    client_port: Option<ServerTls>,
     proxies: ProxyCheck,
     config: Config,
     addresses: Vec<String>,
@@ -93,6 +96,7 @@ impl Monitor {
         };
         Ok(Self {
             node,
+            client_port: certificates.for_clients.clone(),
             own: SelfCheck::new(certificates, process, config, env)?,
             proxies: ProxyCheck::new(peer_network),
             config: config.clone(),
@@ -201,10 +205,31 @@ impl Monitor {
         peers.retain(|it| it.id != self.node.replica.identity.member_id);
         let (mut report, proxy) = tokio::join!(self.fresh_report(), self.proxies.advice(&peers));
         report.advice.extend(proxy);
+        report
+            .advice
+            .extend(self.old_authority(&peers, is_root).await);
         match is_root {
             true => json!(report.for_root()).to_string(),
             false => json!(report).to_string(),
         }
+    }
+
+    pub fn certificate_uses(&self) -> Vec<CertificateUse> {
+        let holders = self.client_port.iter().flat_map(ServerTls::holders);
+        holders.map(old_authority::message).collect()
+    }
+
+    async fn old_authority(&self, peers: &[Member], is_root: bool) -> Option<Advice> {
+        let old = self.client_port.as_ref()?.old_authorities();
+        old.first()?;
+        let (mut uses, mut silent) = (Vec::new(), Vec::new());
+        for (member, answer) in self.node.inspector.client_uses(Instant::now() + TICK).await {
+            match answer {
+                Ok(answer) => uses.extend(answer.certificates),
+                Err(_) => silent.extend(peers.iter().find(|it| it.id == member).map(Member::label)),
+            }
+        }
+        old_authority::advice(&old, &uses, &silent, is_root)
     }
 
     async fn fresh_report(&self) -> Report {

@@ -44,6 +44,7 @@ pub struct MemberRow {
     pub commit: Option<String>,
     /// When it started. This tells apart two processes that have the same ID.
     pub started_ms: Option<u64>,
+    pub leader_priority: Option<i32>,
 }
 
 impl Report {
@@ -79,6 +80,11 @@ impl Report {
                 role: (state.silent == 0).then(|| role.to_owned()),
                 revision: details.map(|_| state.evidence.revision),
                 started_ms: details.map(|it| it.started).filter(|it| *it > 0),
+                leader_priority: state
+                    .evidence
+                    .condition
+                    .as_ref()
+                    .map(|it| it.leader_priority),
                 sync_p99_ms: state.disk,
                 size_bytes: details.map(|it| it.size),
                 free_bytes: details

@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use quorate_base::config::Config;
 use quorate_base::connections::{Connections, Usage};
 use quorate_base::env::{Env, Network, Worker, network_dns};
-use quorate_base::tls::{ClientTls, Expiries, ServerTls};
+use quorate_base::tls::{ClientTls, Expiries, OwnCertificate, ServerTls};
 use quorate_node::Replica;
 use quorate_proto::peer::{
     Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
@@ -15,6 +15,7 @@ use quorate_proto::peer::{
 use quorate_raft::Ticker;
 use std::collections::VecDeque;
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -22,6 +23,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const EXPIRY_WARNING_MS: u64 = 30 * 86_400_000;
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
 /// Limits the handshakes that any number of clients can cause.
 const HANDSHAKE_GAP_MIN: Duration = Duration::from_millis(200);
@@ -50,6 +52,8 @@ struct Rehearsal {
 /// The TLS configurations that a member uses.
 #[derive(Clone)]
 pub struct Certificates {
+    /// Those that the member generates, and therefore renews.
+    pub own: Vec<OwnCertificate>,
     pub for_clients: Option<ServerTls>,
     pub for_peers: Option<(ServerTls, ClientTls)>,
 }
@@ -109,7 +113,7 @@ impl SelfCheck {
         config: &Config,
         env: &Env,
     ) -> io::Result<Self> {
-        let has_tls = tls.for_clients.is_some() || tls.for_peers.is_some();
+        let has_tls = tls.for_clients.is_some() || tls.for_peers.is_some() || !tls.own.is_empty();
         let start_files = Arc::new(StartFiles::new(config, env));
         let worker =
             (has_tls || !start_files.is_empty()).then(|| env.threads.worker("certificates"));
@@ -136,7 +140,15 @@ impl SelfCheck {
 
     pub(super) fn condition(&self, unix_ms: u64) -> Condition {
         let mut certificates = self.certificates();
-        certificates.retain(|it| it.expires_ms.saturating_sub(unix_ms) < EXPIRY_WARNING_MS);
+        let is_own = |file: &str| {
+            self.tls
+                .own
+                .iter()
+                .any(|it| it.files.cert == Path::new(file))
+        };
+        certificates.retain(|it| {
+            it.expires_ms.saturating_sub(unix_ms) < EXPIRY_WARNING_MS && !is_own(&it.file)
+        });
         let paused: Duration = self.pauses.lock().iter().map(|(_, length)| length).sum();
         let rehearsal = self.rehearsal.borrow();
         Condition {
@@ -164,7 +176,27 @@ impl SelfCheck {
     }
 
     pub(super) async fn follow_certificates(&self, replica: &Replica) {
-        tokio::join!(self.follow_expiries(), self.rehearse_restarts(replica));
+        tokio::join!(
+            self.follow_expiries(),
+            self.rehearse_restarts(replica),
+            self.renew_own()
+        );
+    }
+
+    async fn renew_own(&self) {
+        while let (Some(worker), [_, ..]) = (&self.worker, &self.tls.own[..]) {
+            sleep(RENEWAL_INTERVAL).await;
+            let own = self.tls.own.clone();
+            if let Ok(Err(error)) = worker
+                .run(move || own.iter().try_for_each(OwnCertificate::renew_if_due))
+                .await
+            {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot renew the self-signed certificate"
+                );
+            }
+        }
     }
 
     async fn rehearse_restarts(&self, replica: &Replica) {

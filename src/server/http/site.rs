@@ -18,7 +18,7 @@ use quorate_base::config::{Config, version_json};
 use quorate_base::env::network::BoxFuture;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_node::{Node, Reporter};
-use quorate_proto::peer::Condition;
+use quorate_proto::peer::{CertificateUse, Condition};
 use std::sync::Arc;
 
 /// All plain HTTP endpoints of a member. Cheap to clone.
@@ -58,6 +58,10 @@ impl Reporter for Inner {
 
     fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String> {
         Box::pin(self.monitor.diagnosis(is_root))
+    }
+
+    fn certificate_uses(&self) -> Vec<CertificateUse> {
+        self.monitor.certificate_uses()
     }
 
     fn bundle_part(&self) -> String {

@@ -188,12 +188,22 @@ fn advice(initial: &InitialCluster, members: &[Member]) -> String {
 }
 
 fn check_flags(initial: &InitialCluster, members: &[Member]) -> anyhow::Result<()> {
-    if members.len() != initial.members.len() {
+    // The URLs without a name can belong to several members.
+    let mut listed = initial.members.clone();
+    if let Some(at) = listed.iter().position(|it| it.0.is_empty()) {
+        let (_, mut nameless) = listed.remove(at);
+        for member in members {
+            let urls = Vec::from_iter(nameless.extract_if(.., |it| member.peer_urls.contains(it)));
+            listed.extend((!urls.is_empty()).then(|| (String::new(), urls)));
+        }
+        listed.extend(nameless.into_iter().map(|url| (String::new(), vec![url])));
+    }
+    if members.len() != listed.len() {
         bail!("error validating peerURLs: member count is unequal");
     }
     for member in members {
         let urls = sorted(&member.peer_urls);
-        let mut flags = initial.members.iter();
+        let mut flags = listed.iter();
         if !flags.any(|(_, given)| sorted(given) == urls) {
             bail!(
                 "error validating peerURLs: PeerURLs: no match found for existing member ({}, {:?})",

@@ -58,6 +58,11 @@ enum Command {
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
+    /// Check that leadership reaches the preferred member, unless that keeps failing
+    PreferredLeader {
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Check that an idle cluster stays within its budget of messages, bytes and wake-ups
     Idle {
         #[arg(long, default_value_t = 0)]
@@ -126,6 +131,13 @@ fn main() -> Result<ExitCode> {
                 cluster_tests::sim::upgrade::simulate(seed, ROOT.as_ref(), shim::set_clock)
             })?;
             println!("upgraded with equal hashes: seed {seed}");
+            Ok(ExitCode::SUCCESS)
+        }),
+        Command::PreferredLeader { seed } => seeded(seed, move || {
+            in_scratch(|| {
+                cluster_tests::sim::preferred_leader::simulate(seed, ROOT.as_ref(), shim::set_clock)
+            })?;
+            println!("leadership followed the priorities: seed {seed}");
             Ok(ExitCode::SUCCESS)
         }),
         Command::Idle { seed } => seeded(seed, move || {

@@ -181,7 +181,7 @@ async fn plainer(
     mut case: Case,
     fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
 ) -> Result<Case> {
-    let changes: [fn(&mut Setup); 11] = [
+    let changes: [fn(&mut Setup); 12] = [
         |it| it.timer_slack_ms = 0,
         |it| it.has_lulls = false,
         |it| it.archive = None,
@@ -192,6 +192,7 @@ async fn plainer(
         |it| it.has_quota_client = false,
         |it| it.segment_bytes = None,
         |it| it.old_levels.clear(),
+        |it| it.priorities.clear(),
         |it| it.auto_compaction_s = None,
     ];
     for change in changes {

@@ -223,7 +223,7 @@ impl FirstStart<'_> {
                 return Err("no response".to_owned());
             }
         }
-        match ask(limit, client.hello(peer::HelloRequest {})).await {
+        match ask(limit, client.hello(peer::HelloRequest::default())).await {
             Seen::Answered(hello) if hello.has_joined_restore => {
                 Err("it has just joined".to_owned())
             }

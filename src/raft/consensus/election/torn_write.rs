@@ -85,7 +85,7 @@ async fn longest_log(links: &Links, voters: &[NodeId], limit: Duration) -> Optio
         .into_iter()
         .filter(|it| voters.contains(&it.0));
     let ends = peers.map(|(_, mut peer)| async move {
-        let hello = timeout(limit, peer.control.hello(peer::HelloRequest {})).await;
+        let hello = timeout(limit, peer.control.hello(peer::HelloRequest::default())).await;
         let Ok(hello) = hello.ok()?.map(tonic::Response::into_inner) else {
             // A peer under repair answers only this call.
             return timeout(limit, newest_holding(peer.control)).await.ok()?;

@@ -12,7 +12,8 @@ use quorate_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use quorate_store::state_machine::{Command, Outcome};
+use quorate_store::auth::{AuthStore, Refusal};
+use quorate_store::state_machine::{Caller, Command, Outcome};
 use std::collections::{HashMap, VecDeque};
 use tokio::time::Instant;
 use tonic::Status;
@@ -27,6 +28,7 @@ pub(in crate::api) async fn grant(
     request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
     validate::lease_ttl(request.ttl).map_err(status::invalid)?;
+    check_user(&call).await?;
     let granted = call
         .node()
         .leases
@@ -51,6 +53,24 @@ pub(in crate::api) async fn grant(
     })
 }
 
+/// A lease without keys needs no permission, and a certificate outlives its user. etcd lets it go on using leases.
+async fn user_exists(call: &Call, deadline: Deadline) -> Result<(), NodeError> {
+    let name = match &call.caller {
+        Caller::User(identity) if identity.given_at.is_none() => &identity.name,
+        _ => return Ok(()),
+    };
+    let rule = |auth: &AuthStore| auth.user(name).map(drop).ok_or(Refusal::PermissionDenied);
+    if rule(&call.node().replica.auth()).is_ok() {
+        return Ok(());
+    }
+    Box::pin(call.node().auth.authorize(rule, deadline.at)).await
+}
+
+async fn check_user(call: &Call) -> Result<(), Status> {
+    let checked = user_exists(call, call.deadline).await;
+    checked.map_err(|error| status::failed(error, call.deadline))
+}
+
 fn note_holder(call: &Call, id: i64, ttl: i64) {
     let holdings = &call.node().replica.accounts.holdings;
     holdings.note_lease(id, ttl, call.info.tab.client(&call.caller), Instant::now());
@@ -60,6 +80,7 @@ pub(in crate::api) async fn revoke(
     mut call: Call,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
+    check_user(&call).await?;
     let command = Command::LeaseRevoke {
         id: request.id,
         fence: None,
@@ -100,6 +121,7 @@ pub(in crate::api) async fn time_to_live(
     call: Call,
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
+    check_user(&call).await?;
     let asked = call
         .node()
         .leases
@@ -127,6 +149,7 @@ pub(in crate::api) async fn leases(
     call: Call,
     _request: LeaseLeasesRequest,
 ) -> Result<LeaseLeasesResponse, Status> {
+    check_user(&call).await?;
     let leases = &call.node().leases;
     let listed = leases.list(&call.caller, call.deadline.at).await;
     let (revision, leases) = listed.map_err(|error| status::failed(error, call.deadline))?;
@@ -229,7 +252,10 @@ async fn renew_here(
     // Streams are long-lived, so the client's permissions may have changed.
     call.caller = call.identified(deadline).await?;
     let leases = &call.node().leases;
-    let renewed = leases.renew(&call.caller, id, deadline.at).await;
+    let renewed = match user_exists(call, deadline).await {
+        Ok(()) => leases.renew(&call.caller, id, deadline.at).await,
+        Err(error) => Err(error),
+    };
     let ttl = renewed.map_err(|error: NodeError| {
         let status = status::failed(error, deadline);
         // Audit only denied renewals. Allowed renewals repeat every few seconds and add no information.

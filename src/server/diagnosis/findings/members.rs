@@ -1,6 +1,6 @@
 //! Findings about the quorum, and about members that are down, paused or behind.
 
-use super::cluster::{Cluster, REPORT_AGE_MS_MAX, Trouble, condition, failure, runs};
+use super::cluster::{Cluster, REPORT_AGE_MS_MAX, Trouble, condition, failure, link, runs};
 use super::damage::is_repairing;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::histories::is_other_history;
@@ -66,6 +66,7 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
     let down = cluster.having(|it| it.evidence.votes && !cluster.is_up(it));
     let needed = cluster.majority();
     let missing = needed.saturating_sub(cluster.votes(|it| cluster.is_up(it)));
+    let are_stopped = down.iter().all(|it| has_stopped(cluster, it));
     let (cause, next) = match missing {
         0 => (
             "Links between the members are broken.".to_owned(),
@@ -73,8 +74,16 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
         ),
         _ => (
             format!(
-                "{} responding. {}",
-                cluster.subject(&down, "isn't", "aren't"),
+                "{} {}. {}",
+                match are_stopped {
+                    true => cluster.subject(&down, "was", "were"),
+                    false => cluster.subject(&down, "isn't", "aren't"),
+                },
+                if are_stopped {
+                    "stopped cleanly"
+                } else {
+                    "responding"
+                },
                 errors(cluster, &down)
             ),
             format!(
@@ -155,9 +164,34 @@ fn errors(cluster: Cluster<'_>, down: &[&MemberState]) -> String {
     Vec::from_iter(sentences).join(" ")
 }
 
+/// Whether a member that is down has announced that. `quorate dev` has its own words for the faults that it injects.
+pub(super) fn has_stopped(cluster: Cluster<'_>, state: &MemberState) -> bool {
+    let mut links = cluster.frame.of.iter().filter_map(|from| link(from, state));
+    state.role == "silent" && !cluster.is_dev() && links.any(|it| it.has_stopped)
+}
+
+pub(super) fn stopped(cluster: Cluster<'_>) -> Option<Finding> {
+    let mut stopped = cluster.with_trouble(Trouble::Down);
+    stopped.retain(|it| has_stopped(cluster, it));
+    stopped.first()?;
+    Some(Finding {
+        headline: format!(
+            "{} stopped cleanly.",
+            cluster.subject(&stopped, "was", "were")
+        ),
+        evidence: "Nothing has failed, but a stopped member doesn't count toward the quorum."
+            .to_owned(),
+        next: format!(
+            "Start {} again before you stop another member. If a member won't start, run `quorate doctor --data-dir DIR` on its machine.",
+            cluster.names(&stopped)
+        ),
+        ..cluster.fault(Kind::MemberStopped, &stopped)
+    })
+}
+
 pub(super) fn down(cluster: Cluster<'_>) -> Option<Finding> {
     let mut down = cluster.with_trouble(Trouble::Down);
-    down.retain(|it| !is_repairing(it));
+    down.retain(|it| !is_repairing(it) && !has_stopped(cluster, it));
     let absence = |it: &&MemberState| {
         let reported = cluster
             .frame

@@ -2,6 +2,7 @@
 
 mod advertised;
 mod archive;
+mod clocks;
 mod cluster;
 mod configuration;
 mod damage;
@@ -28,6 +29,7 @@ type Rule = fn(Cluster<'_>) -> Option<Finding>;
 const RULES: &[Rule] = &[
     members::leaderless,
     members::down,
+    members::stopped,
     members::stalled,
     members::behind,
     network::broken_link,
@@ -61,6 +63,7 @@ const MACHINE_RULES: &[Rule] = &[
     members::unconfirmed,
     network::slow_link,
     process::restarting,
+    clocks::different,
     storage::slow_disk,
     storage::low_disk,
 ];
@@ -126,6 +129,7 @@ fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
         let state = match cluster.trouble(it) {
             // `quorate dev` still hears a member that no peer can reach.
             Some(Trouble::Down) if runs(it) => Trouble::CutOff.name(),
+            Some(Trouble::Down) if members::has_stopped(cluster, it) => "stopped",
             Some(trouble) => trouble.name(),
             // It still serves what it can read.
             None if cluster.is_damaged(it) || damage::is_repairing(it) => Trouble::Damaged.name(),
@@ -218,7 +222,10 @@ fn unwell(cluster: Cluster<'_>, worst: &Finding) -> Verdict {
     {
         // For a member that is simply down, the remaining redundancy is the news.
         Some(margin)
-            if worst.kind == Kind::MemberDown.name() && worst.severity == Severity::Degraded =>
+            if [Kind::MemberDown, Kind::MemberStopped]
+                .iter()
+                .any(|it| worst.kind == it.name())
+                && worst.severity == Severity::Degraded =>
         {
             (margin, String::new())
         }

@@ -459,6 +459,25 @@ fn compaction_is_suggested_only_if_it_frees_space() {
 }
 
 #[test]
+fn the_clock_that_differs_from_the_others_is_named_whoever_looks() {
+    let found = |offsets: [i64; 3]| {
+        let mut frame = healthy(3);
+        for (state, offset) in frame.of.iter_mut().zip(offsets) {
+            state.evidence.clock_offset_ms = Some(offset);
+        }
+        let found = frame.diagnosed().findings.into_iter();
+        String::from_iter(found.map(|it| format!("{:?} {}", it.members, it.headline)))
+    };
+    assert_eq!(found([0, 900, -900]), "");
+    assert!(found([0, 0, -5000]).starts_with(r#"["n3"] The clock on n3 is 5"#));
+    let own = found([0, -900_000, -900_000]);
+    assert!(
+        own.starts_with(r#"["n1"] The clock on n1 is 15 minutes ahead of"#),
+        "{own}"
+    );
+}
+
+#[test]
 fn manual_has_an_entry_for_every_kind() {
     let manual = include_str!("../../../../docs/troubleshooting.md");
     for kind in KINDS {
@@ -480,6 +499,7 @@ fn any_reports_give_findings_with_a_headline_and_a_next_step() {
                 slow_ms: any(),
                 spikes: any(),
                 is_heard: any() == 0,
+                has_stopped: any() == 0,
                 reversed_ms: any().checked_sub(1),
                 error: String::new(),
             };
@@ -523,6 +543,7 @@ fn any_reports_give_findings_with_a_headline_and_a_next_step() {
                 ..InspectResponse::default()
             };
             Observation {
+                clock_offset_ms: Some(any().cast_signed()),
                 member,
                 round_trip: any().checked_sub(1).map(Duration::from_millis),
                 response: Some(response),

@@ -21,8 +21,10 @@ pub(super) fn write(page: &mut Page, node: &Node, calls: &CallMeters) {
     let me = HexId(node.replica.identity.member_id).to_string();
     let members = node.replica.members();
     let known = node.peer_meters().all().into_iter();
-    // Skip members that have been removed.
-    let known = known.filter(|(peer, _)| members.iter().any(|member| member.id == *peer));
+    // The table also has this member, and those that have been removed.
+    let is_peer =
+        |id| id != node.replica.identity.member_id && members.iter().any(|member| member.id == id);
+    let known = known.filter(|(peer, _)| is_peer(*peer));
     let peers: Vec<(String, Arc<PeerMeter>)> = known
         .map(|(peer, meter)| (HexId(peer).to_string(), meter))
         .collect();

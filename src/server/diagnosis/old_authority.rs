@@ -1,0 +1,126 @@
+//! Names the clients that the removal of an old CA would lock out. That is advice, because some clusters keep two CAs for good.
+
+use super::advice::{Advice, OLD_CA};
+use super::text::{duration_text, listed};
+use quorate_base::tls::{Holder, Usage};
+use quorate_proto::peer::CertificateUse;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+const NAMED_MAX: usize = 20;
+
+pub(super) fn message((holder, usage): (Holder, Usage)) -> CertificateUse {
+    let age = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    CertificateUse {
+        issuer: holder.issuer.into(),
+        common_name: holder.common_name,
+        host: holder.host,
+        closed_ms: (usage.open == 0).then(|| age(usage.last_closed)),
+        opened_ms: age(usage.last_opened),
+    }
+}
+
+/// `uses` are those of all members, except for the `silent` ones. A client has moved on if it has closed its connections with an
+/// `old` CA, and has since opened one with another.
+pub(super) fn advice(
+    old: &[Vec<u8>],
+    uses: &[CertificateUse],
+    silent: &[String],
+    is_root: bool,
+) -> Option<Advice> {
+    let (with_old, with_new): (Vec<_>, Vec<_>) = uses
+        .iter()
+        .partition(|it| old.iter().any(|old| *old == it.issuer));
+    let (mut moved, mut clients) = (BTreeMap::new(), BTreeMap::new());
+    for it in with_new {
+        let age = moved
+            .entry((&it.common_name, &it.host))
+            .or_insert(it.opened_ms);
+        *age = it.opened_ms.min(*age);
+    }
+    for it in with_old {
+        let client = (&it.common_name, &it.host);
+        if it.closed_ms.is_none() || moved.get(&client).is_none_or(|age| *age > it.opened_ms) {
+            let closed = clients.entry(client).or_insert(it.closed_ms);
+            *closed = it.closed_ms.min(*closed);
+        }
+    }
+    let names = clients
+        .iter()
+        .take(NAMED_MAX)
+        .map(|((name, host), closed)| {
+            let when = closed.map_or("connected".to_owned(), |it| {
+                format!("{} ago", duration_text(it))
+            });
+            match name.as_str() {
+                "" => format!("a certificate without a name at {host} ({when})"),
+                name => format!("{name:?} at {host} ({when})"),
+            }
+        });
+    let more = (clients.len() > NAMED_MAX).then(|| format!("{} more", clients.len() - NAMED_MAX));
+    let unknown = (!silent.is_empty())
+        .then(|| format!("possibly those of {}, which didn't report", listed(silent)));
+    let names = Vec::from_iter(names.chain(more).chain(unknown));
+    names.first()?;
+    Some(Advice {
+        kind: OLD_CA.to_owned(),
+        text: match is_root {
+            true => format!(
+                "Removing the old CA would lock out these clients: {}.",
+                listed(&names)
+            ),
+            false => {
+                "Removing the old CA could lock out clients. The root role sees their names here."
+                    .to_owned()
+            }
+        },
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn used(issuer: u8, name: &str, opened_ms: u64, closed_ms: Option<u64>) -> CertificateUse {
+        CertificateUse {
+            issuer: vec![issuer].into(),
+            common_name: name.to_owned(),
+            host: "h".to_owned(),
+            closed_ms,
+            opened_ms,
+        }
+    }
+
+    fn text(uses: &[CertificateUse], silent: &[String], is_root: bool) -> String {
+        advice(&[vec![0]], uses, silent, is_root)
+            .unwrap_or_default()
+            .text
+    }
+
+    #[test]
+    fn a_client_is_named_until_it_has_moved_on() {
+        let new = used(1, "app", 5000, Some(4000));
+        assert_eq!(
+            text(&[used(0, "app", 9000, Some(8000)), new.clone()], &[], true),
+            ""
+        );
+        for old in [
+            used(0, "app", 9000, None),
+            used(0, "app", 3000, Some(2000)),
+            used(0, "apple", 9000, Some(8000)),
+        ] {
+            let uses = [old, new.clone()];
+            assert!(
+                text(&uses, &[], true).contains("clients: \"app"),
+                "{uses:?}"
+            );
+            let public = text(&uses, &[], false);
+            assert!(!public.is_empty() && !public.contains("app"), "{public}");
+        }
+    }
+
+    #[test]
+    fn a_silent_member_is_not_taken_for_one_without_old_clients() {
+        assert!(text(&[], &["n3".to_owned()], true).contains("n3"));
+    }
+}
