@@ -20,31 +20,28 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Do
             learner,
         } => add(session, arguments, peer_urls, *learner).await,
         MemberCommand::Remove { arguments } => {
-            let (typed, id) = member(session, arguments).await?;
+            let id = member(session, arguments).await?;
             session.must_print(&Answer::MemberRemove(MemberRemoveResponse::default(), id))?;
             let request = MemberRemoveRequest { id };
-            let response = session.client().await?.member_remove(request).await;
-            let response = roster::explained(session, typed, response).await?;
+            let response = session.client().await?.member_remove(request).await?;
             session.print(&Answer::MemberRemove(response, id))
         }
         MemberCommand::Update {
             arguments,
             peer_urls,
         } => {
-            let (typed, id) = member(session, arguments).await?;
+            let id = member(session, arguments).await?;
             let peer_ur_ls = urls(peer_urls)?;
             session.must_print(&Answer::MemberUpdate(MemberUpdateResponse::default(), id))?;
             let request = MemberUpdateRequest { id, peer_ur_ls };
-            let response = session.client().await?.member_update(request).await;
-            let response = roster::explained(session, typed, response).await?;
+            let response = session.client().await?.member_update(request).await?;
             session.print(&Answer::MemberUpdate(response, id))
         }
         MemberCommand::Promote { arguments } => {
-            let (typed, id) = member(session, arguments).await?;
+            let id = member(session, arguments).await?;
             session.must_print(&Answer::MemberPromote(MemberPromoteResponse::default(), id))?;
             let request = MemberPromoteRequest { id };
-            let response = session.client().await?.member_promote(request).await;
-            let response = roster::explained(session, typed, response).await?;
+            let response = session.client().await?.member_promote(request).await?;
             session.print(&Answer::MemberPromote(response, id))
         }
         MemberCommand::List { consistency, .. } => {
@@ -121,13 +118,13 @@ fn variables(name: &str, peer_urls: &str, id: u64, members: &[Member]) -> String
     )
 }
 
-/// The only argument, and the ID of the member that it refers to.
-async fn member<'a>(session: &Session, arguments: &'a [String]) -> Result<(&'a str, u64), Failure> {
+/// The ID of the member that the only argument refers to.
+async fn member(session: &Session, arguments: &[String]) -> Result<u64, Failure> {
     let [typed] = arguments else {
         return Err(Failure::bad_arguments("member ID is not provided"));
     };
     let invalid = |why| format!("bad member ID arg ({why}), expecting ID in Hex");
-    Ok((typed, roster::find(session, typed, invalid).await?))
+    roster::find(session, typed, invalid).await
 }
 
 /// Validates peer URLs before sending them, as etcd's client does.

@@ -7,7 +7,7 @@ use super::session::Session;
 use super::terminal::{has_etcds_name, one_line};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_base::types::HexId;
-use quorate_client::Client;
+use quorate_client::{Client, ClientError};
 use quorate_proto::etcdserverpb::{
     MemberListRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
 };
@@ -28,7 +28,10 @@ pub(super) async fn run(session: &Session, arguments: &[String]) -> Result<Done,
         false => leader(session).await?,
     };
     let response = client.move_leader(MoveLeaderRequest { target_id }).await;
-    let response = roster::explained(session, target, response).await?;
+    if response.as_ref().is_err_and(ClientError::is_passing) {
+        session.advise("leadership moves only to a member that responds and has caught up.");
+    }
+    let response = response?;
     // etcd has no diagnosis, and no priorities either.
     if !has_etcds_name()
         && let Ok(diagnosis) = client.diagnose(DiagnoseRequest::default()).await

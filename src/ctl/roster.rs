@@ -4,7 +4,6 @@ use super::outcome::Failure;
 use super::print::Names;
 use super::session::Session;
 use super::{go, terminal};
-use quorate_base::types::HexId;
 use quorate_client::{Client, ClientError};
 use quorate_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
 
@@ -45,8 +44,8 @@ pub(super) async fn learn_names(session: &Session, client: &Client) {
     }
 }
 
-/// The member that an argument refers to. A hex number is always an ID, as in etcdctl. `invalid` turns Go's parse error
-/// into etcdctl's message.
+/// The member that an argument refers to. A hex number is an ID, as in etcdctl, unless it is only a member's name, as `db1`
+/// can be. `invalid` turns Go's parse error into etcdctl's message.
 pub(super) async fn find(
     session: &Session,
     typed: &str,
@@ -54,10 +53,14 @@ pub(super) async fn find(
 ) -> Result<u64, Failure> {
     let why = match go::parse_hexadecimal(typed) {
         Ok(id) => {
-            if session.is_friendly() {
-                learn_names(session, session.client().await?).await;
-            }
-            return Ok(id);
+            let listed = session.client().await?.member_list(LOCAL).await;
+            let members = listed.map(|it| it.members).unwrap_or_default();
+            let meant = match named(&members, typed)[..] {
+                [named] if members.iter().all(|it| it.id != id) => named,
+                _ => id,
+            };
+            session.names.replace(Names(members));
+            return Ok(meant);
         }
         // A script's unset variable must not match a member that has no name yet.
         Err(why) if typed.is_empty() => return Err(Failure::bad_arguments(invalid(why))),
@@ -76,26 +79,6 @@ pub(super) async fn find(
     let all = Vec::from_iter(names.0.iter().map(|it| names.label(it.id)));
     session.advise(format!("the members are {}.", all.join(", ")));
     Err(Failure::bad_arguments(text))
-}
-
-/// Passes on the outcome of a call about the member `typed`. If it failed because a name such as `db1` was read as an
-/// ID, adds a hint.
-pub(super) async fn explained<T>(
-    session: &Session,
-    typed: &str,
-    outcome: Result<T, ClientError>,
-) -> Result<T, Failure> {
-    if outcome.as_ref().is_err_and(|error| !error.is_passing())
-        && go::parse_hexadecimal(typed).is_ok()
-        && let Ok(response) = session.client().await?.member_list(LOCAL).await
-        && let [id] = named(&response.members, typed)[..]
-    {
-        session.advise(format!(
-            "{typed} is also a hex number, so it was read as an ID. The member named {typed} has the ID {}.",
-            HexId(id)
-        ));
-    }
-    Ok(outcome?)
 }
 
 fn named(members: &[Member], name: &str) -> Vec<u64> {

@@ -125,14 +125,11 @@ fn a_name_can_replace_a_member_id() {
 }
 
 #[test]
-fn a_name_that_is_also_hex_is_read_as_an_id() {
+fn a_name_that_is_also_hex_still_names_its_member() {
     let server = Server::started(&["--name=db1"]);
     let members = out(&server, "member list");
     let id = members.split(',').next().unwrap();
-    has(
-        &err(&server, "move-leader db1", 1),
-        &format!("named db1 has the ID {id}."),
-    );
+    has(&out(&server, "move-leader db1"), &format!("to {id}"));
 }
 
 #[test]
