@@ -241,8 +241,9 @@ fn replace_authorities(cluster: &mut Cluster, step: Option<Step>) -> Result<Stri
         "some certificates in {} are still from the old CAs: run `--replace-ca switch` again, and follow its steps",
         cluster.dir
     );
+    let is_over = step == Step::Finish && cluster.authorities.step().is_none();
     cluster.authorities.take_step(step)?;
     // Whoever has stolen the CAs' keys has probably got the other keys too.
     cluster.renew(&outdated(cluster)?, true)?;
-    Ok(steps::replacing(cluster, step))
+    Ok(steps::replacing(cluster, step, is_over))
 }

@@ -7,9 +7,8 @@
 //! | `issuing/` | both pairs | the new pair |
 //! | `final/` | the new pair, which is being copied over the old one | the same |
 
-use crate::authority::Authority;
+use crate::authority::{Authority, Issued};
 use crate::folder::{self, Folder, exists};
-use crate::ledger::Issued;
 use crate::options::Step;
 use anyhow::{Result, bail};
 use chrono::{DateTime, Utc};

@@ -1,7 +1,6 @@
 //! A CA, and the certificates and revocation lists that it issues.
 
 use crate::folder::read;
-use crate::ledger::Issued;
 use crate::member::{Host, Member};
 use anyhow::{Context, Result, anyhow, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -12,6 +11,7 @@ use rcgen::{
     DnType, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
     PublicKeyData, RevokedCertParams, SanType, date_time_ymd,
 };
+use serde::{Deserialize, Serialize};
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use x509_cert::der::{DecodePem, Encode};
 
 const CA_VALIDITY: TimeDelta = TimeDelta::days(20 * 365);
 /// Certificates start this long ago, so that a machine with a slow clock accepts them.
-pub(crate) const CLOCK_SLACK: TimeDelta = TimeDelta::days(1);
+const CLOCK_SLACK: TimeDelta = TimeDelta::days(1);
 
 fn random<const N: usize>() -> Result<[u8; N]> {
     let mut bytes = [0; N];
@@ -243,5 +243,40 @@ impl Authority {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         Ok(comments + &list.signed_by(&self.issuer)?.pem()?)
+    }
+}
+
+/// What the ledger records of a certificate.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Issued {
+    /// Its folder, such as `clients/app`.
+    pub(crate) owner: String,
+    /// The CA's name.
+    pub(crate) issuer: String,
+    pub(crate) serial: Vec<u8>,
+    /// The fingerprint of its public key.
+    pub(crate) key: String,
+    pub(crate) days: u16,
+    /// In seconds since 1970, like the next field.
+    pub(crate) expires_at: i64,
+    pub(crate) revoked_at: Option<u32>,
+}
+
+impl Issued {
+    pub(crate) fn parse(owner: &str, pem: &str) -> Result<Self> {
+        let certificate = Certificate::from_pem(pem.trim())?;
+        let body = certificate.tbs_certificate();
+        let [from, until] =
+            [body.validity().not_before, body.validity().not_after].map(|it| it.to_unix_duration());
+        let period = TimeDelta::from_std(until.saturating_sub(from))? - CLOCK_SLACK;
+        Ok(Self {
+            owner: owner.to_owned(),
+            issuer: body.issuer().to_string().replacen("CN=", "", 1),
+            serial: body.serial_number().as_bytes().to_vec(),
+            key: fingerprint(&body.subject_public_key_info().to_der()?),
+            days: period.num_days().max(1).try_into()?,
+            expires_at: until.as_secs().try_into()?,
+            revoked_at: None,
+        })
     }
 }

@@ -4,9 +4,9 @@
 //! folders have in common is derived again by every command, which therefore completes one that was interrupted.
 
 use crate::authorities::{Authorities, Role};
-use crate::authority::{self, fingerprint, new_key, read_key};
+use crate::authority::{self, Issued, fingerprint, new_key, read_key};
 use crate::folder::{self, Folder, exists, read};
-use crate::ledger::{Issued, Ledger};
+use crate::ledger::Ledger;
 use crate::member::{Member, check_name};
 use crate::settings;
 use anyhow::{Context, Result, bail, ensure};
@@ -98,6 +98,9 @@ impl Cluster {
         let lock = File::open(&path).and_then(|it| it.lock().map(|()| it));
         let lock = lock.with_context(|| format!("cannot lock {}", path.display()))?;
         let members = read_members(dir)?;
+        for group in ["ca", "members", "clients"] {
+            folder::sweep(&Path::new(dir).join(group), 1)?;
+        }
         let ledger = Ledger::read(&path.join(LEDGER))?;
         let has_list = |it: &Member| {
             exists(

@@ -106,6 +106,28 @@ pub(crate) fn list(path: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
+/// Deletes what a killed command has left in `path` and its folders, down to this depth. That can include keys.
+pub(crate) fn sweep(path: &Path, depth: u8) -> Result<()> {
+    let context = || format!("cannot clean up {}", path.display());
+    for entry in fs::read_dir(path).with_context(context)? {
+        let entry = entry.with_context(context)?;
+        let is_temporary = entry
+            .file_name()
+            .as_encoded_bytes()
+            .starts_with(TEMPORARY.as_bytes());
+        match (
+            is_temporary,
+            entry.file_type().with_context(context)?.is_dir(),
+        ) {
+            (true, true) => fs::remove_dir_all(entry.path()).with_context(context)?,
+            (true, false) => fs::remove_file(entry.path()).with_context(context)?,
+            (false, true) if depth > 0 => sweep(&entry.path(), depth - 1)?,
+            (false, _) => {}
+        }
+    }
+    Ok(())
+}
+
 /// Renames a folder, so that a crash doesn't undo it.
 pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     let rename = || {

@@ -185,6 +185,7 @@ fn each_step_of_a_ca_change_accepts_the_certificates_of_the_one_before() {
         site.dir.join("ca/peer-ca.crt"),
     )
     .unwrap();
+    fs::write(site.dir.join("ca/.quorate-init-abcdef"), "a key").unwrap();
     site.init("--replace-ca finish").unwrap();
     assert_eq!(
         [&old, &new].map(|it| admits(&site, "client", it)),

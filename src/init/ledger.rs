@@ -1,48 +1,11 @@
 //! The record of every certificate that was issued. A folder has only the newest one, but those that a renewal replaced
 //! still work, and must be revoked with it.
 
-use crate::authority::{CLOCK_SLACK, fingerprint};
+use crate::authority::Issued;
 use crate::folder::{exists, read};
 use anyhow::{Context, Result};
-use chrono::{DateTime, TimeDelta, Utc};
-use serde::{Deserialize, Serialize};
+use chrono::{DateTime, Utc};
 use std::path::Path;
-use x509_cert::Certificate;
-use x509_cert::der::{DecodePem, Encode};
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Issued {
-    /// Its folder, such as `clients/app`.
-    pub(crate) owner: String,
-    /// The CA's name.
-    pub(crate) issuer: String,
-    pub(crate) serial: Vec<u8>,
-    /// The fingerprint of its public key.
-    pub(crate) key: String,
-    pub(crate) days: u16,
-    /// In seconds since 1970, like the next field.
-    pub(crate) expires_at: i64,
-    pub(crate) revoked_at: Option<u32>,
-}
-
-impl Issued {
-    pub(crate) fn parse(owner: &str, pem: &str) -> Result<Self> {
-        let certificate = Certificate::from_pem(pem.trim())?;
-        let body = certificate.tbs_certificate();
-        let [from, until] =
-            [body.validity().not_before, body.validity().not_after].map(|it| it.to_unix_duration());
-        let period = TimeDelta::from_std(until.saturating_sub(from))? - CLOCK_SLACK;
-        Ok(Self {
-            owner: owner.to_owned(),
-            issuer: body.issuer().to_string().replacen("CN=", "", 1),
-            serial: body.serial_number().as_bytes().to_vec(),
-            key: fingerprint(&body.subject_public_key_info().to_der()?),
-            days: period.num_days().max(1).try_into()?,
-            expires_at: until.as_secs().try_into()?,
-            revoked_at: None,
-        })
-    }
-}
 
 #[derive(Default)]
 pub(crate) struct Ledger(pub(crate) Vec<Issued>);
@@ -101,5 +64,19 @@ impl Ledger {
         owners.sort();
         owners.dedup();
         Ok(owners)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_format_is_read_whole() {
+        let path = Path::new("../../tests/data/ledger-1/issued");
+        let ledger = Ledger::read(path).unwrap().unwrap();
+        assert_eq!(ledger.text().unwrap(), read(path).unwrap());
+        let revoked = ledger.0.iter().filter(|it| it.revoked_at.is_some());
+        assert_eq!(Vec::from_iter(revoked.map(|it| &it.owner)), ["clients/app"]);
     }
 }

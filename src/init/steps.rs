@@ -198,7 +198,8 @@ fn reinstall(cluster: &Cluster, members: &[Member]) -> String {
         true => "Members need no restart.",
         false => {
             "\n   A member that was started without revocation lists needs one restart, so go one at a time, and wait until the \
-                  cluster is healthy.\n   install.sh does that restart. With serve.sh, do it yourself."
+                  cluster is healthy.\n   install.sh does that restart. With serve.sh, do it yourself.\n   \
+                  Certificates that an earlier release has renewed were not recorded, and work until you use --replace-ca."
         }
     };
     format!(
@@ -243,12 +244,12 @@ pub(crate) fn revoked(cluster: &Cluster, owner: &str) -> String {
     let (dir, mut steps) = (&cluster.dir, Vec::new());
     if let Some(name) = owner.strip_prefix("members/") {
         steps.push(format!(
+            "Take it out of your clients' endpoints. Those in {dir}/clients are up to date."
+        ));
+        steps.push(format!(
             "Remove it from the cluster, unless you have already:{}\n     $ {}    # repeat until accepted",
             load_root(dir),
             command(&self::cluster(&cluster.members), ["member", "remove", name])
-        ));
-        steps.push(format!(
-            "Take it out of your clients' endpoints. Those in {dir}/clients are up to date."
         ));
     }
     steps.extend([reinstall(cluster, &cluster.members), check(cluster)]);
@@ -272,7 +273,7 @@ pub(crate) fn revoked_replaced(cluster: &Cluster, owners: &[String]) -> String {
     )
 }
 
-pub(crate) fn replacing(cluster: &Cluster, step: Step) -> String {
+pub(crate) fn replacing(cluster: &Cluster, step: Step, is_over: bool) -> String {
     let give = |files| {
         format!(
             "Give each client {files} from its folder in {}/clients",
@@ -293,12 +294,17 @@ pub(crate) fn replacing(cluster: &Cluster, step: Step) -> String {
             "Step 2 of 3: the folders now have new keys, and certificates from the new CAs.",
             give("client.crt and client.key") + ", and make it connect again.",
             Some(format!(
-                "That check names the clients that still use the old CA. The last step locks them out, so wait until there are none:{}",
+                "That check names the members and clients that still use the old CA. The last step locks them out, so wait until there are none:{}",
                 next("finish")
             )),
         ),
         Step::Finish => (
-            "Step 3 of 3: the folders trust only the new CAs. Back them up again.",
+            match is_over {
+                true => {
+                    "No replacement is under way, so no CA has changed. If you have just finished one, these steps remain:"
+                }
+                false => "Step 3 of 3: the folders now trust only the new CAs. Back them up again.",
+            },
             give("client-ca.crt") + ", so that it stops trusting the old CA too.",
             None,
         ),
