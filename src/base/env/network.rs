@@ -62,10 +62,6 @@ pub trait Network: Send + Sync + 'static {
     /// Says that the caller will dial `address`, and checks by itself whom it has reached. So a guess at the host's address
     /// will do while the name is looked up.
     fn allow_guess(&self, _address: &str) {}
-    /// Changes with the certificates for new connections. The other end may soon stop trusting those of the older ones.
-    fn generation(&self) -> u64 {
-        0
-    }
     /// Whether [`Self::verify`] can succeed.
     fn can_verify(&self) -> bool {
         false

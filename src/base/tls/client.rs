@@ -131,6 +131,11 @@ impl ClientTls {
         self.config.error_on_disk(unix_ms)
     }
 
+    /// Changes whenever changed files have been loaded.
+    pub fn version(&self) -> u64 {
+        self.config.version()
+    }
+
     /// Checks that the certificate files are usable.
     pub fn check(&self) -> anyhow::Result<()> {
         self.config.current().map(|_| ())
@@ -216,10 +221,6 @@ impl Network for SecureNetwork {
     fn allow_guess(&self, address: &str) {
         self.network
             .allow_guess(without_security(address).unwrap_or(address));
-    }
-
-    fn generation(&self) -> u64 {
-        self.tls.config.version()
     }
 
     fn can_verify(&self) -> bool {

@@ -73,6 +73,7 @@ struct Port {
     verifier: Option<Arc<ClientVerifier>>,
     /// See [`ServerTls::old_authorities`].
     old_authorities: Vec<Vec<u8>>,
+    own_issuer: Vec<u8>,
 }
 
 impl ServerTls {
@@ -116,12 +117,21 @@ impl ServerTls {
         self.0.port.error_on_disk(unix_ms)
     }
 
-    /// The subjects, in DER, of the CAs that are still trusted, although this port's own certificate is from a newer one.
+    /// The subjects, in DER, of the CAs that are still trusted, beside a newer one.
     pub fn old_authorities(&self) -> Vec<Vec<u8>> {
         self.0
             .port
             .latest()
             .map(|it| it.old_authorities.clone())
+            .unwrap_or_default()
+    }
+
+    /// The subject of the CA that has issued this port's certificate, in DER.
+    pub fn own_issuer(&self) -> Vec<u8> {
+        self.0
+            .port
+            .latest()
+            .map(|it| it.own_issuer.clone())
             .unwrap_or_default()
     }
 
@@ -351,10 +361,7 @@ impl Port {
             .certificates(&pair.cert)?
             .first()
             .and_then(|it| Certificate::read(it).ok());
-        let old_authorities = trust
-            .as_ref()
-            .zip(own)
-            .map(|(trust, own)| trust.preceding(&own.issuer));
+        let old_authorities = trust.as_ref().map(Trust::old_authorities);
         let rules = Rules::of(&settings.allowed)?;
         let verifier = trust.map(|trust| Arc::new(ClientVerifier::new(trust, rules)));
         let config = ServerConfig::builder_with_provider(provider)
@@ -375,6 +382,7 @@ impl Port {
             config: Arc::new(config),
             verifier,
             old_authorities: old_authorities.unwrap_or_default(),
+            own_issuer: own.map(|it| it.issuer).unwrap_or_default(),
         })
     }
 

@@ -105,15 +105,15 @@ impl Trust {
         Self::of(usable, provider)
     }
 
-    /// The subjects of the listed CAs that aren't newer than the one named `current`, in DER.
-    pub(super) fn preceding(&self, current: &[u8]) -> Vec<Vec<u8>> {
-        let authorities = || self.listed.iter().map(|it| &it.1).filter(|it| it.is_ca);
-        let since = authorities()
-            .find(|it| it.subject == current)
-            .map(Certificate::valid_from);
-        let older =
-            authorities().filter(|it| it.subject != current && Some(it.valid_from()) <= since);
-        older.map(|it| it.subject.clone()).collect()
+    /// The subjects of all listed CAs but the newest, in DER. The newest one's own issuer isn't among them.
+    pub(super) fn old_authorities(&self) -> Vec<Vec<u8>> {
+        let mut all = Vec::from_iter(self.listed.iter().map(|it| &it.1).filter(|it| it.is_ca));
+        all.sort_by_key(|it| it.valid_from());
+        let newest = all.pop();
+        all.retain(|it| {
+            newest.is_some_and(|new| ![&new.subject, &new.issuer].contains(&&it.subject))
+        });
+        all.into_iter().map(|it| it.subject.clone()).collect()
     }
 
     /// Rejects the certificates in these revocation lists.

@@ -4,7 +4,6 @@
 //! healthy for longer each time, so leadership doesn't flap. Every member counts those losses, because any of them may lead next.
 
 use crate::membership::successor;
-use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_proto::peer::MemberReport;
 use quorate_raft::{Consensus, Role, Status, Stopwatch};
@@ -83,7 +82,6 @@ impl PreferredLeader {
         };
         if let Some(to) = successor(status, consensus, |it| chosen.contains(&it) && is_close(it)) {
             tracing::info!(to = %HexId(to), name = consensus.name_of(to), "handing over leadership to a member with a higher priority");
-            reached("leader-hands-over");
             self.probation.offer(to);
             consensus.transfer_leadership(to).await?;
         }

@@ -188,7 +188,7 @@ struct Inner {
     open: Mutex<HashMap<NodeId, (Dialled, PeerLinks)>>,
 }
 
-/// The addresses of a peer's connections, and the network's generation. Connections with old certificates are replaced while they
+/// The addresses of a peer's connections, and the version of the certificates that it has accepted. Connections with old certificates are replaced while they
 /// still work, because a write would be lost if the peer closed them for a revocation.
 type Dialled = (Vec<String>, u64);
 
@@ -395,7 +395,7 @@ impl Links {
                 "no dialable peer URL among {urls:?}"
             )));
         }
-        let wanted = (addresses, self.inner.network.generation());
+        let wanted = (addresses, self.peers().accepted_certificates(node));
         let mut open = self.inner.open.lock();
         if let Some((dialled, links)) = open.get(&node)
             && *dialled == wanted

@@ -179,6 +179,16 @@ impl PeerTable {
         })
     }
 
+    /// Replaces the connections to a peer that were opened with another version of this member's certificates. Call it only
+    /// after a handshake, because with bad files the old connections are the only ones that work.
+    pub fn note_accepted_certificates(&self, node: NodeId, version: u64) {
+        self.of(node).state.lock().accepted_certificates = version;
+    }
+
+    pub(super) fn accepted_certificates(&self, node: NodeId) -> u64 {
+        self.read(node, |it, _| it.accepted_certificates)
+    }
+
     /// Whether a peer has announced its stop, and hasn't started again.
     pub fn is_stopping(&self, node: NodeId) -> bool {
         self.read(node, |it, _| it.stopping.is_some())

@@ -34,6 +34,8 @@ pub(super) struct PeerState {
     kept_open: Vec<Weak<LinkHealth>>,
     /// The process that announced its stop, until another one answers.
     pub(super) stopping: Option<u64>,
+    /// The newest version of this member's certificate files with which a handshake has worked.
+    pub(super) accepted_certificates: u64,
     pub(super) last_probe: Option<LastProbe>,
     pub(super) probes: ProbeHistory,
     pub(super) round_trip: RoundTrip,

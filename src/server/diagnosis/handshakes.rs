@@ -4,6 +4,7 @@
 use futures_util::future::join_all;
 use quorate_base::env::Network;
 use quorate_base::env::network::without_security;
+use quorate_base::types::NodeId;
 use quorate_client::address;
 use quorate_node::Member;
 use quorate_proto::peer::FailedHandshake;
@@ -19,38 +20,47 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The address check comes after the handshake, so it sends no alert.
 const CLOSED: &str = "the connection is closed after the handshake, as if the caller's address weren't in its certificate";
 
-pub(super) async fn failures(network: &dyn Network, peers: &[Member]) -> Vec<FailedHandshake> {
+/// The peers that accept a new connection, and those that reject it. Other findings cover a peer that is unreachable.
+pub(super) async fn check_all(
+    network: &dyn Network,
+    peers: &[Member],
+) -> (Vec<NodeId>, Vec<FailedHandshake>) {
     let mut checks = Vec::new();
     for peer in peers {
         checks.push(check(network, peer));
     }
-    join_all(checks).await.into_iter().flatten().collect()
+    let (mut accepted, mut failed) = (Vec::new(), Vec::new());
+    for (peer, outcome) in peers.iter().map(|it| it.id).zip(join_all(checks).await) {
+        match outcome {
+            Ok(()) => accepted.push(peer),
+            Err(error) => failed.extend(error.map(|error| FailedHandshake { peer, error })),
+        }
+    }
+    (accepted, failed)
 }
 
-async fn check(network: &dyn Network, peer: &Member) -> Option<FailedHandshake> {
-    rejection(network, peer).await?;
-    // The peer may have been stopping, or its files may have been half replaced.
-    sleep(RETRY_PAUSE).await;
-    let error = rejection(network, peer).await?;
-    Some(FailedHandshake {
-        peer: peer.id,
-        error,
-    })
+async fn check(network: &dyn Network, peer: &Member) -> Result<(), Option<String>> {
+    match greet_any(network, peer).await {
+        // The peer may have been stopping, or its files may have been half replaced.
+        Err(Some(_)) => sleep(RETRY_PAUSE).await,
+        outcome => return outcome,
+    }
+    greet_any(network, peer).await
 }
 
-/// `None` if one of the peer's URLs works. Other findings cover a peer that is unreachable.
-async fn rejection(network: &dyn Network, peer: &Member) -> Option<String> {
+/// Succeeds if one of the peer's URLs works.
+async fn greet_any(network: &dyn Network, peer: &Member) -> Result<(), Option<String>> {
     let mut rejection = None;
     for url in &peer.peer_urls {
-        let address = address(url).ok()?;
-        without_security(&address)?;
+        let address = address(url).or(Err(None))?;
+        without_security(&address).ok_or(None)?;
         match timeout(TIMEOUT, greet(network, &address)).await {
-            Ok(Ok(())) => return None,
+            Ok(Ok(())) => return Ok(()),
             Ok(Err(Some(error))) => rejection = Some(error),
             Ok(Err(None)) | Err(_) => {}
         }
     }
-    rejection
+    Err(rejection)
 }
 
 /// The error is `None` if it has nothing to do with TLS.

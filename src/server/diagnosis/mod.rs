@@ -1,7 +1,8 @@
 //! What is wrong with the cluster. `quorate doctor`, the log, the metrics and the web page all show this one diagnosis.
 //!
 //! Every second, each member asks the others for their reports and builds a frame from them. [`assess`] derives a
-//! verdict from that frame alone. Nothing here affects how a member behaves.
+//! verdict from that frame alone. Nothing here affects how a member behaves, except that [`self_check`] renews self-signed
+//! certificates, and says when new peer certificates are safe to connect with.
 //!
 //! | file | what |
 //! |---|---|

@@ -112,7 +112,7 @@ impl Monitor {
     pub async fn run(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
         tokio::join!(
             self.own.follow_pauses(self.node.replica.ticker()),
-            self.own.follow_certificates(&self.node.replica),
+            self.own.follow_certificates(&self.node),
             log_elections(&self.node.replica),
             self.sample(publish),
         );
@@ -216,7 +216,13 @@ impl Monitor {
 
     pub fn certificate_uses(&self) -> Vec<CertificateUse> {
         let holders = self.client_port.iter().flat_map(ServerTls::holders);
-        holders.map(old_authority::message).collect()
+        let own = self.client_port.as_ref().map(|it| CertificateUse {
+            issuer: it.own_issuer().into(),
+            common_name: self.node.replica.identity.name.clone(),
+            is_own: true,
+            ..CertificateUse::default()
+        });
+        holders.map(old_authority::message).chain(own).collect()
     }
 
     async fn old_authority(&self, peers: &[Member], is_root: bool) -> Option<Advice> {

@@ -1,4 +1,4 @@
-//! Names the clients that the removal of an old CA would lock out. That is advice, because some clusters keep two CAs for good.
+//! Names the members and clients that the removal of an old CA would lock out. That is advice, because some clusters keep two CAs for good.
 
 use super::advice::{Advice, OLD_CA};
 use super::text::{duration_text, listed};
@@ -17,6 +17,7 @@ pub(super) fn message((holder, usage): (Holder, Usage)) -> CertificateUse {
         host: holder.host,
         closed_ms: (usage.open == 0).then(|| age(usage.last_closed)),
         opened_ms: age(usage.last_opened),
+        is_own: false,
     }
 }
 
@@ -31,6 +32,10 @@ pub(super) fn advice(
     let (with_old, with_new): (Vec<_>, Vec<_>) = uses
         .iter()
         .partition(|it| old.iter().any(|old| *old == it.issuer));
+    let (members, with_old): (Vec<_>, Vec<_>) = with_old.into_iter().partition(|it| it.is_own);
+    let members = members
+        .iter()
+        .map(|it| format!("the member {}", it.common_name));
     let (mut moved, mut clients) = (BTreeMap::new(), BTreeMap::new());
     for it in with_new {
         let age = moved
@@ -58,19 +63,23 @@ pub(super) fn advice(
             }
         });
     let more = (clients.len() > NAMED_MAX).then(|| format!("{} more", clients.len() - NAMED_MAX));
-    let unknown = (!silent.is_empty())
-        .then(|| format!("possibly those of {}, which didn't report", listed(silent)));
-    let names = Vec::from_iter(names.chain(more).chain(unknown));
+    let unknown = (!silent.is_empty()).then(|| {
+        format!(
+            "possibly the clients of {}, which didn't report",
+            listed(silent)
+        )
+    });
+    let names = Vec::from_iter(members.chain(names).chain(more).chain(unknown));
     names.first()?;
     Some(Advice {
         kind: OLD_CA.to_owned(),
         text: match is_root {
             true => format!(
-                "Removing the old CA would lock out these clients: {}.",
+                "Removing the old CA would lock out: {}.",
                 listed(&names)
             ),
             false => {
-                "Removing the old CA could lock out clients. The root role sees their names here."
+                "Removing the old CA could lock out members or clients. The root role sees their names here."
                     .to_owned()
             }
         },
@@ -88,6 +97,7 @@ mod tests {
             host: "h".to_owned(),
             closed_ms,
             opened_ms,
+            is_own: false,
         }
     }
 
@@ -110,13 +120,19 @@ mod tests {
             used(0, "apple", 9000, Some(8000)),
         ] {
             let uses = [old, new.clone()];
-            assert!(
-                text(&uses, &[], true).contains("clients: \"app"),
-                "{uses:?}"
-            );
+            assert!(text(&uses, &[], true).contains("out: \"app"), "{uses:?}");
             let public = text(&uses, &[], false);
             assert!(!public.is_empty() && !public.contains("app"), "{public}");
         }
+    }
+
+    #[test]
+    fn a_member_that_has_missed_the_switch_is_named() {
+        let own = |issuer, name| CertificateUse {
+            is_own: true,
+            ..used(issuer, name, 0, None)
+        };
+        assert!(text(&[own(1, "n1"), own(0, "n2")], &[], true).ends_with("out: the member n2."));
     }
 
     #[test]

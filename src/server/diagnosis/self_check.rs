@@ -8,7 +8,7 @@ use quorate_base::config::Config;
 use quorate_base::connections::{Connections, Usage};
 use quorate_base::env::{Env, Network, Worker, network_dns};
 use quorate_base::tls::{ClientTls, Expiries, OwnCertificate, ServerTls};
-use quorate_node::Replica;
+use quorate_node::Node;
 use quorate_proto::peer::{
     Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
 };
@@ -175,10 +175,10 @@ impl SelfCheck {
         }
     }
 
-    pub(super) async fn follow_certificates(&self, replica: &Replica) {
+    pub(super) async fn follow_certificates(&self, node: &Node) {
         tokio::join!(
             self.follow_expiries(),
-            self.rehearse_restarts(replica),
+            self.rehearse_restarts(node),
             self.renew_own()
         );
     }
@@ -199,7 +199,9 @@ impl SelfCheck {
         }
     }
 
-    async fn rehearse_restarts(&self, replica: &Replica) {
+    async fn rehearse_restarts(&self, node: &Node) {
+        let replica = &node.replica;
+        let version = || self.tls.for_peers.as_ref().map_or(0, |it| it.1.version());
         let mut failed_rounds = 0_u32;
         while let Some(worker) = &self.worker {
             let files = self.start_files.clone();
@@ -209,10 +211,14 @@ impl SelfCheck {
                 .await;
             let mut peers = replica.members();
             peers.retain(|it| it.id != replica.identity.member_id);
-            let failed_handshakes = match &self.peer_network {
-                Some(network) => handshakes::failures(network.as_ref(), &peers).await,
-                None => Vec::new(),
+            let tested = version();
+            let (accepted, failed_handshakes) = match &self.peer_network {
+                Some(network) => handshakes::check_all(network.as_ref(), &peers).await,
+                None => Default::default(),
             };
+            for peer in accepted.into_iter().filter(|_| version() == tested) {
+                node.peer_meters().note_accepted_certificates(peer, tested);
+            }
             let certificate_errors = errors.unwrap_or_default();
             failed_rounds = match certificate_errors.is_empty() && failed_handshakes.is_empty() {
                 true => 0,

@@ -142,12 +142,14 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
 }
 
 const LOST_MAJORITY: &str = "If a majority is gone for good, see \"Recover from a lost majority\" in the manual (docs/lost-majority.md).";
+const REVOKED: &str = "Install the member's new keys. If it was revoked for good, run `quorate member remove`, and stop it.";
 const CHECK_TLS: &str = "Check the members' peer certificates, their CA, and their clocks.";
 
 /// What to do if these errors show that the other end is running.
 fn rejection_advice(cluster: Cluster<'_>, errors: &str) -> Option<&'static str> {
     match is_other_history(errors) {
         true => Some(cluster.advice_on_histories()),
+        false if errors.contains("revoked") => Some(REVOKED),
         false => errors.contains("tls: ").then_some(CHECK_TLS),
     }
 }
