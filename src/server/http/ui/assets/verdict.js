@@ -75,7 +75,8 @@ function toolsFor(frame, { kind, commands }) {
   const socket = "quorate --endpoints unix://DATA_DIR/member/admin.sock";
   if (kind === "no-quorum" && !feed.hello?.dev) return () => [...lines(feed.user ? socket : program()), otherPages()];
   if (!commands.length) return undefined;
-  if (kind === "member-down" || kind === "member-stopped") return () => el("div", { class: "tools" }, linkButton("#members", "Open Members"));
+  if (kind === "member-down" || kind === "member-stopped")
+    return () => el("div", { class: "tools" }, linkButton("#members", "Open Members"));
   return () => lines(program());
 }
 
