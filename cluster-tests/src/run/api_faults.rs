@@ -40,6 +40,8 @@ struct Shared {
     members: Members,
     /// Members that were removed or are about to be, so their exit is expected.
     leaving: Arc<Mutex<BTreeSet<usize>>>,
+    /// Machines for members that haven't been added yet. If the end of a fault started one, it would found a cluster of its own.
+    spare: Arc<Mutex<BTreeSet<usize>>>,
     joined: mpsc::Sender<usize>,
     newcomer: Arc<Mutex<Option<usize>>>,
 }
@@ -91,6 +93,7 @@ impl ApiFaults {
                 target: Arc::clone(target),
                 members: context.members.clone(),
                 leaving: Arc::default(),
+                spare: Arc::default(),
                 joined: sender,
                 newcomer: Arc::default(),
             },
@@ -105,9 +108,14 @@ impl ApiFaults {
         !leaving.contains(&node)
     }
 
+    /// Whether the node still waits to be added, and must not be started.
+    pub fn is_spare(&self, node: usize) -> bool {
+        self.shared.spare.lock().contains(&node)
+    }
+
     /// Stops expecting the member to run, because it will be replaced.
     pub fn give_up(&self, node: usize) {
-        self.shared.expect_end_of(node, true);
+        self.shared.expect_end_of(node);
     }
 
     /// Returns the next member that has newly joined, if any.
@@ -218,8 +226,7 @@ impl Shared {
         let (node, url, client_url) = {
             let mut cluster = self.target.ours().await.context("not our cluster")?;
             let node = cluster.prepare_member().await?;
-            // Keep the new member from being started until it has been added to the cluster.
-            self.expect_end_of(node, true);
+            self.spare.lock().insert(node);
             (node, cluster.peer_url(node), cluster.client_url(node))
         };
         let members = self.ask(MembershipRequest::Add(url.clone())).await?;
@@ -228,7 +235,7 @@ impl Shared {
             let urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
             cluster.set_initial_cluster(node, &urls.collect::<Vec<_>>())?;
             cluster.start(node).await?;
-            self.expect_end_of(node, false);
+            self.spare.lock().remove(&node);
             *self.newcomer.lock() = Some(node);
         }
         let id = self.member_id(&url).await?;
@@ -243,7 +250,7 @@ impl Shared {
 
     /// Removes a member permanently. If `lost` is set, its process is killed first.
     async fn leave(&self, node: usize, lost: bool) -> Result<()> {
-        self.expect_end_of(node, true);
+        self.expect_end_of(node);
         let url = {
             let mut cluster = self.target.ours().await.context("not our cluster")?;
             if lost {
@@ -258,13 +265,8 @@ impl Shared {
         cluster.retire(node).await
     }
 
-    fn expect_end_of(&self, node: usize, expected: bool) {
-        let mut leaving = self.leaving.lock();
-        if expected {
-            leaving.insert(node);
-        } else {
-            leaving.remove(&node);
-        }
+    fn expect_end_of(&self, node: usize) {
+        self.leaving.lock().insert(node);
     }
 
     async fn member_id(&self, peer_url: &str) -> Result<u64> {

@@ -134,7 +134,11 @@ impl FaultApplier {
         cluster: &mut dyn ControlledCluster,
     ) -> Result<Vec<Transition>> {
         let mut transitions = Vec::new();
-        for node in cluster.nodes() {
+        for node in cluster
+            .nodes()
+            .into_iter()
+            .filter(|it| !api_faults.is_spare(*it))
+        {
             let (was, mut is) = (self.life(node), world.life(node));
             if self.stopped_by_disk.contains(&node) || self.given_up.contains(&node) {
                 is = is.max(Life::Down);
