@@ -256,7 +256,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     .first_seed(12),
     repair_hunt("repair-forgets-vote").first_seed(7),
     repair_hunt("repair-ends-early").first_seed(12),
-    repair_hunt("repair-never-resumes"),
+    repair_hunt("repair-never-resumes").first_seed(1),
     simulated_hunt("held-call-never-released", &["isolate-follower"]),
     light_hunt(
         "stays-cut-off",
