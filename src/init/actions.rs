@@ -243,7 +243,7 @@ fn replace_authorities(cluster: &mut Cluster, step: Option<Step>) -> Result<Stri
     );
     let is_over = step == Step::Finish && cluster.authorities.step().is_none();
     cluster.authorities.take_step(step)?;
-    // Whoever has stolen the CAs' keys has probably got the other keys too.
+    // If the CAs' keys were stolen, the other keys in the folder probably were too.
     cluster.renew(&outdated(cluster)?, true)?;
     Ok(steps::replacing(cluster, step, is_over))
 }
