@@ -25,16 +25,17 @@ is_same_member() {
         || { [ -e "$certificates/peer.key" ] && grep -qs "$(sha256sum < "$certificates/peer.key" | cut -c 1-64)" earlier-keys; }
 }
 
-# use_list SETTING FILE: whether it had to add the setting. A cluster whose lists are empty can do without it.
+# use_list SETTING FILE: adds the setting if it is missing. A cluster whose lists are empty can do without it.
 use_list() {
-    grep -qs '^# revoked' client.crl peer.crl && ! grep -q "^[[:space:]]*$1=" "$settings" || return
-    printf '\n%s=%s\n' "$1" "$certificates/$2" >> "$settings"
+    grep -qs '^# revoked' client.crl peer.crl && ! grep -q "^[[:space:]]*$1=" "$settings" || return 0
+    { touch "$certificates/needs-restart" && printf '\n%s=%s\n' "$1" "$certificates/$2" >> "$settings"; } \
+        || fail "cannot add $1 to $settings, so nothing is revoked yet"
 }
 
 # Whether the member needs a restart to read the lists. The mark outlasts a run that is interrupted before that.
 use_lists() {
-    ! use_list ETCD_CLIENT_CRL_FILE client.crl || touch "$certificates/needs-restart"
-    ! use_list ETCD_PEER_CRL_FILE peer.crl || touch "$certificates/needs-restart"
+    use_list ETCD_CLIENT_CRL_FILE client.crl
+    use_list ETCD_PEER_CRL_FILE peer.crl
     [ -e "$certificates/needs-restart" ]
 }
 
