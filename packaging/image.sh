@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 #
 # It keeps two contracts. etcd's own image: the programs in /usr/local/bin, no entry point, `etcd` where nothing is said, root,
-# /var/lib/etcd. And Bitnami's: its folders, and the paths of its scripts, which are links to the program (src/bitnami/).
+# /var/lib/etcd. And Bitnami's: its folders, and the paths of its scripts, which are links to the program (src/commands/bitnami/).
 
 make_image() {
     local root="$STAGE/image/root" layout="$STAGE/image/layout" out="$DIST/quorate-v$VERSION-image-$MACHINE.tar"

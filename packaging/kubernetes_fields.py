@@ -1,4 +1,4 @@
-"""Derives src/kubectl/kubernetes/fields.txt and its fixtures from Kubernetes' published Go modules.
+"""Derives src/commands/kubectl/kubernetes/fields.txt and its fixtures from Kubernetes' published Go modules.
 
 For a new release of Kubernetes, add it to RELEASES and run `python3 packaging/kubernetes_fields.py`. It needs Go.
 
@@ -24,13 +24,13 @@ OLD_RELEASES += ["0.23.16", "0.22.5", "0.21.1", "0.20.6", "0.17.5"]
 OLD_MODULES = ["api", "apimachinery"]
 # Retired before Kubernetes 1.17, the first release with a module version: `initializers` and `fields`.
 OLDEST_FIELDS = [("meta.k8s.io/v1 ObjectMeta", 16), ("meta.k8s.io/v1 ManagedFieldsEntry", 5)]
-# These have a JSON form of their own, which src/kubectl/kubernetes/protobuf.rs knows.
+# These have a JSON form of their own, which src/commands/kubectl/kubernetes/protobuf.rs knows.
 SPECIAL = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1", "JSON"}
 SCALARS = {"string", "bytes", "bool", "int32", "int64", "double"}
 
 HEADER = """\
 # The fields of Kubernetes' objects. Written by packaging/kubernetes_fields.py, from k8s.io v{} to v{}.
-# A message is `API_VERSION NAME`. A field is `NUMBER JSON_NAME TYPE FLAGS`; see src/kubectl/kubernetes/schema.rs.
+# A message is `API_VERSION NAME`. A field is `NUMBER JSON_NAME TYPE FLAGS`; see src/commands/kubectl/kubernetes/schema.rs.
 """
 
 
@@ -165,6 +165,6 @@ if __name__ == "__main__":
     all_fields = merged()
     add_retired(all_fields)
     text = HEADER.format(RELEASES[-1], RELEASES[0]) + "".join(line + "\n" for line in lines(all_fields))
-    (ROOT / "src/kubectl/kubernetes/fields.txt").write_text(text)
+    (ROOT / "src/commands/kubectl/kubernetes/fields.txt").write_text(text)
     pack_fixtures(ROOT / "tests/data/kubernetes/fixtures.tar.xz", RELEASES, MODULES, ["*.pb", "*.yaml"])
     pack_fixtures(ROOT / "tests/data/kubernetes/old_fixtures.tar.xz", OLD_RELEASES, ["api"], ["*.v1.*.pb"])

@@ -23,7 +23,7 @@ lint_dependencies() {
         die "quorate-client must build without RocksDB and openraft"
     fi
     all="$(dependencies --workspace)"
-    for crate in . cluster-tests src/*/ tools/*/; do
+    for crate in . cluster-tests cluster-tests/*/ src/*/ src/*/*/ tools/*/; do
         grep -qs '^quorate-features' "$crate/Cargo.toml" || continue
         own="$(dependencies --manifest-path "$crate/Cargo.toml")"
         different="$(LC_ALL=C comm -13 <(printf '%s\n' "$all") <(printf '%s\n' "$own"))"

@@ -6,7 +6,7 @@
 
 use crate::replica::Replica;
 use parking_lot::Mutex;
-use quorate_store::archive::{CLOCK_SLACK_MS, Point, object};
+use quorate_archive::{CLOCK_SLACK_MS, Point, object};
 use quorate_store::mvcc::hash::digest::Mark;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -5,6 +5,7 @@ use super::error::NodeError;
 use super::meters::NodeMeters;
 use super::pacing::Pacing;
 use parking_lot::Mutex;
+use quorate_archive::origin::hash_peer_url;
 use quorate_base::env::{Clock, Randomness};
 use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
@@ -12,7 +13,6 @@ use quorate_raft::log::SegmentedLog;
 use quorate_raft::{
     self as raft, Consensus, LeaderWatch, Member, MemberNode, RepairStatus, Ticker,
 };
-use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::history::History;
 use quorate_store::mvcc::{

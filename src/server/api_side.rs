@@ -3,7 +3,6 @@
 use super::front::Front;
 use super::report::Vitals;
 use crate::api::{EtcdService, Limits};
-use crate::diagnosis::{Certificates, Monitor};
 use crate::http::Site;
 use crate::loops::raft_loop::RaftLoop;
 use crate::start::{first_user, peer_url, stateful_set};
@@ -14,6 +13,7 @@ use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_base::types::{HexId, NodeId};
+use quorate_diagnosis::{Certificates, Monitor};
 use quorate_node::{
     ArchiveTask, Availability, BackgroundTasks, Deployment, Node, NodeError, Running, conflict_text,
 };

@@ -28,17 +28,13 @@
 //! | [`front`] | which handlers serve the client ports at each stage |
 //! | [`api`] | etcd's gRPC API |
 //! | [`http`](mod@crate::http) | plain HTTP: health checks, metrics, the JSON gateway and the web page |
-//! | [`diagnosis`] | what is wrong with the cluster, for `quorate doctor`, the log, the metrics and the web page |
-//! | [`undo`] | previews, writes and checks an undo, for the web page and `quorate revert` |
 //! | [`start`] | how a member starts: restart, bootstrap or join, and with which data |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod api;
-pub mod diagnosis;
 pub mod embedded;
 pub mod http;
 pub mod start;
-pub mod undo;
 
 mod api_side;
 mod front;

@@ -1,6 +1,5 @@
 //! A member's ports and their TLS settings.
 
-use crate::diagnosis::Certificates;
 use anyhow::Context;
 use quorate_base::config::{Config, TlsSettings};
 use quorate_base::env::network::{BoxFuture, Handshake, without_security};
@@ -8,6 +7,7 @@ use quorate_base::env::{Env, Listener, Stream};
 use quorate_base::tls::{
     Callers, ClientTls, ClientTlsSettings, OwnCertificate, SecureListener, ServerTls,
 };
+use quorate_diagnosis::Certificates;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;

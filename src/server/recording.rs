@@ -1,11 +1,11 @@
-//! Keeps the [record of this run](crate::diagnosis::runs) up to date.
+//! Keeps the [record of this run](quorate_diagnosis::runs) up to date.
 
 use super::next_step::with_next_step;
 use super::report::Vitals;
-use crate::diagnosis::runs::Recorder;
 use parking_lot::Mutex;
 use quorate_base::env::Worker;
 use quorate_base::env::tasks::spawn;
+use quorate_diagnosis::runs::Recorder;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;

@@ -1,7 +1,7 @@
 //! Reports the member's readiness, status and liveness to the service manager.
 
-use crate::diagnosis::Process;
 use quorate_base::env::Supervisor;
+use quorate_diagnosis::Process;
 use quorate_node::{Node, Progress};
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,11 +3,11 @@
 use super::recording::Recording;
 use super::report::{self, Vitals};
 use super::{open_files, serve, signals};
-use crate::diagnosis::runs::Recorder;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::spawn;
 use quorate_base::env::{Env, Supervisor, process};
+use quorate_diagnosis::runs::Recorder;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;

@@ -4,16 +4,14 @@
 //!
 //! | modules | contents |
 //! |---|---|
-//! | [`storage`] [`auth`] [`bbolt`] | RocksDB; users, roles and permissions; etcd's file format |
+//! | [`storage`] [`auth`] | RocksDB; users, roles and permissions |
 //! | [`mvcc`] [`lease`] | revisions, history and compaction; lease expiry |
 //! | [`history`] | whether two members' data comes from one history |
-//! | [`state_machine`] [`watch`] [`backup`] [`archive`] | applying commands; watches; backups; log archiving |
+//! | [`state_machine`] [`watch`] [`backup`] | applying commands; watches; backups |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
-pub mod archive;
 pub mod auth;
 pub mod backup;
-pub mod bbolt;
 pub mod history;
 pub mod lease;
 pub mod mvcc;

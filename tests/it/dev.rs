@@ -405,7 +405,7 @@ fn killed_dev_leaves_no_members_running_and_no_files_after_the_next_run() {
     dev.left_nothing();
 }
 
-/// `src/dev/chaos/dice.rs` decides which request gets which fault.
+/// `src/commands/dev/chaos/dice.rs` decides which request gets which fault.
 #[test]
 #[ignore = "slow"]
 fn same_seed_injects_the_same_faults() {

@@ -509,11 +509,11 @@ fn plugin_source_uses_the_client_in_one_file_and_only_for_reads() {
         lines.flat_map(str::split_whitespace).collect::<String>()
     };
     let mut calls = BTreeSet::new();
-    let files = fs::read_dir("src/kubectl").unwrap();
+    let files = fs::read_dir("src/commands/kubectl").unwrap();
     let files = files.map(|entry| entry.unwrap().path());
     let files = files.filter(|path| path.extension().is_some_and(|it| it == "rs"));
     // Include `watched.rs`, because `live.rs` passes its client to the functions there.
-    for path in files.chain(["src/ctl/past/watched.rs".into()]) {
+    for path in files.chain(["src/commands/ctl/past/watched.rs".into()]) {
         let code = code(&path);
         let after = |word| code.split(word).skip(1);
         let name = |rest: &str| rest.split('(').next().unwrap().to_owned();

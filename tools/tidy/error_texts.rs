@@ -11,12 +11,12 @@ const EDGES: &[&str] = &[
 
 /// The files that read a text only to choose the advice that they print.
 const ADVISERS: &[&str] = &[
-    "ctl/doctor/mod.rs",
-    "ctl/endpoint.rs",
-    "ctl/session/dial_log.rs",
+    "commands/ctl/doctor/mod.rs",
+    "commands/ctl/endpoint.rs",
+    "commands/ctl/session/dial_log.rs",
     "node/lifecycle/bootstrap.rs",
-    "server/diagnosis/findings/configuration.rs",
-    "server/diagnosis/histories.rs",
+    "companions/diagnosis/findings/configuration.rs",
+    "companions/diagnosis/histories.rs",
     "server/next_step.rs",
 ];
 

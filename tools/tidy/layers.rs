@@ -9,21 +9,14 @@ const LAYERS: &[(&str, &[&[&str]])] = &[
     (
         "store",
         &[
-            &["storage", "auth", "bbolt"],
+            &["storage", "auth"],
             &["mvcc", "lease"],
             &["history"],
-            &["state_machine", "watch", "backup", "archive"],
+            &["state_machine", "watch", "backup"],
         ],
     ),
-    (
-        "server",
-        &[
-            &["loops"],
-            &["api", "undo", "diagnosis"],
-            &["http", "start"],
-        ],
-    ),
-    ("kubectl", &[&["kubernetes"]]),
+    ("server", &[&["loops"], &["api"], &["http", "start"]]),
+    ("commands/kubectl", &[&["kubernetes"]]),
 ];
 
 /// Names that may only appear in certain directories. `dev` and `init` never run inside a member, so the simulation
@@ -31,12 +24,12 @@ const LAYERS: &[(&str, &[&[&str]])] = &[
 const CONFINED: &[(&str, &[&str])] = &[
     ("rocksdb", &["store/storage"]),
     ("rustls::", &["base/tls"]),
-    ("tokio::net", &["base/env", "dev"]),
+    ("tokio::net", &["base/env", "commands/dev"]),
     ("std::net::Tcp", &["base/env"]),
-    ("std::fs", &["base/env", "dev", "init"]),
+    ("std::fs", &["base/env", "commands/dev", "commands/init"]),
     ("std::thread", &["base/env"]),
     ("SystemTime", &["base/env"]),
-    ("rand::", &["base/env", "dev", "init"]),
+    ("rand::", &["base/env", "commands/dev", "commands/init"]),
 ];
 
 #[test]
@@ -91,11 +84,11 @@ fn io_and_system_apis_are_used_only_in_their_designated_modules() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// The simulator replaces libc's symbols, and the supervisor calls seccomp. The compiler denies `unsafe` everywhere else.
 /// A member inside another program learns of a panic only from `env::tasks`.
 #[test]
 fn members_start_their_tasks_in_one_place() {
-    let crates = ["base", "store", "raft", "node", "server"].map(|it| root().join(it));
+    let crates =
+        ["base", "store", "raft", "node", "server", "companions"].map(|it| root().join(it));
     let mut files = production();
     files.retain(|path| {
         crates.iter().any(|it| path.starts_with(it)) && !path.ends_with("env/tasks.rs")
@@ -119,6 +112,7 @@ fn members_start_their_tasks_in_one_place() {
     }
 }
 
+/// The simulator replaces libc's symbols, and the supervisor calls seccomp. The compiler denies `unsafe` everywhere else.
 #[test]
 fn only_two_files_in_the_test_harness_allow_unsafe_code() {
     let lint = concat!("unsafe", "_code");
@@ -145,8 +139,11 @@ fn only_two_files_in_the_test_harness_allow_unsafe_code() {
 /// Without `[lints] workspace = true`, a crate would escape the rule above and every other lint.
 #[test]
 fn every_directory_in_src_is_a_crate_with_the_shared_lints() {
-    let entries = fs::read_dir(root()).unwrap().map(|it| it.unwrap().path());
-    for directory in entries.filter(|it| it.is_dir() && !it.ends_with("proptest-regressions")) {
+    let groups = [root(), root().join("commands"), root().join("companions")];
+    let entries = groups.iter().flat_map(|it| fs::read_dir(it).unwrap());
+    let entries = entries.map(|it| it.unwrap().path());
+    let directories = entries.filter(|it| it.is_dir() && !groups.contains(it));
+    for directory in directories.filter(|it| !it.ends_with("proptest-regressions")) {
         let manifest = fs::read_to_string(directory.join("Cargo.toml")).unwrap_or_default();
         let inherits = manifest.contains("[lints]\nworkspace = true");
         assert!(inherits, "{}", directory.display());

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Crates in `src/` that are not part of a member, so the rules for production code don't apply.
-const TOOLS: [&str; 1] = ["fault-injection"];
+const TOOLS: [&str; 1] = ["companions/fault-injection"];
 
 pub(crate) fn top() -> &'static Path {
     let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));

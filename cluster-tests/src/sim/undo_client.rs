@@ -16,7 +16,7 @@ use quorate::client::ClientError;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest, TxnResponse};
 use quorate_proto::quorate::insight_client::InsightClient;
 use quorate_proto::quorate::{DeletionsRequest, DeletionsResponse, DiffRequest, Difference};
-use quorate_server::undo::{Cluster, Plan, Written};
+use quorate_undo::{Cluster, Plan, Written};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -100,7 +100,7 @@ spec:
           lifecycle:
             {{- . | nindent 12 }}
           {{- end }}
-          # The variables of Bitnami's image: src/bitnami/ in the source reads them.
+          # The variables of Bitnami's image: src/commands/bitnami/ in the source reads them.
           env:
             - name: MY_POD_NAME
               valueFrom:

@@ -2,9 +2,9 @@
 
 use crate::Backup;
 use bytes::Bytes;
+use quorate_archive::{ArchiveLine, Bucket, Encryptor, Keys, Point, names};
 use quorate_base::env::tasks::TaskSet;
 use quorate_raft::RateLimit;
-use quorate_store::archive::{ArchiveLine, Bucket, Encryptor, Keys, Point, names};
 use tokio::time::{Instant, sleep_until};
 
 /// S3 allows 10,000 parts per upload, so a base backup can be up to 160 GB. Some object stores require all parts but

@@ -6,7 +6,7 @@
 use super::archiver::{Archiver, RETRY_PAUSE};
 use anyhow::ensure;
 use bytes::Bytes;
-use quorate_store::archive::{ArchiveLine, BucketError, Keys, Point, names};
+use quorate_archive::{ArchiveLine, BucketError, Keys, Point, names};
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;

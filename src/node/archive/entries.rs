@@ -3,8 +3,8 @@
 use super::archiver::Archiver;
 use super::takeover::reaches_back;
 use anyhow::ensure;
-use quorate_store::archive::object::{self, ENTRY_BYTES_MAX};
-use quorate_store::archive::{ArchiveLine, LogName, LogObject, Point};
+use quorate_archive::object::{self, ENTRY_BYTES_MAX};
+use quorate_archive::{ArchiveLine, LogName, LogObject, Point};
 use quorate_store::mvcc::hash::digest::MARK_FORMAT;
 
 const PURGED: &str = "the log was purged before it could be archived";

@@ -1,8 +1,8 @@
 //! Follows `--archive-key-file`, so that keys can be rotated without a restart.
 
 use parking_lot::Mutex;
+use quorate_archive::Keys;
 use quorate_base::env::Env;
-use quorate_store::archive::Keys;
 use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::xxh3_64;
 

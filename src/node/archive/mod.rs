@@ -1,4 +1,4 @@
-//! Writes the archive (`src/store/archive/`).
+//! Writes the archive (`src/companions/archive/`).
 //!
 //! | file | contents |
 //! |---|---|

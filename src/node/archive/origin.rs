@@ -1,11 +1,11 @@
-//! Records where a new timeline comes from (`src/store/archive/origin.rs`).
+//! Records where a new timeline comes from (`src/companions/archive/origin.rs`).
 
 use super::archiver::Archiver;
 use super::{takeover, unannounced};
-use quorate_store::archive::descent::{self, EMPTY_REVISION, Timeline};
-use quorate_store::archive::origin::Source;
-use quorate_store::archive::requests::Reason;
-use quorate_store::archive::{ArchiveLine, Point, names, succession};
+use quorate_archive::descent::{self, EMPTY_REVISION, Timeline};
+use quorate_archive::origin::Source;
+use quorate_archive::requests::Reason;
+use quorate_archive::{ArchiveLine, Point, names, succession};
 use quorate_store::mvcc::RestoredFrom;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};

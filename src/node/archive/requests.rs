@@ -3,8 +3,8 @@
 //! The bucket itself shows which of them a base has answered, so a leader change neither loses nor repeats one.
 
 use super::archiver::{Archiver, DAY};
+use quorate_archive::{ArchiveLine, BucketError};
 use quorate_base::env::tasks::TaskSet;
-use quorate_store::archive::{ArchiveLine, BucketError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

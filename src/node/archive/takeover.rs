@@ -6,13 +6,11 @@
 
 use super::archiver::Archiver;
 use anyhow::{bail, ensure};
+use quorate_archive::object::ObjectError;
+use quorate_archive::{ArchiveLine, CLOCK_SLACK_MS, Keys, LogName, LogObject, Point, succession};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::Position;
 use quorate_raft::log::SegmentedLog;
-use quorate_store::archive::object::ObjectError;
-use quorate_store::archive::{
-    ArchiveLine, CLOCK_SLACK_MS, Keys, LogName, LogObject, Point, succession,
-};
 use quorate_store::mvcc::Archived;
 use std::io;
 use std::time::Duration;

@@ -4,8 +4,8 @@
 //! from the log entries that lead up to its base, which every member has.
 
 use crate::replica::Replica;
-use quorate_store::archive::ArchiveLine;
-use quorate_store::archive::descent::Timeline;
+use quorate_archive::ArchiveLine;
+use quorate_archive::descent::Timeline;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 const ENTRIES: u64 = 16;

@@ -2,8 +2,8 @@
 
 use crate::availability::Relayed;
 use parking_lot::Mutex;
+use quorate_archive::succession::Heir;
 use quorate_base::types::NodeId;
-use quorate_store::archive::succession::Heir;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;

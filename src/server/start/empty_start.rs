@@ -7,6 +7,7 @@
 use super::{Start, from_archive, peer_http};
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
+use quorate_archive::{ArchiveLine, Bucket, Goal, Keys};
 use quorate_base::config::{Archive, ArchiveSettings, Config};
 use quorate_base::env::{Env, Listener, disk};
 use quorate_base::shell::{self, Target};
@@ -14,7 +15,6 @@ use quorate_base::types::{ClusterId, HexId};
 use quorate_node::data_dir::Contents;
 use quorate_node::{Deployment, InitialCluster};
 use quorate_proto::peer::InspectRequest;
-use quorate_store::archive::{ArchiveLine, Bucket, Goal, Keys};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

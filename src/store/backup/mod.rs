@@ -14,9 +14,8 @@
 //! Integers are little-endian. The files are a RocksDB checkpoint, as in a Raft snapshot. The padding and the trailer
 //! are for etcd's clients, which expect a backup's length to be 32 modulo 512, with a SHA-256 at the end.
 //!
-//! Other clients get a snapshot in etcd's format, which can be restored too. See [`etcd`].
+//! Other clients get a snapshot in etcd's format, which can be restored too. See `src/companions/etcd-files/`.
 
-pub mod etcd;
 pub mod manifest;
 pub mod read;
 pub mod write;

@@ -12,7 +12,7 @@ pub struct Fork {
     pub own: Side,
     pub theirs: Side,
     /// The last revision that both have, if that is known.
-    pub(crate) shared: Option<Revision>,
+    pub shared: Option<Revision>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

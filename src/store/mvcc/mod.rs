@@ -46,6 +46,7 @@ pub mod write;
 
 pub use auth::tokens::{Token, TokenId, TokenRounds};
 pub use cluster::alarms::{Alarm, AlarmKind, Alarms};
+pub use cluster::archive_names;
 pub use cluster::archived::{ArchiveLine, Archived, Point};
 pub use cluster::downgrade::DowngradeTarget;
 pub use cluster::feature_level::{self, FeatureLevel};

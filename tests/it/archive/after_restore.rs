@@ -5,7 +5,7 @@ use super::{Archive, QUICK, between, caught_up, metric, succeeded};
 use crate::harness::process::{Server, failure};
 use crate::harness::{eventually, http};
 use quorate::config::Config;
-use quorate_store::archive::origin::Origin;
+use quorate_archive::origin::Origin;
 use std::fs;
 use std::process::Command;
 

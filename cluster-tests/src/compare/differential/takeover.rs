@@ -8,8 +8,8 @@ use crate::compare::lockstep::Lockstep;
 use anyhow::{Context as _, Result, ensure};
 use quorate::env::Disk as _;
 use quorate::env::disk_real::RealDisk;
+use quorate_etcd_files::{Imported, import};
 use quorate_proto::etcdserverpb::SnapshotRequest;
-use quorate_store::backup::etcd::{Imported, import};
 use quorate_store::mvcc::{StoreOptions, Writer};
 use std::path::Path;
 

@@ -15,7 +15,7 @@ use object_store::{
     PutResult, Result,
 };
 use parking_lot::Mutex;
-use quorate_store::archive::names;
+use quorate_archive::names;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use std::fmt;

@@ -5,7 +5,7 @@ use crate::judge::finding::{Finding, Violation};
 use crate::judge::liveness::LostCopies;
 use crate::sim::world::World;
 use anyhow::{Context as _, Result};
-use quorate_store::archive::Goal;
+use quorate_archive::Goal;
 
 const PROMISE: &str = "Members repair themselves from the archive if it has the last copy.";
 

@@ -3,8 +3,8 @@
 use super::{SimBucket, URL};
 use crate::workload::client::ClientContext;
 use anyhow::{Context as _, Result, anyhow};
-use quorate_store::archive::Bucket;
-use quorate_store::archive::requests::Reason;
+use quorate_archive::Bucket;
+use quorate_archive::requests::Reason;
 use rand::RngExt;
 use std::sync::Arc;
 use std::time::Duration;

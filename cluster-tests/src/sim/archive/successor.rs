@@ -8,7 +8,7 @@ use crate::cluster::members::{ClusterMembers, wait_serving};
 use crate::sim::world::World;
 use crate::workload::wire::pair;
 use anyhow::{Result, ensure};
-use quorate_store::archive::{ArchiveLine, Goal};
+use quorate_archive::{ArchiveLine, Goal};
 use std::time::Duration;
 use tokio::time::sleep;
 

@@ -1,10 +1,10 @@
 //! Compares a member's data with the archive. It has its own thread, because a network share can hang.
 
 use anyhow::Context;
+use quorate_archive::succession::{Heir, OwnData, Reach, Shortfall};
+use quorate_archive::{ArchiveLine, Bucket, BucketError, Keys};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_store::archive::succession::{Heir, OwnData, Reach, Shortfall};
-use quorate_store::archive::{ArchiveLine, Bucket, BucketError, Keys};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;

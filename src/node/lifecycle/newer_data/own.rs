@@ -2,13 +2,13 @@
 
 use crate::lifecycle::commit_mark;
 use crate::lifecycle::data_dir::DataDir;
+use quorate_archive::ArchiveLine;
+use quorate_archive::origin::hash_peer_url;
+use quorate_archive::succession::{OwnData, Reach};
 use quorate_base::env::Disk;
 use quorate_base::types::Position;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{Membership, Pins};
-use quorate_store::archive::ArchiveLine;
-use quorate_store::archive::origin::hash_peer_url;
-use quorate_store::archive::succession::{OwnData, Reach};
 use quorate_store::mvcc::Restoration;
 use quorate_store::state_machine::{Command, StateMachine, codec};
 use std::io;

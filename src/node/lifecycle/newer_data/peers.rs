@@ -3,6 +3,7 @@
 use super::own::Files;
 use crate::lifecycle::progress::Successor;
 use futures_util::StreamExt;
+use quorate_archive::succession::{Heir, OwnData};
 use quorate_base::config::Config;
 use quorate_base::env::Env;
 use quorate_base::types::NodeId;
@@ -11,7 +12,6 @@ use quorate_raft::{
     AddressBook, Consensus, LinkTimes, RestoreAttempt, account_in, anonymous_client,
     inspect_history, survey,
 };
-use quorate_store::archive::succession::{Heir, OwnData};
 use quorate_store::history::{History, rules};
 use quorate_store::mvcc::Restoration;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 
 use crate::Deployment;
 use crate::lifecycle::progress::Successor;
+use quorate_archive::succession::{Heir, Shortfall};
 use quorate_base::config::Config;
-use quorate_store::archive::succession::{Heir, Shortfall};
 
 pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
     format!(

@@ -1,14 +1,14 @@
 //! Converts requests from etcd's log to commands, to replay the entries that a stopped etcd had not yet applied. See
-//! [`quorate_store::backup::etcd::log`].
+//! [`quorate_etcd_files::log`].
 
 use crate::api::messages::{convert, permissions, validate};
 use bytes::Bytes;
 use quorate_base::types::KeyRange;
+use quorate_etcd_files::log::messages::Request;
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AuthUserAddRequest};
 use quorate_store::auth::{Change, Password};
-use quorate_store::backup::etcd::log::messages::Request;
 use quorate_store::state_machine::Command;
 use quorate_store::state_machine::command::{Alarm, AlarmChange, AlarmKind};
 

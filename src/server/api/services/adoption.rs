@@ -3,9 +3,9 @@
 use crate::api::calls::Call;
 use crate::api::messages::written;
 use crate::api::services::kv;
+use quorate_etcd_files::auth::{AuthRows, Taken};
 use quorate_proto::adoption::{FillRequest, FillResponse, Last, Row};
 use quorate_store::auth::AuthStore;
-use quorate_store::backup::etcd::auth::{AuthRows, Taken};
 use quorate_store::mvcc::hash::etcd_record::EtcdRecord;
 use quorate_store::state_machine::command::Fill;
 use quorate_store::state_machine::{Command, Outcome};

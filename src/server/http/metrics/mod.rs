@@ -34,10 +34,10 @@ use super::checks::Checks;
 use super::health::Health;
 use super::response;
 use crate::api::{EtcdService, HttpBody};
-use crate::diagnosis::Monitor;
 use http::header::HeaderValue;
 use http::{Response, StatusCode};
 use quorate_base::telemetry::metrics::Page;
+use quorate_diagnosis::Monitor;
 
 pub(super) fn text(
     health: &Health,

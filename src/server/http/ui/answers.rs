@@ -336,6 +336,6 @@ impl PageRequest<'_> {
 fn lease_text(id: i64) -> String {
     match id {
         0 => String::new(),
-        id => crate::diagnosis::frame::id_text(id.cast_unsigned()),
+        id => quorate_diagnosis::frame::id_text(id.cast_unsigned()),
     }
 }

@@ -21,7 +21,6 @@ use super::query::Query;
 use super::{gateway, response};
 use crate::api::RequestBody;
 use crate::api::{EtcdService, HttpBody, HttpClient};
-use crate::diagnosis::{TICK, frame::id_text};
 use answers::PageRequest;
 use feed::{Feed, Hello};
 use futures_util::stream;
@@ -32,6 +31,7 @@ use http::header::{
 use http::{Method, Request, Response, StatusCode};
 use quorate_base::config::{Config, ETCD_VERSION, QUORATE_VERSION, UiMode};
 use quorate_base::types::HexId;
+use quorate_diagnosis::{TICK, frame::id_text};
 use quorate_node::Node;
 use quorate_proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,

@@ -4,7 +4,6 @@ use super::super::{gateway, response};
 use super::answers::{PageRequest, decoded, text};
 use crate::api::RequestBody;
 use crate::api::{EtcdService, HttpBody};
-use crate::undo::{Cluster, Deletion, Kind, Plan, Row, Tally, Written};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -18,6 +17,7 @@ use quorate_proto::quorate::{
     ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest,
     DiffResponse, Difference, PastRequest, PastResponse,
 };
+use quorate_undo::{Cluster, Deletion, Kind, Plan, Row, Tally, Written};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::time::Duration;

@@ -1,9 +1,9 @@
 //! The command that a waiting member suggests.
 
 use super::plan::Peer;
+use quorate_archive::revisions::ADVISED_BUMP;
 use quorate_base::config::{ArchiveSettings, Config};
 use quorate_base::shell::{Target, command};
-use quorate_store::archive::revisions::ADVISED_BUMP;
 
 /// The shell fills in the token, because anyone can read the advice on `/readyz`.
 const TOKEN_FLAG: &str = r#"--initial-cluster-token="${ETCD_INITIAL_CLUSTER_TOKEN:-etcd-cluster}""#;

@@ -1,9 +1,9 @@
 //! What the members agree on.
 
 use anyhow::{Context, ensure};
+use quorate_archive::revisions::{MARGIN, REVISION_MAX};
 use quorate_base::types::Revision;
 use quorate_node::{InitialCluster, NewCluster};
-use quorate_store::archive::revisions::{MARGIN, REVISION_MAX};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;

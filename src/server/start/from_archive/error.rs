@@ -1,7 +1,7 @@
 //! Why a restore failed. `archive verify` must distinguish a damaged archive from other failures.
 
-use quorate_store::archive::catalog::Survey;
-use quorate_store::archive::{BucketError, Point};
+use quorate_archive::catalog::Survey;
+use quorate_archive::{BucketError, Point};
 use std::{fmt, io};
 
 #[derive(Debug, thiserror::Error)]

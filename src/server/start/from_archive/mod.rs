@@ -1,4 +1,4 @@
-//! Rebuilds a state from the archive (`src/store/archive/`): loads a base snapshot, and then replays the log up to a
+//! Rebuilds a state from the archive (`src/companions/archive/`): loads a base snapshot, and then replays the log up to a
 //! given point.
 //!
 //! There is no leader, so no lease expires during the replay. The log objects contain state hashes (marks), which
@@ -20,14 +20,14 @@ pub use replay::Reached;
 use super::restore::{Filled, unpack};
 use anyhow::anyhow;
 use plan::{Plan, Target};
+use quorate_archive::descent::Timeline;
+use quorate_archive::object::ObjectError;
+use quorate_archive::{
+    ArchiveLine, Bucket, BucketError, Goal, Keys, LogObject, Point, choice, names,
+};
 use quorate_base::env::Env;
 use quorate_base::sha256::Sha256;
 use quorate_node::{Note, write_times};
-use quorate_store::archive::descent::Timeline;
-use quorate_store::archive::object::ObjectError;
-use quorate_store::archive::{
-    ArchiveLine, Bucket, BucketError, Goal, Keys, LogObject, Point, choice, names,
-};
 use quorate_store::backup::read::BackupError;
 use quorate_store::mvcc::{Restoration, RestoredFrom};
 use quorate_store::state_machine::{StateMachine, StateOptions};

@@ -2,8 +2,8 @@
 
 use super::error::RestoreError;
 use anyhow::anyhow;
-use quorate_store::archive::clock::{Located, Place};
-use quorate_store::archive::{ArchiveLine, Bucket, Goal, LogName, Point};
+use quorate_archive::clock::{Located, Place};
+use quorate_archive::{ArchiveLine, Bucket, Goal, LogName, Point};
 use std::cmp::Reverse;
 
 /// A goal in one timeline.

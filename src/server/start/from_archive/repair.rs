@@ -3,12 +3,12 @@
 use super::rebuild_reporting;
 use crate::start::Start;
 use anyhow::{Context, bail, ensure};
+use quorate_archive::{Bucket, Goal, Keys, descent};
 use quorate_base::config::{Archive, ArchiveSettings};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::Env;
 use quorate_node::Progress;
 use quorate_raft::{ArchiveSource, SelfIdentity};
-use quorate_store::archive::{Bucket, Goal, Keys, descent};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;

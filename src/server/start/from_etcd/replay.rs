@@ -9,9 +9,9 @@ use crate::api::logged_command;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use quorate_base::types::Revision;
+use quorate_etcd_files::log::messages::{RaftRequest, RequestHeader};
+use quorate_etcd_files::log::{Entries, EntryBody};
 use quorate_store::auth::AuthStore;
-use quorate_store::backup::etcd::log::messages::{RaftRequest, RequestHeader};
-use quorate_store::backup::etcd::log::{Entries, EntryBody};
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use quorate_store::state_machine::command::{Alarm, AlarmChange, Caller};
 use quorate_store::state_machine::{

@@ -1,4 +1,4 @@
-//! How far the log is archived (`src/store/archive/`). Every member needs this, to keep the log entries that aren't
+//! How far the log is archived (`src/companions/archive/`). Every member needs this, to keep the log entries that aren't
 //! archived yet and to report the archive's lag.
 
 use crate::mvcc::Error;

@@ -1,7 +1,7 @@
 //! Replicated state about the cluster itself.
 //!
 //! * [`members`]: names, client URLs, data directories and removed IDs.
-//! * [`archived`]: how far the log is archived.
+//! * [`archived`]: how far the log is archived. [`archive_names`]: timelines and points as text.
 //! * [`restored_from`]: the place in an archive that the cluster was restored from.
 //! * [`restoration`]: when it was restored, and to which moment.
 //! * [`lineage`]: which leaders wrote the log.
@@ -12,6 +12,7 @@
 //! * `reset_cluster`: turns a backup's state into that of a new cluster.
 
 pub mod alarms;
+pub mod archive_names;
 pub mod archived;
 pub mod downgrade;
 pub mod feature_level;

@@ -1,5 +1,5 @@
 //! The place in an archive that this cluster's initial state was restored from. The leader needs it when it starts a
-//! timeline (`src/store/archive/origin.rs`).
+//! timeline (`src/companions/archive/origin.rs`).
 //!
 //! Only a restore writes this row, and no hash covers it, so members that don't know it still agree with those that do.
 //! It is part of the state so that it also reaches members that join later.

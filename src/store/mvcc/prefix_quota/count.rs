@@ -55,7 +55,7 @@ impl Counted {
 }
 
 /// The quotas of `limits`, with their usage in `view`. Returns `None` if the count is abandoned.
-pub(crate) fn count(
+pub fn count(
     view: &ReadView<'_>,
     limits: &Quotas,
     abandoned: &Abandoned,

@@ -46,7 +46,7 @@ impl Quotas {
     }
 
     /// Returns `None` unless the quotas are in order, and can exist together.
-    pub(crate) fn checked(quotas: Vec<Quota>) -> Option<Self> {
+    pub fn checked(quotas: Vec<Quota>) -> Option<Self> {
         let is_apart = |[first, second]: &[Quota; 2]| {
             first.prefix < second.prefix && !second.prefix.starts_with(&first.prefix)
         };

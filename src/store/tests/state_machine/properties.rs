@@ -13,7 +13,7 @@ use proptest::prelude::*;
 use quorate_base::env::disk_real::RealDisk;
 use quorate_base::memory::Budget;
 use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery, RangeResult, Revision};
-use quorate_store::backup::etcd::Export;
+use quorate_etcd_files::Export;
 use quorate_store::mvcc::hash::deep_hash::deep_hash;
 use quorate_store::mvcc::hash::digest::MARK_EVERY;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use futures_util::{FutureExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore};
-use quorate_store::archive::{ArchiveLine, LogName, Point, names};
+use quorate_archive::{ArchiveLine, LogName, Point, names};
 use std::collections::BTreeMap;
 
 /// The objects of one timeline.

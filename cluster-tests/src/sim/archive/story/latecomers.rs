@@ -4,7 +4,7 @@ use super::life::TIMEOUT;
 use super::{Story, contents};
 use crate::cluster::members::wait_serving;
 use anyhow::{Result, ensure};
-use quorate_store::archive::ArchiveLine;
+use quorate_archive::ArchiveLine;
 use rand::RngExt;
 use std::time::Duration;
 

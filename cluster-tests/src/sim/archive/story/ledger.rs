@@ -3,7 +3,7 @@
 use super::clock::Clock;
 use super::contents::Contents;
 use crate::history::call::Pair;
-use quorate_store::archive::{ArchiveLine, Point};
+use quorate_archive::{ArchiveLine, Point};
 use std::collections::BTreeMap;
 
 /// Each key's value, and the revision that wrote it. No two writes in a story have the same value.

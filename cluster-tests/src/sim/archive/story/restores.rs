@@ -5,7 +5,7 @@ use super::ledger::state_of;
 use super::rules::{Answer, Rules};
 use super::{DAY_MS, Story};
 use anyhow::{Context as _, Result, ensure};
-use quorate_store::archive::{ArchiveLine, Goal};
+use quorate_archive::{ArchiveLine, Goal};
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 

@@ -4,7 +4,7 @@
 use super::contents::Contents;
 use super::ledger::{Ledger, Life, State};
 use anyhow::{Context as _, Result, bail, ensure};
-use quorate_store::archive::{ArchiveLine, Goal};
+use quorate_archive::{ArchiveLine, Goal};
 
 /// Members record the time of the current revision once a second, so a restore by time can be this much too old.
 const NOTE_MS: u64 = 1200;

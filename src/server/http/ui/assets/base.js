@@ -301,7 +301,7 @@ function afterAll(prefix) {
   return kept ? kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1) : "\0";
 }
 /**
- * Quotes text as one word for a POSIX shell. This function and the next follow src/base/shell.rs and src/ctl/suggestion.rs.
+ * Quotes text as one word for a POSIX shell. This function and the next follow src/base/shell.rs and src/commands/ctl/suggestion.rs.
  * @param {string} text
  */
 const shellWord = (text) => (/^(?!=)[\w./:,@=-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);

@@ -282,7 +282,7 @@ async function loadTimes() {
   untimed = [];
   for (let next = 1; next < found.length; next++) {
     const [[after, from], [until, to]] = [found[next - 1], found[next]];
-    // The limit is the same as in src/ctl/past/times.rs.
+    // The limit is the same as in src/commands/ctl/past/times.rs.
     if (until > after && to - from > Math.max(3000, (now() - from) / 256)) untimed.push([after, until]);
   }
 }

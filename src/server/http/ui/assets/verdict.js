@@ -1,4 +1,4 @@
-// Shows the member's diagnosis (src/server/diagnosis/), and adds the buttons for each finding.
+// Shows the member's diagnosis (src/companions/diagnosis/), and adds the buttons for each finding.
 
 /**
  * A finding about the cluster. `word` is its effect, and `next` is the first step. `steps` and `tools` offer further ones.

@@ -66,7 +66,7 @@ impl WriteTxn<'_> {
     }
 
     /// Imports quotas with their usage.
-    pub(crate) fn settle_quotas(&mut self, quotas: Quotas) {
+    pub fn settle_quotas(&mut self, quotas: Quotas) {
         for quota in quotas.iter() {
             self.add_to_digest(keys::QUOTA_PREFIX, &quota.row());
         }

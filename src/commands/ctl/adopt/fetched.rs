@@ -1,0 +1,82 @@
+//! A snapshot of the old cluster in a temporary file. The file loses its name once it is complete, so even a killed
+//! process leaves no copy of the data. The next run removes an unfinished one.
+
+use crate::options::SnapshotFormat;
+use crate::outcome::{Failure, complain};
+use crate::partial_file::remove_abandoned;
+use crate::session::Session;
+use crate::snapshot::{self, Consistency, Wanted};
+use bytes::Bytes;
+use quorate_base::env::{DiskFile, Env};
+use quorate_etcd_files::bbolt::{self, Rows};
+use quorate_etcd_files::{EtcdError, open, sum};
+use quorate_proto::adoption::Row;
+use std::io;
+use std::sync::Arc;
+
+const PREFIX: &str = "quorate-adopt-";
+
+pub(super) struct Fetched(Arc<dyn DiskFile>);
+
+impl Fetched {
+    /// Downloads a snapshot of the old cluster. Prints the reason `why` first, because the download can take a long
+    /// time.
+    pub(super) async fn from(old: &Session, why: &str) -> Result<Self, Failure> {
+        let (disk, dir) = (&*old.env.disk, std::env::temp_dir());
+        remove_abandoned(disk, &dir, |name| name.starts_with(PREFIX));
+        let path = dir.join(format!("{PREFIX}{}.db", std::process::id()));
+        complain(&format!(
+            "{why}: saving a snapshot of the old cluster to {}",
+            path.display()
+        ));
+        // An older snapshot is fine, because `adopt` compares the clusters and copies the later changes.
+        let wanted = Wanted {
+            format: SnapshotFormat::Etcd,
+            consistency: Consistency::AsInEtcd,
+        };
+        snapshot::fetch(old, &path, wanted).await?;
+        let file = disk.open_to_read(&path);
+        let file = disk.remove_file(&path).and(file);
+        Ok(Self(file.map_err(|error| failed(&error))?.into()))
+    }
+
+    /// Checks the file's checksum. That takes long, so it needs a thread, or the leases and the lock would expire.
+    pub(super) async fn verify(&self, env: &Env) -> Result<(), Failure> {
+        let file = Arc::clone(&self.0);
+        let verify = move || -> Result<(), Failure> {
+            sum(file.as_ref(), &open(file.as_ref())?, true)?;
+            Ok(())
+        };
+        let worker = env.threads.worker("checksum");
+        let worker = worker.map_err(|error| failed(&error))?;
+        worker.run(verify).await.map_err(|error| failed(&error))?
+    }
+
+    pub(super) fn file(&self) -> &dyn DiskFile {
+        self.0.as_ref()
+    }
+}
+
+fn failed(error: &io::Error) -> Failure {
+    Failure::error(error.to_string())
+}
+
+/// Converts the cursor's current row to the format of the `Fill` call.
+pub(super) fn row(rows: &Rows<'_>) -> Row {
+    Row {
+        key: Bytes::copy_from_slice(rows.key()),
+        value: Bytes::copy_from_slice(rows.value()),
+    }
+}
+
+impl From<EtcdError> for Failure {
+    fn from(error: EtcdError) -> Self {
+        Self::error(format!("cannot read the old cluster's snapshot: {error}"))
+    }
+}
+
+impl From<bbolt::Error> for Failure {
+    fn from(error: bbolt::Error) -> Self {
+        EtcdError::from(error).into()
+    }
+}

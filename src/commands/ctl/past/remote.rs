@@ -1,0 +1,58 @@
+//! Connects the shared undo code to a cluster over the network. Every call survives a change of leader.
+
+use super::difference::Differences;
+use super::older::Older;
+use crate::session::retry::retry;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
+use quorate_proto::quorate::{
+    ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest, Difference,
+    PastRequest, PastResponse,
+};
+use quorate_undo::Cluster;
+use tonic::Status;
+
+/// The cluster, and the target's state if that comes from elsewhere.
+pub(super) struct Remote<'c>(pub(super) &'c Client, pub(super) Option<&'c Older>);
+
+impl Cluster for Remote<'_> {
+    fn differences(&self, request: DiffRequest) -> BoxStream<'_, Result<Difference, ClientError>> {
+        let differences = Differences::new(self.0, self.1, request).for_undo();
+        Box::pin(stream::try_unfold(differences, |mut rest| async move {
+            let next = rest.next().await?;
+            Ok(next.map(|next| (next, rest)))
+        }))
+    }
+
+    fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.txn(request.clone())))
+    }
+
+    fn deletions(
+        &self,
+        request: DeletionsRequest,
+    ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
+        if self.1.is_some() {
+            // The cluster's history doesn't reach back before that target.
+            return Box::pin(async { Err(Status::unimplemented("no history").into()) });
+        }
+        let client = self.0;
+        Box::pin(retry(move || client.deletions(request.clone())))
+    }
+
+    fn changes(
+        &self,
+        request: ChangesRequest,
+    ) -> BoxFuture<'_, Result<ChangesResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.changes(request.clone())))
+    }
+
+    fn past(&self, request: PastRequest) -> BoxFuture<'_, Result<PastResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.past(request.clone())))
+    }
+}

@@ -1,0 +1,118 @@
+//! The revision at which `snapshot restore` continues, and what it says about that.
+
+use anyhow::{Context, ensure};
+use quorate_archive::Bucket;
+use quorate_archive::revisions::{Restorer, UsedRevisions};
+use quorate_base::config::Config;
+use quorate_base::types::Revision;
+use quorate_node::{InitialCluster, NewCluster};
+
+/// The flags `--bump-revision`, `--continue-at` and `--keep-revisions`.
+#[derive(Clone, Copy)]
+pub(super) struct Asked {
+    pub(super) bump: Revision,
+    pub(super) continue_at: Option<Revision>,
+    pub(super) keeps_revisions: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Chosen {
+    pub(super) bump: Revision,
+    /// What the other members must add to their flags, with a leading space. Empty if they need nothing.
+    pub(super) flag: String,
+    pub(super) warnings: String,
+}
+
+impl Asked {
+    /// The bump for a backup of the revision `restored`, according to the flags alone.
+    pub(super) fn literal(self, restored: Revision) -> anyhow::Result<Revision> {
+        let Some(first) = self.continue_at else {
+            return Ok(self.bump);
+        };
+        ensure!(
+            first > restored,
+            "--continue-at must be above the backup's revision, {restored}"
+        );
+        Ok(first.saturating_sub(restored))
+    }
+
+    /// Chooses the revision with the help of the cluster's archive, and reserves it there.
+    pub(super) async fn choose(
+        self,
+        bucket: &Bucket,
+        config: &Config,
+        restored: Revision,
+    ) -> anyhow::Result<Chosen> {
+        if self.keeps_revisions {
+            return Ok(Chosen {
+                flag: " --keep-revisions".to_owned(),
+                ..Chosen::default()
+            });
+        }
+        let asked = restored.saturating_add(self.literal(restored)?);
+        let cluster = NewCluster::of(&InitialCluster::of(config))?;
+        let group = cluster.cluster ^ restored.cast_unsigned();
+        let restorer = Restorer::ByHand {
+            group,
+            member: cluster.node,
+        };
+        let (first, mut warnings) =
+            match (Box::pin(bucket.used_revisions()).await, self.continue_at) {
+                (used, None) => {
+                    let used = used.context(
+                    "cannot find the archive's highest revision (to choose one, use --continue-at)",
+                )?;
+                    let first = used.continue_at(restored, restorer).max(asked);
+                    // The bucket can't tell a latecomer from the first member of the next restore.
+                    let earlier = used.last_of(group).filter(|it| *it != first);
+                    (first, earlier.map(repeated).unwrap_or_default())
+                }
+                (Ok(used), Some(_)) => (asked, check(&used, asked, group, cluster.members.len())?),
+                (Err(error), Some(_)) => (
+                    asked,
+                    format!("warning: cannot check whether the revision goes back: {error}\n"),
+                ),
+            };
+        if let Err(error) = Box::pin(bucket.reserve(first, restorer)).await {
+            warnings += &format!(
+                "warning: cannot reserve revision {first} in the archive, so another restore by hand could reuse \
+                 it until this cluster's first upload: {error}\n"
+            );
+        }
+        Ok(Chosen {
+            bump: first.saturating_sub(restored),
+            flag: format!(" --continue-at {first}"),
+            warnings,
+        })
+    }
+}
+
+fn repeated(earlier: Revision) -> String {
+    format!(
+        "warning: this backup was restored before, so this is a new restore at a higher revision. To join the earlier \
+         one instead, delete the new data directory and repeat with --continue-at {earlier}\n"
+    )
+}
+
+/// Rejects a `--continue-at` that goes back, unless this can be a late member of an earlier restore. Returns a warning.
+fn check(
+    used: &UsedRevisions,
+    first: Revision,
+    group: u64,
+    members: usize,
+) -> anyhow::Result<String> {
+    let highest = used.highest();
+    if first >= highest {
+        return Ok(String::new());
+    }
+    let can_be_late = members > 1 && used.has_restore_at(first, group);
+    ensure!(
+        can_be_late,
+        "--continue-at {first} would make revisions go back, because clients may have seen {highest}: leave it out. \
+         If the other restored members are already running, start this one empty instead"
+    );
+    Ok(format!(
+        "warning: clients may have seen revision {highest}, so use this data only to join the other members that were \
+         restored at {first}\n"
+    ))
+}

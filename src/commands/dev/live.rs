@@ -1,0 +1,222 @@
+//! What the page and the terminal show: the members, observed from outside.
+//!
+//! While anyone is watching, each member is polled twenty times a second, so that an election is visible.
+
+use super::fault::Fault;
+use super::load::Load;
+use super::members::{Life, Members};
+use super::polling::{Pace, Polled, Polling, TICK};
+use super::status::Status;
+use parking_lot::Mutex;
+use quorate_base::config::{ETCD_VERSION, QUORATE_VERSION};
+use quorate_base::env::Env;
+use quorate_diagnosis::events::{Event, EventDetector};
+use quorate_diagnosis::frame::{Controls, Frame, id_text};
+use quorate_diagnosis::{assess, frames::Frames, outage::Outages};
+use quorate_server::http::ui::feed::{Feed, Hello};
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{broadcast, watch};
+use tokio::time::sleep;
+
+/// The five minutes that the charts show. The feed keeps at most five frames a second.
+const FRAMES_MAX: usize = 1_500;
+/// How long a leader keeps receiving traffic after it is partitioned. This is well below the election timeout.
+///
+/// The delay lets pending acknowledgements arrive. A leader has one entry in flight at a time, so if the partition
+/// dropped the acknowledgement of an entry that the followers already have, the leader would never append another. The
+/// page would then have no entry to show that only the leader has.
+const LAST_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(150);
+/// How many events are buffered for a terminal that falls behind.
+const EVENTS_MAX: usize = 256;
+
+/// The live data that the page and the terminal show. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct Live {
+    feed: Arc<Feed>,
+    clock: Arc<dyn quorate_base::env::Clock>,
+    members: Arc<Mutex<Members>>,
+    load: Arc<Load>,
+    status: watch::Sender<Status>,
+    events: broadcast::Sender<Event>,
+}
+
+impl Live {
+    pub(super) fn new(env: &Env, members: Arc<Mutex<Members>>, load: Arc<Load>) -> Self {
+        Self {
+            feed: Feed::new(FRAMES_MAX),
+            clock: env.clock.clone(),
+            members,
+            load,
+            status: watch::Sender::default(),
+            events: broadcast::Sender::new(EVENTS_MAX),
+        }
+    }
+
+    /// The stream of `/ui/api/live`.
+    pub(super) fn stream(
+        &self,
+        query: Option<&str>,
+    ) -> http::Response<quorate_server::api::HttpBody> {
+        let hello = Hello {
+            version: QUORATE_VERSION,
+            etcd: ETCD_VERSION,
+            mode: "write",
+            dev: true,
+            auth: false,
+            cluster: "quorate dev".to_owned(),
+            me: String::new(),
+            tick: u64::try_from(TICK.as_millis()).unwrap_or(0),
+        };
+        self.feed.stream(&hello, query, || true)
+    }
+
+    /// Subscribes to the cluster's status. While the receiver exists, members are polled at the faster rate.
+    pub(super) fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    /// Whether the page is open in a browser.
+    pub(super) fn is_page_open(&self) -> bool {
+        self.feed.has_readers()
+    }
+
+    /// The events from now on.
+    pub(super) fn events(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
+    /// Injects a fault and reports it as an event.
+    pub(super) fn inject(&self, fault: Fault) -> anyhow::Result<()> {
+        let mut members = self.members.lock();
+        let leader = self.status.borrow().leader;
+        let cut_leader =
+            leader.filter(|leader| fault == Fault::Cut(*leader) && members.cuts().next().is_none());
+        let event = members.inject(fault)?;
+        members.enforce_cuts(cut_leader);
+        drop(members);
+        if cut_leader.is_some() {
+            let members = self.members.clone();
+            drop(tokio::spawn(async move {
+                sleep(LAST_ACKNOWLEDGEMENTS).await;
+                members.lock().enforce_cuts(None);
+            }));
+        }
+        let t = self.clock.unix_ms();
+        self.publish(Event { t, ..event });
+        Ok(())
+    }
+
+    /// Polls the members until the future is dropped. `storm` returns the storm's report for each frame.
+    pub(super) async fn run(self, env: Env, storm: impl Fn() -> Option<Value>) {
+        let mut polling = Polling::start(env.network, self.members.clone(), self.pace()).await;
+        let polled = polling.polled();
+        // A new cluster at the same address has the same ID.
+        let origin = id_text(env.randomness.next_u64());
+        tokio::join!(polling.run(), self.publish_frames(&polled, storm, origin));
+    }
+
+    async fn publish_frames(
+        &self,
+        polled: &Mutex<Polled>,
+        storm: impl Fn() -> Option<Value>,
+        origin: String,
+    ) {
+        let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
+        let (mut outages, pace) = (Outages::default(), self.pace());
+        loop {
+            let Polled { roster, reports } = polled.lock().clone();
+            self.feed.publish_members(&roster);
+            frames.set_members(roster);
+            let seen = Vec::from_iter(reports.into_values());
+            let mut frame = frames.next(self.clock.unix_ms(), &seen);
+            self.complete(&mut frame);
+            frame.storm = storm();
+            frame.origin = Some(origin.clone());
+            assess(&mut frame, frames.members());
+            let outage = outages.read(&mut frame, frames.members());
+            for event in detector
+                .read(&frame, frames.members())
+                .into_iter()
+                .chain(outage)
+            {
+                self.publish(event);
+            }
+            self.feed.publish_frame(&frame);
+            let status = Status::of(&frame, &self.members.lock());
+            self.status.send_replace(status);
+            // Write to partitioned leaders only while someone is watching. These writes exist only for display, and a
+            // `--keep` cluster should otherwise get only the user's writes.
+            if self.is_watched() {
+                self.write_to_cut_off_leaders(&frame);
+            }
+            pace.wait().await;
+        }
+    }
+
+    /// Sends one write per frame to a partitioned leader, so that it always appends an entry that no majority has. The
+    /// regular load isn't enough for that: the leader accepts writes only until it notices the partition, and the
+    /// load's writers may all be waiting elsewhere during that time.
+    fn write_to_cut_off_leaders(&self, frame: &Frame) {
+        let members = self.members.lock();
+        for member in members
+            .places
+            .members()
+            .filter(|member| members.is_cut_off(*member))
+        {
+            let id = members.id(member);
+            if frame.of.iter().any(|it| it.id == id && it.role == "leader") {
+                let load = self.load.clone();
+                // The client's timeout ends the task.
+                drop(tokio::spawn(
+                    async move { load.write_nothing(member).await },
+                ));
+            }
+        }
+    }
+
+    /// Reports the start or the result of a storm.
+    pub(super) fn announce_storm(&self, text: String) {
+        self.publish(Event::new(self.clock.unix_ms(), "storm", text));
+    }
+
+    fn publish(&self, event: Event) {
+        self.feed.publish_event(&event);
+        // Sending fails if no terminal is subscribed, which is harmless.
+        drop(self.events.send(event));
+    }
+
+    fn is_watched(&self) -> bool {
+        self.feed.has_readers() || self.status.receiver_count() > 0
+    }
+
+    fn pace(&self) -> Pace {
+        let live = self.clone();
+        Pace(Arc::new(move || live.is_watched()))
+    }
+
+    /// Adds what the members can't report themselves: killed and paused processes, partitions and the load's counts.
+    fn complete(&self, frame: &mut Frame) {
+        let mut members = self.members.lock();
+        for member in members.places.members() {
+            let id = members.id(member);
+            let Some(state) = frame.of.iter_mut().find(|it| it.id == id) else {
+                continue;
+            };
+            state.role = match members.life(member) {
+                Life::Runs => state.role,
+                Life::Paused => "paused",
+                Life::Killed => "killed",
+            };
+            let cut = members.is_isolated(member);
+            state.controls = Some(Controls { cut });
+        }
+        let way = |(from, to)| format!("{}>{}", members.id_text(from), members.id_text(to));
+        frame.cuts = Some(members.cuts().map(way).collect());
+        let tally = self.load.tally();
+        frame.acknowledged = Some(tally.acknowledged);
+        frame.lost = Some(tally.lost);
+        frame.changed = Some(tally.changed);
+    }
+}

@@ -1,0 +1,179 @@
+//! Polls the members for their reports, and follows the member list.
+//!
+//! Each member has its own task, so that a paused member doesn't delay the others' reports.
+
+use super::members::{Life, Members};
+use super::observer::ExternalObserver;
+use parking_lot::Mutex;
+use quorate_base::env::Network;
+use quorate_base::types::NodeId;
+use quorate_diagnosis::events::BLIP_MS;
+use quorate_node::{Member, Observation};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+/// How long a poll waits for a member's response.
+const POLL_TIMEOUT: Duration = Duration::from_millis(150);
+const LATE_TIMEOUT: Duration = Duration::from_millis(BLIP_MS);
+const ROSTER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The polling interval with and without viewers.
+pub(super) const TICK: Duration = Duration::from_millis(50);
+const IDLE_TICK: Duration = Duration::from_secs(1);
+
+/// Holds a function that says whether anyone is watching.
+#[derive(Clone)]
+pub(super) struct Pace(pub(super) Arc<dyn Fn() -> bool + Send + Sync>);
+
+impl Pace {
+    /// Waits for the next turn. A new viewer ends an idle wait, so that its first fault is timed too.
+    pub(super) async fn wait(&self) {
+        let idle_until = Instant::now() + IDLE_TICK;
+        loop {
+            sleep(TICK).await;
+            if self.0() || Instant::now() >= idle_until {
+                return;
+            }
+        }
+    }
+}
+
+/// The latest results of the polls.
+#[derive(Clone, Default)]
+pub(super) struct Polled {
+    /// Sorted by name.
+    pub(super) roster: Vec<Member>,
+    /// By peer address.
+    pub(super) reports: BTreeMap<String, Observation>,
+}
+
+/// Dropping it ends the polls.
+pub(super) struct Polling {
+    network: Arc<dyn Network>,
+    members: Arc<Mutex<Members>>,
+    pace: Pace,
+    polled: Arc<Mutex<Polled>>,
+    tasks: JoinSet<()>,
+    /// By peer address.
+    polls: BTreeMap<String, (ExternalObserver, AbortHandle)>,
+}
+
+impl Polling {
+    /// Returns after the first poll of each member. Otherwise the first frame would show an outage.
+    pub(super) async fn start(
+        network: Arc<dyn Network>,
+        members: Arc<Mutex<Members>>,
+        pace: Pace,
+    ) -> Self {
+        let mut polling = Self {
+            network,
+            members,
+            pace,
+            polled: Arc::default(),
+            tasks: JoinSet::new(),
+            polls: BTreeMap::new(),
+        };
+        polling.poll_exactly(&[]).await;
+        polling.refresh().await;
+        polling
+    }
+
+    pub(super) fn polled(&self) -> Arc<Mutex<Polled>> {
+        self.polled.clone()
+    }
+
+    /// Follows the member list forever.
+    pub(super) async fn run(&mut self) {
+        loop {
+            sleep(ROSTER_INTERVAL).await;
+            self.refresh().await;
+        }
+    }
+
+    /// Without an answer, the previous list stays.
+    async fn refresh(&mut self) {
+        let Some(mut roster) = self.ask_for_roster().await else {
+            return;
+        };
+        roster.sort_by(|a, b| a.name.cmp(&b.name));
+        self.poll_exactly(&roster).await;
+        self.polled.lock().roster = roster;
+    }
+
+    /// Asks the member that has applied the most, because one that is cut off has an old list.
+    async fn ask_for_roster(&mut self) -> Option<Vec<Member>> {
+        let address = {
+            let polled = self.polled.lock();
+            let applied = |seen: &Observation| Some(seen.response.as_ref()?.applied?.index);
+            polled
+                .reports
+                .iter()
+                .max_by_key(|(_, seen)| applied(seen))?
+                .0
+                .clone()
+        };
+        self.polls.get_mut(&address)?.0.roster(LATE_TIMEOUT).await
+    }
+
+    /// Polls the members that `quorate dev` has started, and those in `roster` that the user has added.
+    async fn poll_exactly(&mut self, roster: &[Member]) {
+        let places = self.members.lock().places;
+        let mut wanted =
+            BTreeMap::from_iter(places.members().map(|it| (places.peer(it), Some(it))));
+        let own: Vec<NodeId> = places
+            .members()
+            .map(|it| self.members.lock().id(it))
+            .collect();
+        let added = roster.iter().filter(|it| !own.contains(&it.id));
+        for address in added.filter_map(|it| it.peer_urls.first()?.strip_prefix("http://")) {
+            // It can have the address of a member that was removed.
+            wanted.entry(address.to_owned()).or_default();
+        }
+        self.polls.retain(|address, (_, task)| {
+            let stays = wanted.contains_key(address);
+            if !stays {
+                task.abort();
+                self.polled.lock().reports.remove(address);
+            }
+            stays
+        });
+        while self.tasks.try_join_next().is_some() {}
+        for (address, number) in wanted {
+            if !self.polls.contains_key(&address) {
+                self.begin(address, number).await;
+            }
+        }
+    }
+
+    /// `number` is set if `quorate dev` has started the member.
+    async fn begin(&mut self, address: String, number: Option<usize>) {
+        let mut observer = ExternalObserver::new(&self.network, address.clone());
+        let (polled, key) = (self.polled.clone(), address.clone());
+        let record = move |seen: Option<Observation>| {
+            polled
+                .lock()
+                .reports
+                .extend(seen.map(|it| (key.clone(), it)));
+        };
+        record(observer.look(LATE_TIMEOUT).await);
+        let (shared, members, pace) = (observer.clone(), self.members.clone(), self.pace.clone());
+        let task = self.tasks.spawn(async move {
+            loop {
+                let mut seen = observer.look(POLL_TIMEOUT).await;
+                // If a running member misses a poll, poll it again with a longer timeout. Late responses are common on a
+                // busy machine, and would make the page's headline flicker.
+                let is_late = seen.as_ref().is_none_or(|it| it.response.is_none())
+                    && number.is_none_or(|it| members.lock().life(it) == Life::Runs);
+                if is_late {
+                    seen = observer.look(LATE_TIMEOUT).await;
+                }
+                record(seen);
+                pace.wait().await;
+            }
+        });
+        self.polls.insert(address, (shared, task));
+    }
+}

@@ -1,0 +1,52 @@
+//! Keeps an archive in a directory private, and usable by its owner. object_store only applies the umask.
+
+use quorate_base::env::Disk;
+use quorate_base::env::disk_real::RealDisk;
+use quorate_base::env::private::{self, Handover};
+use quorate_store::mvcc::ArchiveLine;
+use std::path::{Path, PathBuf};
+
+/// Prepares the write of `object`. Drop the result once the object is complete.
+pub(crate) async fn prepare(root: Option<&Path>, object: &str) -> Option<Handover> {
+    let (root, object) = (root?.to_owned(), object.to_owned());
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a share can hang, and object_store uses the same threads"
+    )]
+    let prepared = tokio::task::spawn_blocking(move || prepare_blocking(&root, &object));
+    prepared.await.ok().flatten()
+}
+
+fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
+    let (mut path, top) = (root.join(object), object.split_once('/').map(|it| it.0));
+    // Commands write to these small folders. Root may own one already, if an earlier command was killed.
+    let is_in = |folder| path.parent().is_some_and(|it| it.ends_with(folder));
+    if ["proof", "request", "revisions"].into_iter().any(is_in) {
+        path.pop();
+    }
+    let (handover, folders) = match top {
+        Some(top) if top.parse::<ArchiveLine>().is_ok() => {
+            (Handover::of(&path), vec![root.join(top)])
+        }
+        // Every start writes such an object, which also closes the timelines that no member writes to any more.
+        _ => {
+            let mut folders = timelines(root);
+            // Root can own a directory that the service writes to through its group.
+            let handover = Handover::like(&path, folders.last().unwrap_or(&path));
+            folders.extend(top.map(|top| root.join(top)));
+            (handover, folders)
+        }
+    };
+    for folder in folders {
+        // Some shares have no modes. If the folder can't be created, the write itself reports that.
+        private::ensure_dir(&folder).ok();
+    }
+    // A base takes long, and this process may not live to its end.
+    handover.inspect(Handover::apply)
+}
+
+fn timelines(root: &Path) -> Vec<PathBuf> {
+    let names = RealDisk.list(root).unwrap_or_default().into_iter();
+    let names = names.filter(|name| name.parse::<ArchiveLine>().is_ok());
+    names.map(|name| root.join(name)).collect()
+}
