@@ -1,25 +1,8 @@
-//! Lists the stories for `quorate-lab`, whose users have no clone to read them from.
-//!
-//! Also exports the simulator binary's symbols, so that crates which look one up at run time, as getrandom does, find the
+//! Exports the simulator binary's symbols, so that crates which look one up at run time, as getrandom does, find the
 //! simulator's instead of libc's.
 #![allow(clippy::print_stdout, reason = "how a build script talks to cargo")]
 
-use std::error::Error;
-use std::path::Path;
-
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() {
     println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed=golden");
     println!("cargo:rustc-link-arg-bin=quorate-sim=-rdynamic");
-    let mut stories = Vec::new();
-    for entry in std::fs::read_dir("golden")? {
-        let file = entry?.path();
-        let name = file.file_name().and_then(|name| name.to_str());
-        if let Some(name) = name.and_then(|name| name.strip_suffix(".script")) {
-            stories.push((name.to_owned(), std::fs::read_to_string(&file)?));
-        }
-    }
-    stories.sort();
-    let list = Path::new(&std::env::var("OUT_DIR")?).join("stories.rs");
-    Ok(std::fs::write(list, format!("&{stories:?}"))?)
 }

@@ -3,14 +3,16 @@
 
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
-use cluster_tests::bench::{self, System, scenario::Scenario};
-use cluster_tests::cluster::program::Program;
-use cluster_tests::compare::differential::generate::Area;
-use cluster_tests::compare::differential::{self, Plan};
-use cluster_tests::compare::{ctl, gateway, traps};
-use cluster_tests::run::command;
-use cluster_tests::stress::{self, StressScenario};
-use cluster_tests::{canaries, list, partition, quiet_on_a_closed_pipe, sim};
+use cluster_tests::quiet_on_a_closed_pipe;
+use lab_benchmarks::{self as bench, scenario::Scenario, system::System};
+use lab_comparisons::differential::generate::Area;
+use lab_comparisons::differential::{self, Plan};
+use lab_comparisons::{ctl, gateway, traps};
+use lab_runs::cluster::program::Program;
+use lab_runs::run::command;
+use lab_runs::stress::{self, StressScenario};
+use lab_runs::{list, partition};
+use lab_simulation::{self as sim, canaries};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -66,7 +68,7 @@ enum Command {
         /// Run only the traps with these numbers.
         #[arg(long, value_delimiter = ',')]
         only: Vec<u32>,
-        /// Write etcd's responses to cluster-tests/src/compare/traps/answers.txt.
+        /// Write etcd's responses to cluster-tests/comparisons/traps/answers.txt.
         #[arg(long, conflicts_with_all = ["program", "only"])]
         record: bool,
     },
@@ -144,7 +146,7 @@ struct BenchArguments {
     /// In the `control-plane` scenario, try only these numbers of nodes, given as [STORE:]NODES (for example
     /// 4000,quorate:12000).
     #[arg(long, value_delimiter = ',')]
-    nodes: Vec<bench::scenario::Size>,
+    nodes: Vec<bench::system::Size>,
     /// Run each of --nodes for twenty minutes instead of three.
     #[arg(long, requires = "nodes", conflicts_with = "quick")]
     full_length: bool,
@@ -154,9 +156,9 @@ struct BenchArguments {
 }
 
 impl BenchArguments {
-    fn plan(self) -> bench::Plan {
+    fn plan(self) -> bench::plan::Plan {
         let quick = self.quick;
-        bench::Plan {
+        bench::plan::Plan {
             rounds: if quick { 1 } else { self.rounds },
             duration: Duration::from_secs(if quick { 2 } else { self.seconds }),
             quick,

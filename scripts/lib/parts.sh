@@ -278,7 +278,7 @@ shipped_lacks_bugs() (
     expect "the names in src/base/canary.rs" "$(grep -c 'Canary::[A-Z].*),$\|^            Canary::[A-Z].*,$' "$ROOT/src/base/canary.rs")" \
         "$(wc -w <<< "$names")"
     [ -n "$names" ] || die "found no planted bugs in src/base/canary.rs"
-    marks="$(sed -nE 's/^    "([a-z-]+)",$/\1/p' "$ROOT/cluster-tests/src/schedule/marks.rs")"
+    marks="$(sed -nE 's/^    "([a-z-]+)",$/\1/p' "$ROOT/cluster-tests/judges/schedule/marks.rs")"
     [ -n "$marks" ] || die "found no coverage marks"
     for word in QUORATE_CANARY $names $marks; do
         if grep -qaF -- "$word" "$shipped"; then

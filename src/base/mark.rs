@@ -1,6 +1,6 @@
 //! Coverage marks: named places in rare branches.
 //!
-//! The simulation counts how often each mark is reached, and can kill a member right there. `cluster-tests/src/schedule/marks.rs`
+//! The simulation counts how often each mark is reached, and can kill a member right there. `cluster-tests/judges/schedule/marks.rs`
 //! lists them. Like [planted bugs](crate::canary), marks need the cargo feature `canaries`, so releases have none.
 
 /// Does nothing in this build, so the compiler removes the call and the name.

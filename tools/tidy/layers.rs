@@ -130,8 +130,8 @@ fn only_two_files_in_the_test_harness_allow_unsafe_code() {
         .collect();
     allowing.sort();
     let expected = [
+        "cluster-tests/runs/supervisor/seccomp.rs",
         "cluster-tests/src/bin/quorate-sim/shim.rs",
-        "cluster-tests/src/supervisor/seccomp.rs",
     ];
     assert_eq!(allowing, expected.map(Path::new));
 }

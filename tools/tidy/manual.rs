@@ -100,7 +100,7 @@ fn printed_links_exist() {
     for link in RELEASED_LINKS {
         assert!(!is_broken(link), "a release refers to docs/{link}");
     }
-    let directories = ["src", "packaging", "scripts", "cluster-tests/src"];
+    let directories = ["src", "packaging", "scripts", "cluster-tests"];
     for file in directories.iter().flat_map(|it| files(&top().join(it))) {
         let mut links = printed_links(&String::from_utf8_lossy(&fs::read(&file).unwrap()));
         // The Debian package installs the changelog under this name.

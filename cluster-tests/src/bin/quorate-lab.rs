@@ -3,11 +3,12 @@
 
 use anyhow::{anyhow, ensure};
 use clap::Parser;
-use cluster_tests::feature::Feature;
-use cluster_tests::history::recording::Recording;
-use cluster_tests::history::registers;
+use cluster_tests::quiet_on_a_closed_pipe;
 use cluster_tests::trial::command::{self, Exit, Failure};
-use cluster_tests::{list, partition, quiet_on_a_closed_pipe};
+use lab_judges::feature::Feature;
+use lab_judges::record::recording::Recording;
+use lab_judges::record::registers;
+use lab_runs::{list, partition};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::runtime::Runtime;
@@ -58,7 +59,7 @@ fn main() -> ExitCode {
             dir, strict: false, ..
         } => command::check(&dir),
         Command::Check { dir, control, .. } => strictly(|_| {
-            let passed = cluster_tests::run::command::check(&dir, control.as_deref())?;
+            let passed = lab_runs::run::command::check(&dir, control.as_deref())?;
             ensure!(passed, "the run did not pass");
             Ok(())
         }),

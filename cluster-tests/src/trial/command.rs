@@ -2,16 +2,16 @@
 
 use super::verdict::{Identity, Judgment};
 use super::{Subject, crashes, faults, features};
-use crate::cluster::store::{PLACEHOLDERS, Store, shell_line};
-use crate::compare::differential::any_store;
-use crate::compare::{erase, sha256, traps};
-use crate::feature::Feature;
-use crate::history::recording::Recording;
-use crate::judge::finding::Finding;
-use crate::report::tree;
-use crate::report::verdict::Overall;
-use crate::report::verdict::first_things;
 use anyhow::{Context as _, Result, ensure};
+use lab_comparisons::differential::any_store;
+use lab_comparisons::{erase, sha256, traps};
+use lab_judges::feature::Feature;
+use lab_judges::judge::finding::Finding;
+use lab_judges::record::recording::Recording;
+use lab_judges::report::tree;
+use lab_judges::report::verdict::Overall;
+use lab_judges::report::verdict::first_things;
+use lab_runs::cluster::store::{PLACEHOLDERS, Store, shell_line};
 use std::path::{Path, PathBuf};
 
 /// A marker file that shows that we created the directory. It is required because parts of the directory get deleted.

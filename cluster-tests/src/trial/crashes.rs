@@ -3,14 +3,14 @@
 
 use super::Subject;
 use super::scenes::{DOES_NOT_START, Scene, SceneRun};
-use crate::cluster::process;
-use crate::compare::erase;
-use crate::judge::finding::{Finding, Violation};
-use crate::report::text::counted;
-use crate::run::progress::status_line;
-use crate::supervisor::{Failpoint, Step, Supervisor};
 use anyhow::Result;
 use futures_util::{StreamExt as _, stream};
+use lab_comparisons::erase;
+use lab_judges::judge::finding::{Finding, Violation};
+use lab_judges::report::text::counted;
+use lab_runs::cluster::process;
+use lab_runs::run::progress::status_line;
+use lab_runs::supervisor::{Failpoint, Step, Supervisor};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use std::cell::Cell;

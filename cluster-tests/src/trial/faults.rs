@@ -1,18 +1,18 @@
 //! Clients work while the store is killed, paused and partitioned. The judges are those of Quorate's own runs.
 
 use super::Subject;
-use crate::cluster::members::ENDED_BY_ITSELF;
-use crate::feature::Feature;
-use crate::history::recording::Recording;
-use crate::judge::cause::Cause;
-use crate::judge::finding::{Finding, Verdict, Violation};
-use crate::judge::judge;
-use crate::run::command::{duration, nemeses, now};
-use crate::run::plan::{Kind, Plan};
-use crate::schedule::Schedule;
-use crate::schedule::generate::ScheduleSpec;
-use crate::workload::Workload;
 use anyhow::Result;
+use lab_judges::feature::Feature;
+use lab_judges::judge::cause::Cause;
+use lab_judges::judge::finding::{Finding, Verdict, Violation};
+use lab_judges::judge::judge;
+use lab_judges::record::recording::Recording;
+use lab_judges::schedule::Schedule;
+use lab_judges::schedule::generate::ScheduleSpec;
+use lab_judges::workload::Workload;
+use lab_runs::cluster::members::ENDED_BY_ITSELF;
+use lab_runs::run::command::{duration, nemeses, now};
+use lab_runs::run::plan::{Kind, Plan};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -126,7 +126,7 @@ pub async fn run(
             started: now(),
             again: Some(super::command::again(subject.seed)),
         };
-        let recording = match Box::pin(crate::run::run(&plan)).await {
+        let recording = match Box::pin(lab_runs::run::run(&plan)).await {
             Ok(recording) => recording,
             Err(error) => {
                 let (mut findings, recording) = merge(runs);

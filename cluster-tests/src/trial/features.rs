@@ -3,16 +3,16 @@
 //! Only `Unimplemented` means that a feature is missing. Any other wrong answer is a broken promise.
 
 use super::Subject;
-use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
-use crate::compare::requests::{
-    Operation as _, compact, delete, get, grant, just, leased, put, range, value_is, watch, with,
-};
-use crate::compare::traps::listener::Listener;
-use crate::feature::Feature;
-use crate::judge::finding::{Finding, Verdict};
-use crate::member_client::MemberClient;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
+use lab_comparisons::requests::{
+    Operation as _, compact, delete, get, grant, just, leased, put, range, value_is, watch, with,
+};
+use lab_comparisons::traps::listener::Listener;
+use lab_judges::feature::Feature;
+use lab_judges::judge::finding::{Finding, Verdict};
+use lab_runs::cluster::local::{CLUSTER_TIMEOUT, Cluster};
+use lab_runs::member_client::MemberClient;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::response_op::Response;

@@ -2,14 +2,14 @@
 
 use super::Subject;
 use super::features::{Writer, backup};
-use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
-use crate::cluster::process;
-use crate::compare::requests::{compact, watch, with};
-use crate::compare::traps::listener::Listener;
-use crate::feature::Feature;
-use crate::judge::finding::Violation;
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use lab_comparisons::requests::{compact, watch, with};
+use lab_comparisons::traps::listener::Listener;
+use lab_judges::feature::Feature;
+use lab_judges::judge::finding::Violation;
+use lab_runs::cluster::local::{CLUSTER_TIMEOUT, Cluster};
+use lab_runs::cluster::process;
 use quorate_proto::etcdserverpb::DefragmentRequest;
 use quorate_proto::mvccpb::event::EventType;
 use std::collections::BTreeMap;

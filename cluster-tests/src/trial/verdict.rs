@@ -1,12 +1,12 @@
 //! A trial's one-sentence verdict, and its report.
 
-use crate::history::recording::{About, Recording};
-use crate::judge::cause::Cause;
-use crate::judge::finding::{Finding, Verdict};
-use crate::report::groups::{broken, headline};
-use crate::report::text::counted;
-use crate::report::verdict::{Overall, first_things, overall};
-use crate::report::{Report, summary};
+use lab_judges::judge::cause::Cause;
+use lab_judges::judge::finding::{Finding, Verdict};
+use lab_judges::record::recording::{About, Recording};
+use lab_judges::report::groups::{broken, headline};
+use lab_judges::report::text::counted;
+use lab_judges::report::verdict::{Overall, first_things, overall};
+use lab_judges::report::{Report, summary};
 use serde::Serialize;
 
 /// Which program was judged.
@@ -144,7 +144,7 @@ impl Judgment {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::judge::finding::Violation;
+    use lab_judges::judge::finding::Violation;
 
     #[test]
     fn verdict_sentence_counts_only_checks_of_the_stores_guarantees() {

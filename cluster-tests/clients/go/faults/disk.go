@@ -13,7 +13,7 @@ import (
 )
 
 // A disk delays the system calls that make data durable, through seccomp notifications, as
-// cluster-tests/src/supervisor/ does. etcd calls fdatasync. Quorate also writes to files opened with O_DSYNC.
+// cluster-tests/runs/supervisor/ does. etcd calls fdatasync. Quorate also writes to files opened with O_DSYNC.
 // A hung disk holds up reads too, except those of etcd, which maps its file.
 type disk struct {
 	listener   uintptr

@@ -30,7 +30,7 @@ var (
 	prefix      = flag.String("prefix", "bench/", "what the keys of puts and gets begin with")
 )
 
-// send uses the same keys and values as cluster-tests/src/bench/load.rs.
+// send uses the same keys and values as cluster-tests/benchmarks/load.rs.
 func send(client *clientv3.Client, value []byte, random *rand.ChaCha8) error {
 	ctx, key := context.Background(), fmt.Sprintf("%s%016x", *prefix, rand.Uint64N(keys)*0x9e3779b97f4a7c15)
 	var options []clientv3.OpOption

@@ -9,20 +9,20 @@ mod shim;
 
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
-use cluster_tests::judge::judge;
-use cluster_tests::run::plan::Plan;
-use cluster_tests::run::verdict;
-use cluster_tests::sim::accidents;
-use cluster_tests::sim::archive::story;
-use cluster_tests::sim::args::{self, RunArgs};
-use cluster_tests::sim::distance::Distance;
-use cluster_tests::sim::marks;
-use cluster_tests::sim::process::{self, CANARY, Scratch};
-use cluster_tests::sim::run_seed::simulate;
-use cluster_tests::sim::summary::Summary;
-use cluster_tests::sim::text;
-use cluster_tests::sim::trace;
-use cluster_tests::sim::world::Setup;
+use lab_judges::judge::judge;
+use lab_runs::run::plan::Plan;
+use lab_runs::run::verdict;
+use lab_simulation::accidents;
+use lab_simulation::archive::story;
+use lab_simulation::args::{self, RunArgs};
+use lab_simulation::distance::Distance;
+use lab_simulation::marks;
+use lab_simulation::process::{self, CANARY, Scratch};
+use lab_simulation::run_seed::simulate;
+use lab_simulation::summary::Summary;
+use lab_simulation::text;
+use lab_simulation::trace;
+use lab_simulation::world::Setup;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
@@ -102,15 +102,15 @@ fn main() -> Result<ExitCode> {
         return Ok(quorate::program::fail(&unknown.to_string(), 2));
     }
     quorate_base::mark::observe(marks::reached);
-    quorate_base::witness::observe(cluster_tests::sim::notes::record);
-    quorate_base::knob::turn_with(cluster_tests::sim::knobs::setting);
+    quorate_base::witness::observe(lab_simulation::notes::record);
+    quorate_base::knob::turn_with(lab_simulation::knobs::setting);
     match CommandLine::parse().command {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
         Command::Run(run) => {
             let seed = run.seed()?;
             // On the simulation's thread, the filter's hash maps would change the order of all later ones.
             if let Some(filter) = &run.log {
-                cluster_tests::sim::logs::print(filter)?;
+                lab_simulation::logs::print(filter)?;
             }
             let play = if run.args.life_story || run.args.accidents {
                 one_story
@@ -121,28 +121,25 @@ fn main() -> Result<ExitCode> {
         }
         Command::Fairness { seed } => seeded(seed, move || {
             in_scratch(|| {
-                cluster_tests::sim::fairness::simulate(seed, ROOT.as_ref(), shim::set_clock)
+                lab_simulation::fairness::simulate(seed, ROOT.as_ref(), shim::set_clock)
             })?;
             println!("no client starved: seed {seed}");
             Ok(ExitCode::SUCCESS)
         }),
         Command::Upgrade { seed } => seeded(seed, move || {
-            in_scratch(|| {
-                cluster_tests::sim::upgrade::simulate(seed, ROOT.as_ref(), shim::set_clock)
-            })?;
+            in_scratch(|| lab_simulation::upgrade::simulate(seed, ROOT.as_ref(), shim::set_clock))?;
             println!("upgraded with equal hashes: seed {seed}");
             Ok(ExitCode::SUCCESS)
         }),
         Command::PreferredLeader { seed } => seeded(seed, move || {
             in_scratch(|| {
-                cluster_tests::sim::preferred_leader::simulate(seed, ROOT.as_ref(), shim::set_clock)
+                lab_simulation::preferred_leader::simulate(seed, ROOT.as_ref(), shim::set_clock)
             })?;
             println!("leadership followed the priorities: seed {seed}");
             Ok(ExitCode::SUCCESS)
         }),
         Command::Idle { seed } => seeded(seed, move || {
-            let simulate =
-                || cluster_tests::sim::idle::simulate(seed, ROOT.as_ref(), shim::set_clock);
+            let simulate = || lab_simulation::idle::simulate(seed, ROOT.as_ref(), shim::set_clock);
             println!("{}", in_scratch(simulate)?);
             Ok(ExitCode::SUCCESS)
         }),

@@ -14,15 +14,15 @@
 //! * C++'s `new`, for objects of the size of a RocksDB column family: RocksDB keeps these in a hash table keyed by
 //!   address, and flushes them in table order. They get consecutive slots in an arena, so that the order doesn't depend
 //!   on other allocations.
-//! * Files: [`cluster_tests::sim::disk::syncs`] decides whether a call fails, and records what is durable.
+//! * Files: [`lab_simulation::disk::syncs`] decides whether a call fails, and records what is durable.
 #![allow(unsafe_code, reason = "functions that C code calls, with C's pointers")]
 #![allow(
     clippy::cast_possible_truncation,
     reason = "`syscall` returns a long for every call"
 )]
 
-use cluster_tests::sim::disk::syncs;
-use cluster_tests::sim::env::EPOCH_S;
+use lab_simulation::disk::syncs;
+use lab_simulation::env::EPOCH_S;
 use libc::{
     c_char, c_int, c_long, c_uint, c_void, off_t, size_t, ssize_t, time_t, timespec, timeval,
 };

@@ -2,7 +2,7 @@
 
 use super::Lab;
 use anyhow::{Context, Result, ensure};
-use cluster_tests::sim::disk::{Caller, Damage, Operation, Part};
+use lab_simulation::disk::{Caller, Damage, Operation, Part};
 use quorate::client::Client;
 use quorate::config::{self, Config, Start};
 use quorate::env::network::BoxFuture;

@@ -4,9 +4,9 @@ mod member;
 
 use super::shim;
 use anyhow::{Context, Result, bail, ensure};
-use cluster_tests::sim::disk::{Caller, Now, Operation, SimDisk};
-use cluster_tests::sim::env::EPOCH_S;
-use cluster_tests::sim::trace::Trace;
+use lab_simulation::disk::{Caller, Now, Operation, SimDisk};
+use lab_simulation::env::EPOCH_S;
+use lab_simulation::trace::Trace;
 use quorate::env::Disk;
 use quorate_store::storage::{BackgroundWork, Engine, EngineOptions, Family};
 use rand::rngs::{StdRng, SysRng};

@@ -1,0 +1,62 @@
+//! Finds the new leaders whose first commit had to wait for a large value on a thin link.
+//!
+//! Such a leader can't renew leases, here or in etcd. Until it has committed, another member's log can still replace its own,
+//! and that log may revoke the lease.
+
+use super::excuses::life;
+use super::links::{BrokenLinks, is_thin};
+use crate::record::recording::Recording;
+use crate::record::timeline::{Life, Sample, Window};
+use crate::schedule::fault::Fault;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// A lease must outlast a shorter wait, in addition to the failover.
+const WAIT_MIN: u64 = 3_000_000;
+
+/// The periods without a first commit that the large values of this fault explain, in microseconds.
+pub(super) fn waits(recording: &Recording, window: &Window) -> Vec<Range<u64>> {
+    let Fault::LargeValues { quality, bytes, .. } = &window.fault else {
+        return Vec::new();
+    };
+    let transfer = quality.rate.map_or(0, |it| bytes * 1_000_000 / it.max(1));
+    if transfer < WAIT_MIN {
+        return Vec::new();
+    }
+    let allowed = window.fault.delay_ms() * 1000;
+    let puts = window.fault.large_puts_ms();
+    let puts = (puts.map(|ms| window.began + ms * 1000)).take_while(|at| *at < window.ended);
+    let under_way = Vec::from_iter(puts.map(|at| at..window.ended.min(at + allowed)));
+    let explained = |(elected, until): (&Sample, u64)| {
+        let put = under_way.iter().find(|it| it.contains(&elected.at))?;
+        let wait = elected.at..until.min(put.end);
+        (wait.end - wait.start >= WAIT_MIN && needs_thin_link(recording, elected)).then_some(wait)
+    };
+    let terms = without_commit(recording).into_values();
+    terms.filter_map(explained).collect()
+}
+
+/// The first sample of each term's leader, and the time of its last one with the same commit index.
+fn without_commit(recording: &Recording) -> BTreeMap<u64, (&Sample, u64)> {
+    let mut terms = BTreeMap::new();
+    for sample in recording.samples.iter().filter(|it| it.role == "leader") {
+        let (first, until) = terms.entry(sample.term).or_insert((sample, sample.at));
+        if sample.committed == first.committed {
+            *until = sample.at;
+        }
+    }
+    terms
+}
+
+fn needs_thin_link(recording: &Recording, leader: &Sample) -> bool {
+    let (requests, at) = (&recording.requests, leader.at);
+    let request = requests.iter().find(|it| it.completed >= at);
+    let members = request.map_or(&[][..], |it| &it.members);
+    let links = BrokenLinks::at(recording, at);
+    let is_quick = |node: &&usize| {
+        life(recording, **node, at) <= Life::Slowed(100)
+            && links.connects(leader.node, **node)
+            && !is_thin(recording, leader.node, **node, at)
+    };
+    members.iter().filter(is_quick).count() <= members.len() / 2
+}

@@ -1,0 +1,427 @@
+//! Draws a different cluster, load and set of faults for each seed ("swarm testing", Groce et al. 2012). Many runs that
+//! each omit most features find more bugs than runs that use a little of everything.
+//!
+//! Each fault and each setting has its own random stream. So any two can meet, and a new one leaves the others as they are.
+//!
+//! | setting | range |
+//! |---|---|
+//! | members | 3 (70%), 5 (25%) or 7 |
+//! | faults | about three from the catalogue; one run in three adds combinations, and every other one has traps at marks |
+//! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
+//! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
+//! | lulls | in seven runs of eight, unless the rate is given, clients send fewer calls while nothing changes, and idle members skip ticks |
+//! | links | one data center (up to 6 ms), or in one run in ten, several cities (up to 45 ms) |
+//! | disks | 50 us to 5 ms per job, or in one run in ten, up to 25 ms; one in eight has no hard links |
+//! | timers | an election timeout of 300 ms, less often 500 or 1000; always 1000 between cities |
+//! | snapshots | every 50 to 500 entries; every 10 to 50 in one run in five, and with snapshot faults |
+//! | writes | in one run in five, a connection accepts only 100 to 1460 bytes at a time |
+//! | values | in one run in four, some have up to 48 kB |
+//! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention, priorities |
+//! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
+//! | quotas | in one run in three, unless the workloads are given, a client sets, fills and removes them |
+//! | segments | in half of the runs, the Raft log's have only 16 to 256 KiB |
+//! | versions | in one run in six, about half of the members start with the feature level of the last release |
+//! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
+//! | archive | one run in four has one; half of those keep only a few seconds |
+
+use super::archive::ArchiveSettings;
+use super::saved::Settings;
+use super::world::Setup;
+use anyhow::Result;
+use lab_judges::schedule::Schedule;
+use lab_judges::schedule::fault::Fault;
+use lab_judges::schedule::generate::{Pace, ScheduleSpec};
+use lab_judges::schedule::nemesis::{
+    self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, Nemesis, OVER_QUOTA, RUNNING_SNAPSHOT,
+};
+use lab_judges::schedule::traps;
+use lab_judges::workload::Workload;
+use lab_runs::workload::users::CHEAP_PASSWORDS;
+use quorate_store::mvcc::feature_level::FLOOR;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The one nemesis that can't be simulated. See [`super::simulated_cluster`].
+const IMPOSSIBLE: &str = "duplicate";
+
+/// Faults with this prefix need frequent snapshots, because they test nothing if a returning member can catch up from
+/// the log.
+const AMIDST_SNAPSHOTS: &str = "snapshot-";
+
+/// The maximum snapshot rate of the whole cluster. A snapshot takes about 20 ms of CPU, so one every ten entries would
+/// dominate a run's cost.
+const SNAPSHOTS_A_SECOND: u64 = 4;
+/// The entries per second that the probes and the models of applications add to the workloads'.
+const OTHER_ENTRIES: u64 = 30;
+
+/// A fifth of the shortest heartbeat interval.
+const TIMER_SLACK_MS: u32 = 10;
+
+const SEGMENT_BYTES_MIN: u32 = 16 << 10;
+/// More than the workloads write in a run.
+const QUOTA_BYTES: u64 = 6 << 20;
+
+/// Settings that override what the seed would draw.
+#[derive(Clone, Debug, Default)]
+pub struct Overrides {
+    pub nodes: Option<usize>,
+    pub workloads: Vec<Workload>,
+    pub nemeses: Vec<String>,
+    pub rate: Option<u32>,
+    pub archive: bool,
+}
+
+/// The random streams of one seed.
+#[derive(Clone, Copy)]
+struct Streams(u64);
+
+impl Streams {
+    fn of(self, name: &str) -> StdRng {
+        StdRng::seed_from_u64(xxh3_64_with_seed(name.as_bytes(), self.0))
+    }
+
+    /// A stream for the details of a feature, if this run is the one in `runs` that has it.
+    fn one_in(self, runs: u32, name: &str) -> Option<StdRng> {
+        let mut random = self.of(name);
+        random.random_ratio(1, runs).then_some(random)
+    }
+
+    fn has(self, runs: u32, name: &str) -> bool {
+        self.one_in(runs, name).is_some()
+    }
+}
+
+/// Draws a run of `seconds` for `seed`.
+pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Settings)> {
+    let streams = Streams(seed);
+    let nodes = wishes
+        .nodes
+        .unwrap_or(match streams.of("members").random_range(0..100) {
+            0..70 => 3,
+            70..95 => 5,
+            _ => 7,
+        });
+    let mut random = streams.of("workloads");
+    let count = random.random_range(2..=4);
+    let drawn = Workload::ALL.sample(&mut random, count).copied();
+    let workloads = or(&wishes.workloads, drawn.collect());
+    let nemeses = or(&wishes.nemeses, nemeses(streams, nodes));
+    let rate = wishes
+        .rate
+        .unwrap_or(streams.of("rate").random_range(20..=100));
+    let mut setup = setup(streams);
+    setup.archive =
+        (wishes.archive || streams.has(4, "archive")).then(|| ArchiveSettings::draw(seed));
+    // A run with chosen workloads is aimed at something else.
+    setup.has_quota_client = wishes.workloads.is_empty() && streams.has(3, "quotas");
+    setup.flags = flags(streams, &nemeses, &workloads);
+    let is_steady = wishes.rate.is_some() || streams.has(8, "steady");
+    setup.has_lulls = !is_steady;
+    setup.timer_slack_ms = if is_steady { 0 } else { TIMER_SLACK_MS };
+    suit_faults(&mut setup, &nemeses, streams);
+    let entries = (u64::from(rate) / 2 + OTHER_ENTRIES) * nodes as u64;
+    setup.snapshot_count = setup.snapshot_count.max(entries / SNAPSHOTS_A_SECOND);
+    let spec = ScheduleSpec {
+        simulated: true,
+        pace: pace(streams),
+        election_timeout: Duration::from_millis(setup.election_ms),
+        last_act: true,
+        ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
+    };
+    let schedule = spec.schedule()?;
+    setup.old_levels = old_levels(streams, nodes);
+    if let Some(mut random) = streams.one_in(4, "priorities") {
+        setup.priorities =
+            Vec::from_iter((1..=nodes).map(|node| (node, random.random_range(-1..=2))));
+    }
+    setup.flags.extend(limits(streams, &schedule));
+    let settings = Settings {
+        workloads,
+        rate,
+        setup,
+    };
+    Ok((schedule, settings))
+}
+
+/// Changes the settings under which a fault would test little.
+fn suit_faults(setup: &mut Setup, nemeses: &[String], streams: Streams) {
+    let has = |prefix: &str| nemeses.iter().any(|name| name.starts_with(prefix));
+    if has(DIVERGE) {
+        // Catching up through a snapshot would undo the fault.
+        setup.snapshot_count = 500;
+    } else if has(AMIDST_SNAPSHOTS)
+        || focus(streams, nemeses).is_some_and(|it| it != traps::REPAIRS)
+    {
+        // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
+        setup.snapshot_count = setup.snapshot_count.min(10 + setup.snapshot_count % 40);
+        setup.has_lulls = false;
+    } else if has(RUNNING_SNAPSHOT) {
+        // There must be a snapshot, and the next one must not replace it before the damage is found.
+        setup.snapshot_count = 100 + setup.snapshot_count % 50;
+    }
+    if has(EVERY_STATE) && !streams.has(4, "whole-log") {
+        // Members that have their whole log just replay it.
+        setup.segment_bytes = Some(SEGMENT_BYTES_MIN);
+        setup.snapshot_count = setup.snapshot_count.min(40);
+        setup.padding_bytes_max = setup
+            .padding_bytes_max
+            .max(2 * u64::from(SEGMENT_BYTES_MIN));
+        if streams.has(2, "archive-as-last-copy") {
+            setup.archive = Some(ArchiveSettings::draw(streams.0));
+        }
+    }
+}
+
+fn old_levels(streams: Streams, nodes: usize) -> Vec<(usize, u32)> {
+    let Some(mut random) = streams.one_in(6, "versions") else {
+        return Vec::new();
+    };
+    let old = (1..=nodes).filter(|_| random.random());
+    old.map(|node| (node, FLOOR)).collect()
+}
+
+/// The limits that the schedule's faults must be able to reach.
+fn limits(streams: Streams, schedule: &Schedule) -> Vec<String> {
+    let (mut flags, has) = (Vec::new(), |fault| schedule.faults().any(|it| *it == fault));
+    if has(Fault::Greedy) || streams.has(4, "memory") {
+        flags.push(format!("--memory-limit-bytes={}", 64 << 20));
+    }
+    if has(Fault::OverQuota) {
+        // Nobody would make room if another fault exceeded the quota.
+        let others = schedule.steps.iter().map(|step| match step.fault {
+            Fault::LargeValues { bytes, .. } => bytes * (step.for_ms / 5000 + 2),
+            Fault::Greedy => 2 << 20,
+            _ => 0,
+        });
+        let bytes = QUOTA_BYTES + others.sum::<u64>();
+        flags.push(format!("--quota-backend-bytes={bytes}"));
+    }
+    flags
+}
+
+/// One run in this many has the fault. Those that take long are rare.
+fn rarity(nemesis: &Nemesis) -> u32 {
+    match nemesis.name {
+        AT_MARKS => 2,
+        OVER_QUOTA => 40,
+        // It has sixteen variants, and each reaches other code.
+        "damage-running" => 8,
+        // Only a few of a snapshot's files are its own, and another snapshot may replace it before the damage is found.
+        RUNNING_SNAPSHOT => 7,
+        // They compete with the other kinds of damage, and nothing else reaches their repairs.
+        EVERY_STATE => 12,
+        DIVERGE => 24,
+        // Nothing else makes members raise NOSPACE and clear it themselves.
+        "low-space-all" => 60,
+        _ if nemesis.is_half_broken() => 150,
+        _ if nemesis.lasts_ms.as_ref().is_some_and(|it| it.start >= 8000) => 40,
+        _ => 18,
+    }
+}
+
+fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
+    let all = nemesis::fitting(nodes, true).filter(|it| it.name != IMPOSSIBLE);
+    let mut drawn: Vec<&str> = all
+        .filter(|it| streams.has(rarity(it), it.name))
+        .map(|it| it.name)
+        .collect();
+    match focus(streams, &drawn) {
+        Some(traps::TRANSFERS) if !drawn.contains(&"isolate-follower") => {
+            drawn.push("isolate-follower");
+        }
+        Some(traps::REPAIRS) => {
+            drawn.retain(|name| !name.starts_with(DAMAGE));
+            drawn.extend(
+                ["damage-log", "damage-any", "damage-state"].choose(&mut streams.of("focus")),
+            );
+        }
+        _ => {}
+    }
+    // Two kinds of damage could destroy the last copy, which no store survives.
+    let damages: Vec<&str> = drawn
+        .extract_if(.., |name| name.starts_with(DAMAGE))
+        .collect();
+    let has_steps = drawn.iter().any(|name| *name != AT_MARKS);
+    drawn.extend(damages.choose(&mut streams.of(DAMAGE)));
+    if !has_steps || streams.has(3, COMBINED) {
+        drawn.push(COMBINED);
+    }
+    drawn.into_iter().map(str::to_owned).collect()
+}
+
+fn focus(streams: Streams, nemeses: &[impl AsRef<str>]) -> Option<&'static str> {
+    traps::focus(streams.0).filter(|_| nemeses.iter().any(|it| it.as_ref() == AT_MARKS))
+}
+
+fn flags(streams: Streams, nemeses: &[String], workloads: &[Workload]) -> Vec<String> {
+    let mut flags = Vec::new();
+    if nemeses.iter().any(|name| name == DIVERGE) {
+        flags.push("--corrupt-check-time=1s".to_owned());
+    } else if let Some(mut random) = streams.one_in(4, "corrupt-check") {
+        flags.push(format!(
+            "--corrupt-check-time={}s",
+            random.random_range(2..10)
+        ));
+    }
+    let has_damage = nemeses.iter().any(|name| name.starts_with(DAMAGE));
+    if streams.has(if has_damage { 2 } else { 8 }, "scrub") {
+        flags.push("--scrub-interval=1s".to_owned());
+    }
+    if let Some(mut random) = streams.one_in(4, "undo") {
+        flags.push(format!("--undo-retention={}s", random.random_range(2..20)));
+    }
+    if workloads.contains(&Workload::Users) {
+        flags.push(CHEAP_PASSWORDS.to_owned());
+    }
+    flags
+}
+
+fn pace(streams: Streams) -> Pace {
+    let awaits_recovery = !streams.has(4, "hasty");
+    Pace {
+        fault_ms: if streams.has(8, "long-faults") {
+            6000..15_000
+        } else {
+            300..3000
+        },
+        pause_ms: if awaits_recovery { 20..300 } else { 100..1500 },
+        awaits_recovery,
+        lingers: streams.has(10, "lingers"),
+        trusts_doctor: streams.has(5, "doctor"),
+    }
+}
+
+fn setup(streams: Streams) -> Setup {
+    let (between_cities, mut links) = (streams.has(10, "cities"), streams.of("links"));
+    let least = links.random_range(if between_cities {
+        3000..25_000
+    } else {
+        50..500
+    });
+    let more = links.random_range(50..5000) * if between_cities { 4 } else { 1 };
+    let (heartbeat_ms, election_ms) = match streams.of("timers").random_range(0..20) {
+        _ if between_cities => (100, 1000),
+        0..16 => (50, 300),
+        16..19 => (50, 500),
+        _ => (100, 1000),
+    };
+    let (slowness, mut disk) = (
+        if streams.has(10, "slow-disk") { 5 } else { 1 },
+        streams.of("disk"),
+    );
+    let snapshot_count = match streams.one_in(5, "many-snapshots") {
+        Some(mut random) => random.random_range(10..50),
+        None => streams.of("snapshots").random_range(50..=500),
+    };
+    Setup {
+        latency_us: (least, least + more),
+        disk_us: (
+            disk.random_range(50..2000) * slowness,
+            disk.random_range(50..3000) * slowness,
+        ),
+        snapshot_count,
+        heartbeat_ms,
+        election_ms,
+        piece_bytes_max: streams
+            .one_in(5, "pieces")
+            .map(|mut it| it.random_range(100..=1460)),
+        lacks_hard_links: streams.has(8, "hard-links"),
+        padding_bytes_max: streams
+            .one_in(4, "values")
+            .map_or(0, |mut it| it.random_range(4000..48_000)),
+        has_undo_client: streams.has(4, "undo-client"),
+        segment_bytes: streams
+            .one_in(2, "segments")
+            .map(|mut it| SEGMENT_BYTES_MIN << it.random_range(0..5)),
+        auto_compaction_s: streams
+            .one_in(4, "auto-compaction")
+            .map(|mut it| it.random_range(8..16)),
+        ..Setup::default()
+    }
+}
+
+fn or<T: Clone>(wished: &[T], drawn: Vec<T>) -> Vec<T> {
+    if wished.is_empty() {
+        drawn
+    } else {
+        wished.to_vec()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    fn drawn(seed: u64) -> (Schedule, Settings) {
+        draw(seed, 30, &Overrides::default()).unwrap()
+    }
+
+    #[test]
+    fn seeds_give_varied_and_valid_runs() {
+        let (mut names, mut sizes) = (BTreeSet::new(), BTreeSet::new());
+        for seed in 0..1500 {
+            let (schedule, settings) = drawn(seed);
+            assert!(!schedule.steps.is_empty() && schedule.last_act.is_some());
+            assert!(settings.setup.election_ms >= 5 * settings.setup.heartbeat_ms);
+            let damages = schedule
+                .steps
+                .iter()
+                .filter(|it| it.fault.damages().is_some());
+            assert!(BTreeSet::from_iter(damages.map(|it| (it.at_ms, &it.nemesis))).len() <= 1);
+            let saved = serde_json::to_string(&settings).unwrap();
+            assert_eq!(settings, serde_json::from_str(&saved).unwrap());
+            sizes.insert(schedule.nodes);
+            names.extend(schedule.names());
+        }
+        assert_eq!(drawn(7), drawn(7));
+        assert_eq!(sizes, BTreeSet::from([3, 5, 7]));
+        let all = nemesis::names().into_iter();
+        let missing: Vec<&str> = all.filter(|name| !names.contains(*name)).collect();
+        assert_eq!(missing, [IMPOSSIBLE]);
+    }
+
+    #[test]
+    fn every_feature_meets_every_other() {
+        let runs = (0..1500).map(|seed| {
+            let (
+                schedule,
+                Settings {
+                    setup, workloads, ..
+                },
+            ) = drawn(seed);
+            let names = schedule.names();
+            let has_flag = |flag: &str| setup.flags.iter().any(|it| it.starts_with(flag));
+            [
+                names
+                    .iter()
+                    .filter_map(|it| nemesis::find(it))
+                    .any(Nemesis::is_half_broken),
+                names
+                    .iter()
+                    .any(|it| nemesis::REPAIRS.contains(&it.as_str())),
+                names.iter().any(|it| it == DIVERGE),
+                !schedule.traps.is_empty(),
+                setup.archive.is_some(),
+                setup.padding_bytes_max > 0,
+                has_flag("--memory-limit"),
+                has_flag("--undo-retention"),
+                workloads.contains(&Workload::Users),
+                setup.has_undo_client,
+                setup.auto_compaction_s.is_some(),
+                !setup.old_levels.is_empty(),
+                schedule.last_act.is_some_and(|it| it.trusts_doctor),
+            ]
+        });
+        let runs: Vec<[bool; 13]> = runs.collect();
+        // The two kinds of damage exclude each other.
+        let pairs = (0..13).flat_map(|a| (0..a).map(move |b| (a, b)));
+        for (a, b) in pairs.filter(|pair| *pair != (2, 1)) {
+            assert!(runs.iter().any(|has| has[a] && has[b]), "{a} and {b}");
+            assert!(runs.iter().any(|has| !has[a] && has[b]), "{b} without {a}");
+        }
+    }
+}
