@@ -2,6 +2,7 @@
 
 use super::Schedule;
 use anyhow::{Context as _, Result, ensure};
+use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;
@@ -48,22 +49,11 @@ pub fn read<T: DeserializeOwned>(file: &Path) -> Result<T> {
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    let text = decode(bytes).context("save it as UTF-8")?;
-    let text = text.trim_start_matches('\u{feff}');
-    check(&serde_json::from_str(text)?)?;
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    ensure!(!is_malformed, "save it as UTF-8");
+    check(&serde_json::from_str(&text)?)?;
     // Parsing the text again gives errors a line number.
-    Ok(serde_json::from_str(text)?)
-}
-
-/// PowerShell saves UTF-16, with a byte order mark.
-fn decode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let units = bytes.chunks(2).map(|it| it.try_into().ok().map(unit));
-    String::from_utf16(&units.collect::<Option<Vec<u16>>>()?).ok()
+    Ok(serde_json::from_str(&text)?)
 }
 
 /// Other unknown fields are allowed, because JSON has no comments.

@@ -18,6 +18,7 @@ use super::given::{Fallback, Given};
 use super::go_number::{parse_integer, parse_yaml_integer};
 use super::security::{Ignored, folded};
 use crate::env::settings_file;
+use encoding_rs::UTF_8;
 use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
@@ -84,17 +85,12 @@ fn read_file(file: &str) -> Result<Fields, ConfigError> {
 }
 
 fn read(bytes: &[u8]) -> Result<Fields, String> {
-    // Windows saves text as UTF-16, or as UTF-8 with a byte order mark, and the YAML reader detects both by that mark.
-    // Older Windows code pages have no mark, so they can't be identified.
-    let is_marked = bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]);
-    if let Err(error) = str::from_utf8(bytes)
-        && !is_marked
-    {
-        let before = &bytes[..error.valid_up_to()];
-        let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
+    let (text, _, is_malformed) = UTF_8.decode(bytes);
+    if is_malformed {
+        let is_intact = |line: &&str| !line.contains(char::REPLACEMENT_CHARACTER);
+        let line = 1 + text.lines().take_while(is_intact).count();
         return Err(format!("line {line} is not UTF-8: save the file as UTF-8"));
     }
-    let text = str::from_utf8(bytes).unwrap_or_default();
     if let Some(at) = text.lines().position(has_misleading_space) {
         return Err(format!(
             "line {} has a no-break space where YAML needs an ordinary one",
@@ -105,7 +101,7 @@ fn read(bytes: &[u8]) -> Result<Fields, String> {
     options.duplicate_keys = DuplicateKeyPolicy::PassThrough;
     options.leading_zero_numbers_as_strings = true;
     options.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
-    let mut reader = bytes;
+    let mut reader = text.as_bytes();
     let mut documents = serde_saphyr::read_with_options::<_, Fields>(&mut reader, options);
     let first = documents.next().transpose();
     let mut first = first.map_err(|error| explain(&error))?.unwrap_or_default();

@@ -8,6 +8,9 @@
 //! etcd-2026-12-21T13-41-33.270.log            the last rotated file
 //! etcd-2026-12-20T09-00-00.001.log.gz         an older one, compressed
 //! ```
+//!
+//! The crate `file-rotate` can't write these names unless we supply the code for them, and it compresses while the
+//! writer waits.
 #![allow(
     clippy::disallowed_methods,
     reason = "env is the one home of real files"

@@ -1,6 +1,7 @@
 //! PEM as editors, shells and OpenSSL save it.
 
 use super::certificate::{ANY_USAGE, CLIENT_USAGE, SERVER_USAGE};
+use encoding_rs::UTF_8;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::Error;
 use std::path::Path;
@@ -34,10 +35,11 @@ pub(super) fn has_joined_blocks(file: &[u8]) -> bool {
     ascii(file).contains(JOINED)
 }
 
-/// PEM is ASCII, so dropping all other bytes removes byte order marks and decodes UTF-16.
+/// PEM is ASCII. Anything else comes from a web page or from joining files, such as a byte order mark in the middle.
 fn ascii(file: &[u8]) -> String {
-    let bytes = file.iter().filter(|byte| (1..0x80).contains(*byte));
-    bytes.copied().map(char::from).collect()
+    let mut text = UTF_8.decode(file).0.into_owned();
+    text.retain(|it| matches!(it, '\u{1}'..='\u{7f}'));
+    text
 }
 
 /// Removes the settings that follow the certificate in OpenSSL's `TRUSTED CERTIFICATE`. Returns

@@ -2,21 +2,20 @@
 //!
 //! The snapshot is recognized by its first bytes, so the names in an archive are never used.
 
-use anyhow::{Result, bail, ensure};
-use flate2::CrcReader;
-use flate2::bufread::{DeflateDecoder, MultiGzDecoder};
+use anyhow::{Result, anyhow, ensure};
+use flate2::bufread::MultiGzDecoder;
 use quorate_base::env::{Disk, DiskFile, disk};
 use quorate_etcd_files::bbolt::page::{Meta, ParsedMeta};
 use quorate_server::start::restore::open_as_etcd;
 use quorate_store::backup::begins_as_ours;
-use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 use std::sync::Arc;
+use zip::ZipArchive;
+use zip::result::ZipError;
 
 const GZIP: &[u8] = b"\x1f\x8b";
 const ZIP_ENTRY: &[u8] = b"PK\x03\x04";
-const ZIP_DIRECTORY: &[u8] = b"PK\x01\x02";
-const ZIP_DESCRIPTOR: &[u8] = b"PK\x07\x08";
 /// The magic bytes of xz, zstd and bzip2 files.
 const OTHER_COMPRESSIONS: [&[u8]; 3] = [b"\xfd7zX", b"\x28\xb5\x2f\xfd", b"BZh"];
 /// The block size of tar, which is also enough to recognize any file.
@@ -45,7 +44,7 @@ pub(super) fn open(path: &Path, disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskFile
     extract(&mut input, &mut output).map_err(|error| {
         let advice = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(ErrorKind::UnexpectedEof) => "the archive is truncated",
-            Some(ErrorKind::InvalidInput | ErrorKind::InvalidData) => DAMAGED,
+            Some(ErrorKind::InvalidInput | ErrorKind::InvalidData | ErrorKind::Other) => DAMAGED,
             Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 "TMPDIR has no room to unpack it"
             }
@@ -58,7 +57,7 @@ pub(super) fn open(path: &Path, disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskFile
 }
 
 /// Copies an archive's only snapshot to `output`.
-fn extract(archive: &mut dyn BufRead, output: &mut dyn Write) -> Result<()> {
+fn extract(archive: &mut (impl BufRead + Seek), output: &mut dyn Write) -> Result<()> {
     let mut count = 0;
     for_each_file(archive, &mut |file| {
         let start = first_block(file)?;
@@ -78,7 +77,7 @@ fn extract(archive: &mut dyn BufRead, output: &mut dyn Write) -> Result<()> {
 
 type Visit<'v> = &'v mut dyn FnMut(&mut dyn Read) -> Result<()>;
 
-fn for_each_file(archive: &mut dyn BufRead, visit: Visit<'_>) -> Result<()> {
+fn for_each_file(archive: &mut (impl BufRead + Seek), visit: Visit<'_>) -> Result<()> {
     let start = archive.fill_buf()?;
     let (is_zip, is_gzip) = (start.starts_with(ZIP_ENTRY), start.starts_with(GZIP));
     if is_zip {
@@ -100,75 +99,30 @@ fn for_each_file(archive: &mut dyn BufRead, visit: Visit<'_>) -> Result<()> {
 }
 
 fn tar(archive: &mut dyn Read, visit: Visit<'_>) -> Result<()> {
-    let octal = |field: &[u8]| {
-        let digits = str::from_utf8(field).ok()?.trim_matches(['\0', ' ']);
-        u64::from_str_radix(digits, 8).ok()
-    };
-    loop {
-        let mut header: [u8; 512] = next(archive)?;
-        if header == [0; 512] {
-            return Ok(());
-        }
-        // The checksum counts its own field as spaces.
-        let checksum = octal(&header[148..156]);
-        header[148..156].fill(b' ');
-        let sum: u64 = header.iter().copied().map(u64::from).sum();
-        // Files of 8 GiB or more have their size in an extension, and end up here too.
-        let Some(size) = octal(&header[124..136]).filter(|_| checksum == Some(sum)) else {
-            bail!("{DAMAGED}, or has a file of 8 GiB or more: try to unpack it first");
-        };
-        let mut file = Read::take(&mut *archive, size);
-        if matches!(header[156], b'0' | 0) {
+    for file in tar::Archive::new(archive).entries()? {
+        let mut file = file?;
+        if file.header().entry_type().is_file() {
             visit(&mut file)?;
         }
-        let rest = file.limit() + (size.next_multiple_of(BLOCK_BYTES) - size);
-        skip(archive, rest)?;
     }
+    Ok(())
 }
 
-/// Reads the entries in order, without the directory. Compressed data marks its own end, so its size doesn't matter, and
-/// files over 4 GiB need no extra code.
-fn zip(mut archive: &mut dyn BufRead, visit: Visit<'_>) -> Result<()> {
-    let mut signature: [u8; 4] = next(&mut archive)?;
-    while signature == ZIP_ENTRY {
-        let header: [u8; 26] = next(&mut archive)?;
-        let number = |at: usize, length: usize| {
-            let bytes = header[at..at + length].iter().rev();
-            bytes.fold(0, |sum, byte| (sum << 8) | u64::from(*byte))
-        };
-        let (flags, method, size) = (number(2, 2), number(4, 2), number(14, 4));
-        let (is_encrypted, has_descriptor) = (flags & 1 != 0, flags & 8 != 0);
-        skip(&mut archive, number(22, 2) + number(24, 2))?;
-        let has_size = size != u64::from(u32::MAX) && (size != 0 || !has_descriptor);
-        let contents: Box<dyn Read + '_> = match method {
-            _ if is_encrypted => bail!(UNSUPPORTED),
-            0 if has_size => Box::new(Read::take(&mut *archive, size)),
-            8 => Box::new(DeflateDecoder::new(&mut *archive)),
-            _ => bail!(UNSUPPORTED),
-        };
-        let mut file = CrcReader::new(contents);
+fn zip(archive: impl Read + Seek, visit: Visit<'_>) -> Result<()> {
+    let explain = |error: ZipError| match error {
+        ZipError::Io(error) => error.into(),
+        ZipError::InvalidArchive(_) => {
+            anyhow!(error).context("the archive is truncated or damaged")
+        }
+        _ => anyhow!(error).context(UNSUPPORTED),
+    };
+    let mut archive = ZipArchive::new(archive).map_err(explain)?;
+    for index in 0..archive.len() {
+        let mut file = archive.by_index(index).map_err(explain)?;
         visit(&mut file)?;
+        // The checksum is compared at the end. Damage to a snapshot's first bytes must not look like another file.
         io::copy(&mut file, &mut io::sink())?;
-        let found = file.crc().sum();
-        drop(file);
-        let mut expected = number(10, 4);
-        if has_descriptor {
-            let mut checksum: [u8; 4] = next(&mut archive)?;
-            if checksum == ZIP_DESCRIPTOR {
-                checksum = next(&mut archive)?;
-            }
-            expected = u32::from_le_bytes(checksum).into();
-            skip(&mut archive, 8)?;
-        }
-        ensure!(expected == u64::from(found), "{DAMAGED}: CRC mismatch");
-        signature = next(&mut archive)?;
-        // A descriptor ends with two sizes, which have eight bytes each for a large file.
-        if has_descriptor && signature != ZIP_ENTRY && signature != ZIP_DIRECTORY {
-            skip(&mut archive, 4)?;
-            signature = next(&mut archive)?;
-        }
     }
-    ensure!(signature == ZIP_DIRECTORY, DAMAGED);
     Ok(())
 }
 
@@ -186,19 +140,6 @@ fn first_block(input: &mut dyn Read) -> io::Result<Vec<u8>> {
     Ok(block)
 }
 
-fn next<const N: usize>(input: &mut dyn Read) -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    input.read_exact(&mut bytes)?;
-    Ok(bytes)
-}
-
-fn skip(input: &mut dyn Read, bytes: u64) -> io::Result<()> {
-    match io::copy(&mut Read::take(input, bytes), &mut io::sink())? == bytes {
-        true => Ok(()),
-        false => Err(ErrorKind::UnexpectedEof.into()),
-    }
-}
-
 /// A file, and the offset at which it is read or written next.
 struct Stream<'f>(&'f dyn DiskFile, u64);
 
@@ -209,6 +150,18 @@ impl Read for Stream<'_> {
         self.0.read_exact_at(&mut buffer[..length], self.1)?;
         self.1 += length as u64;
         Ok(length)
+    }
+}
+
+impl Seek for Stream<'_> {
+    fn seek(&mut self, to: SeekFrom) -> io::Result<u64> {
+        let offset = match to {
+            SeekFrom::Start(offset) => Some(offset),
+            SeekFrom::Current(change) => self.1.checked_add_signed(change),
+            SeekFrom::End(change) => self.0.len()?.checked_add_signed(change),
+        };
+        self.1 = offset.ok_or(ErrorKind::InvalidInput)?;
+        Ok(self.1)
     }
 }
 
@@ -227,9 +180,11 @@ impl Write for Stream<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flate2::write::{DeflateEncoder, GzEncoder};
-    use flate2::{Compression, Crc};
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
     use proptest::prelude::*;
+    use zip::write::SimpleFileOptions;
+    use zip::{CompressionMethod, ZipWriter};
 
     const SNAPSHOT: &[u8] = b"QRATEBAK and the rest of a snapshot";
     const OTHER: &[u8] = b"a certificate";
@@ -241,47 +196,30 @@ mod tests {
     }
 
     fn tarred(files: &[&[u8]]) -> Vec<u8> {
-        let mut archive = Vec::new();
-        for file in files {
-            let mut header = [0_u8; 512];
-            header[124..135].copy_from_slice(format!("{:011o}", file.len()).as_bytes());
-            header[148..157].copy_from_slice(b"        0");
-            header[257..262].copy_from_slice(b"ustar");
-            let sum: u64 = header.iter().copied().map(u64::from).sum();
-            header[148..155].copy_from_slice(format!("{sum:06o}\0").as_bytes());
-            archive.extend_from_slice(&header);
-            archive.extend_from_slice(file);
-            archive.resize(archive.len().next_multiple_of(512), 0);
+        let mut archive = tar::Builder::new(Vec::new());
+        for &file in files {
+            let mut header = tar::Header::new_ustar();
+            header.set_size(file.len() as u64);
+            archive.append_data(&mut header, "n", file).unwrap();
         }
-        [archive, vec![0; 1024]].concat()
+        archive.into_inner().unwrap()
     }
 
-    /// Compresses as Go does, with the checksum and two sizes of `size_bytes` after the data. With 0, stores the files
-    /// uncompressed and without a descriptor.
+    /// Writes as Go does, with the checksum and two sizes of `size_bytes` after the data. With 0, doesn't compress.
     fn zipped(files: &[&[u8]], size_bytes: usize) -> Vec<u8> {
-        let mut archive = Vec::new();
-        for &file in files {
-            let mut crc = Crc::new();
-            crc.update(file);
-            let (crc, length) = (crc.sum().to_le_bytes(), (file.len() as u64).to_le_bytes());
-            let mut header = [0_u8; 26];
-            header[22] = 1;
-            let mut data = file.to_vec();
-            if size_bytes == 0 {
-                header[10..14].copy_from_slice(&crc);
-                header[14..18].copy_from_slice(&length[..4]);
-            } else {
-                (header[2], header[4]) = (8, 8);
-                let mut encoder = DeflateEncoder::new(Vec::new(), Compression::fast());
-                encoder.write_all(file).unwrap();
-                data = encoder.finish().unwrap();
-                let compressed = (data.len() as u64).to_le_bytes();
-                let sizes = [&compressed[..size_bytes], &length[..size_bytes]].concat();
-                data.extend([ZIP_DESCRIPTOR, &crc[..], &sizes[..]].concat());
-            }
-            archive.extend([ZIP_ENTRY, &header[..], &b"n"[..], &data[..]].concat());
+        let method = match size_bytes {
+            0 => CompressionMethod::Stored,
+            _ => CompressionMethod::Deflated,
+        };
+        let options = SimpleFileOptions::default()
+            .compression_method(method)
+            .large_file(size_bytes == 8);
+        let mut archive = ZipWriter::new_stream(Vec::new());
+        for (number, file) in files.iter().enumerate() {
+            archive.start_file(number.to_string(), options).unwrap();
+            archive.write_all(file).unwrap();
         }
-        [archive, ZIP_DIRECTORY.to_vec()].concat()
+        archive.finish().unwrap().into_inner()
     }
 
     /// Every format that has several files and a checksum.
@@ -290,9 +228,9 @@ mod tests {
         [stored, small, large, gzipped(&tarred(files))]
     }
 
-    fn extracted(mut archive: &[u8]) -> Result<Vec<u8>, String> {
+    fn extracted(archive: &[u8]) -> Result<Vec<u8>, String> {
         let mut output = Vec::new();
-        let result = extract(&mut archive, &mut output);
+        let result = extract(&mut io::Cursor::new(archive), &mut output);
         result.map(|()| output).map_err(|error| error.to_string())
     }
 

@@ -6,6 +6,7 @@
 use age::{pq, x25519};
 use age_core::format::{FileKey, Stanza};
 use anyhow::{anyhow, bail, ensure};
+use encoding_rs::UTF_8;
 use quorate_base::env::Disk;
 use std::collections::{BTreeMap, HashSet};
 use std::fmt::Display;
@@ -79,7 +80,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
 /// Returns the secret keys, and all public keys in sorted order, including those of the secret keys.
 pub(super) fn parse(bytes: &[u8]) -> anyhow::Result<(Vec<Identity>, Vec<Recipient>)> {
     ensure!(bytes.len() <= BYTES_MAX, "it is too large for a key file");
-    let text = decode(bytes).replace("\r\n", "\n");
+    let text = UTF_8.decode(bytes).0.replace("\r\n", "\n");
     let (mut secret, mut public) = (BTreeMap::new(), BTreeMap::new());
     for (line, number) in text.split(['\n', '\r']).zip(1_usize..) {
         let line = line.split('#').next().unwrap_or_default();
@@ -107,21 +108,6 @@ pub(super) fn parse(bytes: &[u8]) -> anyhow::Result<(Vec<Identity>, Vec<Recipien
 /// middle, and a DOS editor ends a file with Ctrl-Z.
 fn is_padding(it: char) -> bool {
     it.is_whitespace() || matches!(it, '\u{feff}' | '\u{200b}' | '\u{1a}' | '\0' | '"' | '\'')
-}
-
-/// Decodes UTF-8, or UTF-16, which PowerShell writes. Keys are ASCII, so the encoding of comments doesn't matter.
-fn decode(bytes: &[u8]) -> String {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let units: Vec<_> = bytes
-        .chunks(2)
-        // Half a unit must not go unnoticed.
-        .map(|pair| <[u8; 2]>::try_from(pair).map_or(0xfffd, unit))
-        .collect();
-    String::from_utf16_lossy(&units)
 }
 
 /// The error continues the sentence "line N".

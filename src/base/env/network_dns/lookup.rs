@@ -11,6 +11,7 @@ use super::servers::NameServers;
 use super::shared::{Dialed, LookupResult, SharedLookups, addresses};
 use super::transport::exchange;
 use crate::env::race::HEAD_START;
+use encoding_rs::UTF_8;
 use futures_util::future::join_all;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -168,8 +169,5 @@ async fn resolv_conf() -> io::Result<ResolvConf> {
 /// An unreadable file counts as empty, as it does for glibc.
 fn read(path: &str) -> String {
     let bytes = fs::read(path).unwrap_or_default();
-    String::from_utf8_lossy(&bytes)
-        .trim_start_matches('\u{feff}')
-        .trim()
-        .to_owned()
+    UTF_8.decode(&bytes).0.trim().to_owned()
 }

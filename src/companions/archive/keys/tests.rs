@@ -100,8 +100,6 @@ fn key_file_is_read_however_it_was_saved() {
     let others = [
         utf16(&format!("\u{feff}{windows}"), u16::to_le_bytes),
         utf16(&format!("\u{feff}{windows}"), u16::to_be_bytes),
-        utf16(key, u16::to_le_bytes),
-        utf16(key, u16::to_be_bytes),
         [b"# caf\xe9\n".as_slice(), key.as_bytes()].concat(),
     ];
     let variants = texts.map(String::into_bytes).into_iter().chain(others);

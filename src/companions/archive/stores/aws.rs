@@ -4,6 +4,7 @@
 use super::ini::{self, Section};
 use super::variables::{Variables, check, is_true};
 use anyhow::{Context, bail, ensure};
+use encoding_rs::UTF_8;
 use http::Uri;
 use quorate_base::env::settings_file;
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ fn read(
         _ => error.kind() == io::ErrorKind::NotFound,
     };
     let text = match settings_file::read(&path) {
-        Ok(bytes) => ini::decode(&bytes),
+        Ok(bytes) => UTF_8.decode(&bytes).0.into_owned(),
         Err(error) if is_optional(&error) => String::new(),
         Err(error) => bail!("cannot read {}: {error}", path.display()),
     };

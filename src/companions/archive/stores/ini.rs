@@ -7,18 +7,6 @@ use std::collections::BTreeMap;
 /// `None` if the line has no `=`.
 pub(super) type Section = BTreeMap<String, Option<String>>;
 
-/// Decodes UTF-8, or the UTF-16 that Windows PowerShell writes. Other encodings only garble comments, because values are
-/// checked later.
-pub(super) fn decode(bytes: &[u8]) -> String {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8_lossy(bytes).into_owned(),
-    };
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    String::from_utf16_lossy(&Vec::from_iter(units))
-}
-
 fn unquoted(text: &str) -> &str {
     inside_quotes(text).unwrap_or(text).trim()
 }

@@ -42,7 +42,12 @@ fn files_give_the_same_settings_however_they_are_saved() {
                 .flat_map(u16::to_le_bytes)
                 .collect()
         },
-        |it| it.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        |it| {
+            format!("\u{feff}{it}")
+                .encode_utf16()
+                .flat_map(u16::to_be_bytes)
+                .collect()
+        },
     ];
     let expected = [
         ("AWS_ACCESS_KEY_ID", "k"),
@@ -169,7 +174,7 @@ proptest! {
 
     #[test]
     fn junk_in_a_file_does_not_affect_a_later_section(junk in "[\\[\\]=:#;\"' \t\r\naé\u{a0}\u{feff}]{0,60}", bytes in any::<Vec<u8>>()) {
-        ini::parse(&ini::decode(&bytes));
+        ini::parse(&encoding_rs::UTF_8.decode(&bytes).0);
         let sections = ini::parse(&format!("{junk}\n[last]\nkey = value"));
         prop_assert_eq!(sections["last"]["key"].as_deref(), Some("value"));
     }

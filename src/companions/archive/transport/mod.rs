@@ -170,7 +170,7 @@ impl Service {
         if let Some(login) = forwarder.and_then(|it| it.authorization.as_ref()) {
             request
                 .headers_mut()
-                .insert(PROXY_AUTHORIZATION, secret(login)?);
+                .insert(PROXY_AUTHORIZATION, login.clone());
         }
         let page = Page::of(&request);
         let range = replies::requested_range(request.headers());

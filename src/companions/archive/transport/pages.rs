@@ -4,6 +4,7 @@
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use encoding_rs::UTF_8;
 use http::Method;
 use object_store::client::HttpRequest;
 use object_store::path::Path;
@@ -82,8 +83,8 @@ impl Page {
 
     /// Returns the page without foreign names, and with a token if more pages follow.
     pub(super) fn checked(&self, body: &[u8]) -> anyhow::Result<String> {
-        let text = String::from_utf8_lossy(body);
-        let text = text.trim_start_matches('\u{feff}');
+        let text = UTF_8.decode(body).0;
+        let text: &str = &text;
         let elements = elements(text).context(NOT_A_LISTING)?;
         let child = |name: &str| elements.iter().find(|it| it.depth == 1 && it.name == name);
         let root = elements.last().context(NOT_A_LISTING)?;

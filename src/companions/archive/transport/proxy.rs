@@ -1,10 +1,14 @@
 //! The proxies in `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. Only the bucket's client uses them. A proxy's URL can hold
 //! a password, so messages show only its host and port.
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use http::Uri;
-use percent_encoding::percent_decode_str;
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use http::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
+use http::{Request, Uri};
+use http_body_util::Empty;
+use hyper::client::conn::http1;
+use hyper_util::client::proxy::matcher::Matcher;
+use hyper_util::rt::TokioIo;
 use quorate_base::env::network::{BoxFuture, secure_address, without_security};
 use quorate_base::env::{Listener, Network, Stream};
 use quorate_base::tls::ClientTls;
@@ -12,7 +16,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The variables that name a service which hands out this machine's or this container's credentials.
 const CREDENTIAL_SERVICES: [&str; 5] = [
@@ -22,8 +25,6 @@ const CREDENTIAL_SERVICES: [&str; 5] = [
     "AZURE_MSI_ENDPOINT",
     "IDENTITY_ENDPOINT",
 ];
-/// The longest reply to `CONNECT`.
-const HEAD_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Clone)]
 pub(super) struct Proxy {
@@ -31,7 +32,7 @@ pub(super) struct Proxy {
     pub(super) place: String,
     is_secure: bool,
     /// The value of `Proxy-Authorization`.
-    pub(super) authorization: Option<String>,
+    pub(super) authorization: Option<HeaderValue>,
 }
 
 /// An invalid variable holds its error, which only a request that needs this proxy reports.
@@ -93,29 +94,21 @@ pub(super) fn place_of(url: &Uri) -> String {
 
 impl Proxy {
     fn parse(url: &str) -> Option<Self> {
-        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
-        let (is_secure, usual) = match scheme.to_ascii_lowercase().as_str() {
-            "http" => (false, 80),
-            "https" => (true, 443),
-            _ => return None,
-        };
-        let (user, place) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (host, port) = host_and_port(place.trim_end_matches('/'));
-        let port = port.map_or(Some(usual), |it| it.parse::<u16>().ok())?;
-        let is_name = !host.is_empty()
-            && host
-                .chars()
-                .all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
-        let is_address = host.starts_with('[') && ip_address(host).is_some();
-        let authorization = (!user.is_empty()).then(|| {
-            let mut pair = Vec::from_iter(percent_decode_str(user));
-            pair.extend((!user.contains(':')).then_some(b':'));
-            format!("Basic {}", BASE64_STANDARD.encode(pair))
-        });
-        (is_name || is_address).then(|| Self {
-            place: format!("{}:{port}", host.to_ascii_lowercase()),
-            is_secure,
-            authorization,
+        // As in Go, only the last @ ends the password.
+        let url = url.replacen('@', "%40", url.matches('@').count().saturating_sub(1));
+        let matcher = Matcher::builder().all(url.trim_end_matches('/'));
+        let found = matcher
+            .build_lossy()
+            .intercept(&Uri::from_static("http://any"))?;
+        let url = found.uri();
+        let (host, port) = host_and_port(url.authority()?.as_str());
+        let is_valid = matches!(url.scheme_str(), Some("http" | "https"))
+            && !host.is_empty()
+            && port.is_some() == url.port().is_some();
+        is_valid.then(|| Self {
+            place: place_of(url),
+            is_secure: url.scheme_str() == Some("https"),
+            authorization: found.basic_auth().cloned(),
         })
     }
 
@@ -134,33 +127,34 @@ impl Proxy {
         )
     }
 
-    /// Asks the proxy at the other end of `stream` for a tunnel to `place`.
-    pub(super) async fn tunnel(&self, mut stream: Stream, place: &str) -> io::Result<Stream> {
-        let login = self
-            .authorization
-            .as_ref()
-            .map(|it| format!("Proxy-Authorization: {it}\r\n"));
-        let login = login.unwrap_or_default();
-        let request = format!("CONNECT {place} HTTP/1.1\r\nHost: {place}\r\n{login}\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        stream.flush().await?;
-        // Read single bytes, because everything after the head belongs to the tunnel.
-        let mut head = Vec::new();
-        while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") && head.len() < HEAD_BYTES_MAX
-        {
-            head.push(stream.read_u8().await?);
+    /// Asks the proxy at the other end of `stream` for a tunnel to `place`. hyper-util's `Tunnel` would hide a refusal's status.
+    pub(super) async fn tunnel(&self, stream: Stream, place: &str) -> io::Result<Stream> {
+        let mut request = Request::connect(place).header(HOST, place);
+        if let Some(login) = &self.authorization {
+            request = request.header(PROXY_AUTHORIZATION, login);
         }
-        let text = String::from_utf8_lossy(&head);
-        let status = text
-            .strip_prefix("HTTP/1.")
-            .and_then(|it| it.split_whitespace().nth(1)?.parse().ok());
-        match status.filter(|_| head.len() < HEAD_BYTES_MAX) {
-            // A stream holds one TLS session, and the connection to the proxy can already use that.
-            Some(200..300) if stream.is_secure() => Ok(Stream::new(stream, place.to_owned())),
-            Some(200..300) => Ok(stream),
-            Some(status) => Err(refusal(status, place)),
-            None => Err(io::Error::other("its reply is not HTTP")),
+        let request = request
+            .body(Empty::<Bytes>::new())
+            .map_err(io::Error::other)?;
+        let opened = http1::Builder::new()
+            .title_case_headers(true)
+            .handshake(TokioIo::new(stream));
+        let (mut sender, connection) = opened.await.map_err(io::Error::other)?;
+        let accepted = async move {
+            let reply = sender.send_request(request).await;
+            match reply.map_err(io::Error::other)?.status() {
+                status if status.is_success() => Ok(()),
+                status => Err(refusal(status.as_u16(), place)),
+            }
+        };
+        let ended = connection.without_shutdown().map_err(io::Error::other);
+        let ((), rest) = tokio::try_join!(biased; accepted, ended)?;
+        let stream = rest.io.into_inner();
+        if !stream.is_secure() && rest.read_buf.is_empty() {
+            return Ok(stream);
         }
+        // A stream holds one TLS session, and returns its unread bytes without passing them through that.
+        Ok(Stream::new(stream.unread(rest.read_buf), place.to_owned()))
     }
 }
 
@@ -210,7 +204,7 @@ impl Proxies {
             None => (&self.http, address),
         };
         let (host, port) = host_and_port(place);
-        let is_excepted = self.exceptions.iter().any(|it| covers(it, host, port));
+        let is_excepted = is_covered(&self.exceptions, host, port);
         let is_proxy = matches!(&self.http, Some(Ok(it)) if it.is_secure && it.place == place);
         // A proxy on another machine would reach its own loopback addresses instead of this machine's.
         let is_local = matches!(proxy, Some(Ok(it)) if is_loopback(host_and_port(&it.place).0));
@@ -222,30 +216,16 @@ impl Proxies {
     }
 }
 
-/// Whether an entry of `NO_PROXY` covers a host. An entry is `*`, a network, or an address or domain with an optional port.
-fn covers(entry: &str, host: &str, port: Option<&str>) -> bool {
-    if let Some((network, bits)) = entry.split_once('/') {
-        let shared_bits = match (ip_address(network), ip_address(host)) {
-            (Some(IpAddr::V4(one)), Some(IpAddr::V4(other))) => {
-                (one.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            (Some(IpAddr::V6(one)), Some(IpAddr::V6(other))) => {
-                (one.to_bits() ^ other.to_bits()).leading_zeros()
-            }
-            _ => return false,
-        };
-        return bits.parse().is_ok_and(|bits: u32| bits <= shared_bits);
-    }
-    let (name, only_port) = host_and_port(entry);
-    let is_host = match ip_address(host) {
-        Some(address) => ip_address(name) == Some(address),
-        None => {
-            let domain = name.trim_start_matches('*').trim_matches('.');
-            let rest = host.trim_end_matches('.').strip_suffix(domain);
-            rest.is_some_and(|it| it.is_empty() || it.ends_with('.'))
-        }
-    };
-    (is_host || name == "*") && (only_port.is_none() || only_port == port)
+/// Whether the entries of `NO_PROXY` cover a host. Go's also have ports and `*.domain`, which `Matcher` doesn't know.
+fn is_covered(entries: &[String], host: &str, port: Option<&str>) -> bool {
+    let entries = entries.iter().map(|it| host_and_port(it));
+    let entries = entries.filter(|(_, only)| only.is_none() || *only == port);
+    let names = entries.map(|(name, _)| name.trim_start_matches("*.").trim_matches(['[', ']']));
+    let matcher = Matcher::builder()
+        .all("any")
+        .no(Vec::from_iter(names).join(","));
+    let url = format!("http://{host}").parse();
+    url.is_ok_and(|url| matcher.build_lossy().intercept(&url).is_none())
 }
 
 impl Tunnels {

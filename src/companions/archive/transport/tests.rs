@@ -401,6 +401,10 @@ fn proxy_is_skipped_for_exceptions_and_for_addresses_that_only_this_machine_has(
         );
     }
     assert_eq!(is_proxied("127.0.0.1:3128", "", "localhost:80"), Ok(true));
+    assert_eq!(
+        is_proxied("me:p@ss@proxy:3128/", "", "a.example:80"),
+        Ok(true)
+    );
     for wrong in ["socks5://me:secret@proxy", "http://me:secret"] {
         let error = is_proxied(wrong, "", "a.example:80").unwrap_err();
         assert!(
