@@ -103,7 +103,7 @@ pub use membership::{
 pub use meters::NodeMeters;
 pub use pacing::ListingTurn;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};
-pub use propose::{Origin, Ticket, Writes};
+pub use propose::{Requester, Ticket, Writes};
 pub use queues::QueueLevel;
 pub use read::{
     Admission, Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level,

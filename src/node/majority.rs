@@ -96,7 +96,7 @@ pub(super) fn witnesses(
 ) -> Option<BTreeSet<NodeId>> {
     let own = hashes.get(&me)?;
     let agrees = |node: &NodeId| hashes.get(node) == Some(own);
-    let is_independent = |node: &NodeId| origin(*node, sources) != origin(me, sources);
+    let is_independent = |node: &NodeId| first_source(*node, sources) != first_source(me, sources);
     let found = BTreeSet::from_iter(hashes.keys().copied().filter(agrees).filter(is_independent));
     match found.is_empty() {
         true => voters.iter().all(agrees).then(|| voters.clone()),
@@ -105,7 +105,7 @@ pub(super) fn witnesses(
 }
 
 /// The member that stands for all copies of one state. Members can have copied from each other in a circle.
-fn origin(node: NodeId, sources: &Sources) -> NodeId {
+fn first_source(node: NodeId, sources: &Sources) -> NodeId {
     let chain =
         |from| successors(Some(from), |it| sources.get(it).copied()).take(sources.len() + 1);
     let last = chain(node).last().unwrap_or(node);
@@ -121,7 +121,7 @@ pub(super) fn agreement(
 ) -> Agreement {
     let mut supporters: BTreeMap<u64, BTreeSet<NodeId>> = BTreeMap::new();
     for (node, hash) in reported {
-        let counted = voters.contains(node).then(|| origin(*node, sources));
+        let counted = voters.contains(node).then(|| first_source(*node, sources));
         supporters.entry(*hash).or_default().extend(counted);
     }
     if supporters.len() <= 1 {

@@ -8,19 +8,19 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep, interval_at, sle
 /// multiples of 50 ms.
 #[derive(Clone, Copy, Debug)]
 pub struct Ticker {
-    origin: Instant,
+    epoch: Instant,
 }
 
 impl Ticker {
     pub(crate) fn start() -> Self {
         Self {
-            origin: Instant::now(),
+            epoch: Instant::now(),
         }
     }
 
     /// The last tick that isn't later than `time`.
     pub(crate) fn round_down(self, time: Instant, period: Duration) -> Instant {
-        let elapsed = time.saturating_duration_since(self.origin).as_nanos();
+        let elapsed = time.saturating_duration_since(self.epoch).as_nanos();
         time - Duration::from_nanos_u128(elapsed.checked_rem(period.as_nanos()).unwrap_or(0))
     }
 
@@ -55,7 +55,7 @@ mod tests {
         {
             advance(ms(work)).await;
             ticker.tick(ms(period)).await;
-            assert_eq!(ticker.origin.elapsed(), ms(expected));
+            assert_eq!(ticker.epoch.elapsed(), ms(expected));
         }
     }
 }

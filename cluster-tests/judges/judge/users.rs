@@ -145,13 +145,13 @@ struct Changed {
 
 /// The changes to one user.
 #[derive(Default)]
-struct History {
+struct UserChanges {
     changes: Vec<Changed>,
     /// When the first change with an unknown outcome was sent. The user's state is unknown from then on.
     lost_at: Option<u64>,
 }
 
-impl History {
+impl UserChanges {
     /// The user's permissions after the given number of changes.
     fn permissions(&self, changes: usize) -> Permissions {
         let last = changes.checked_sub(1).and_then(|at| self.changes.get(at));
@@ -171,7 +171,7 @@ struct VisibleStates {
 
 /// An index of the users, tokens and members in the recording.
 struct UserIndex<'a> {
-    histories: FxHashMap<&'a str, History>,
+    histories: FxHashMap<&'a str, UserChanges>,
     /// The login that issued each token.
     logins: FxHashMap<&'a str, usize>,
     /// For each member, over time, the highest revision that its process had returned in a read.
@@ -266,7 +266,7 @@ impl<'a> UserIndex<'a> {
 }
 
 /// Which incarnation of the user logged in. `None` if the user was added or deleted during the login.
-fn life(history: &History, login: &Operation) -> Option<u32> {
+fn life(history: &UserChanges, login: &Operation) -> Option<u32> {
     let (first, last) = state_range(history, login, None)?;
     let life = history.permissions(first).life;
     let mut states = (first..=last).map(|state| history.permissions(state));
@@ -278,7 +278,7 @@ fn life(history: &History, login: &Operation) -> Option<u32> {
 /// The first and last state that a call could have seen. For a serializable read, `known` is the highest revision that
 /// the member had reported before.
 fn state_range(
-    history: &History,
+    history: &UserChanges,
     operation: &Operation,
     known: Option<i64>,
 ) -> Option<(usize, usize)> {
@@ -301,7 +301,7 @@ fn state_range(
 }
 
 /// The changes that produced these states, and the change that ended the last one.
-fn around(history: &History, first: usize, last: usize) -> Vec<usize> {
+fn around(history: &UserChanges, first: usize, last: usize) -> Vec<usize> {
     let changes = history.changes.iter().enumerate();
     let near = changes.filter(|(at, _)| (first..=last + 1).contains(&(at + 1)));
     near.map(|(_, change)| change.number).collect()

@@ -10,7 +10,7 @@ use lab_judges::record::recorder::Recorder;
 use lab_judges::schedule::catalogue::program_links;
 use parking_lot::Mutex;
 use quorate_fault_injection::links::network_conditions::NetworkConditions;
-use quorate_fault_injection::links::proxy::{Origin, Proxy, Target};
+use quorate_fault_injection::links::proxy::{Proxy, Source, Target};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -43,7 +43,7 @@ impl Taps {
                 node: *node,
                 address,
             };
-            let proxy = Proxy::open(&any_port, Origin::Node(PROGRAM), target, &conditions).await?;
+            let proxy = Proxy::open(&any_port, Source::Node(PROGRAM), target, &conditions).await?;
             let listener = TcpListener::bind(&any_port)
                 .await
                 .context("open an endpoint")?;

@@ -11,7 +11,7 @@ use super::program::Program;
 use anyhow::Result;
 use quorate_fault_injection::links::diallers::Diallers;
 use quorate_fault_injection::links::network_conditions::NetworkConditions;
-use quorate_fault_injection::links::proxy::{Origin, Proxy, Target};
+use quorate_fault_injection::links::proxy::{Proxy, Source, Target};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -65,17 +65,17 @@ impl Proxies {
     }
 
     async fn open(&mut self, from: usize, to: usize) -> Result<()> {
-        let (listen, origin) = if from == 0 {
-            let origin = Origin::Any(Arc::clone(&self.diallers));
-            (self.layout.advertised_address(to), origin)
+        let (listen, source) = if from == 0 {
+            let source = Source::Any(Arc::clone(&self.diallers));
+            (self.layout.advertised_address(to), source)
         } else {
-            (self.layout.link_address(from, to), Origin::Node(from))
+            (self.layout.link_address(from, to), Source::Node(from))
         };
         let target = Target {
             node: to,
             address: self.layout.peer_address(to),
         };
-        let proxy = Proxy::open(&listen, origin, target, &self.conditions).await?;
+        let proxy = Proxy::open(&listen, source, target, &self.conditions).await?;
         self.proxies.insert((from, to), proxy);
         Ok(())
     }

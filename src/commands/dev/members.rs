@@ -12,7 +12,7 @@ use quorate_fault_injection::damage::flip_record;
 use quorate_fault_injection::links::diallers::Diallers;
 use quorate_fault_injection::links::link_state::{Cut, LinkStates};
 use quorate_fault_injection::links::network_conditions::NetworkConditions;
-use quorate_fault_injection::links::proxy::{Origin, Proxy, Target};
+use quorate_fault_injection::links::proxy::{Proxy, Source, Target};
 use quorate_fault_injection::links::topology::Topology;
 use quorate_fault_injection::process::Process;
 use quorate_fault_injection::process_handle::Signal;
@@ -57,9 +57,9 @@ impl Members {
         let conditions = NetworkConditions::new(0);
         let diallers = Arc::new(Diallers::default());
         let (mut members, mut proxies) = (Vec::new(), Vec::new());
-        let mut open = async |listen: String, origin, node| -> Result<_> {
+        let mut open = async |listen: String, source, node| -> Result<_> {
             let address = places.peer(node);
-            let proxy = Proxy::open(&listen, origin, Target { node, address }, &conditions).await?;
+            let proxy = Proxy::open(&listen, source, Target { node, address }, &conditions).await?;
             let address = proxy.address();
             proxies.push(proxy);
             Ok(address)
@@ -70,14 +70,14 @@ impl Members {
                 // etcd has no `--peer-dial`, so all its peers share one proxy.
                 open(
                     places.etcd_proxy(member),
-                    Origin::Any(diallers.clone()),
+                    Source::Any(diallers.clone()),
                     member,
                 )
                 .await?;
             } else {
                 for to in places.others(member) {
                     let proxy =
-                        open(format!("{}:0", places.ip()), Origin::Node(member), to).await?;
+                        open(format!("{}:0", places.ip()), Source::Node(member), to).await?;
                     dials.push(format!("http://{}={proxy}", places.peer(to)));
                 }
             }

@@ -43,7 +43,7 @@ pub(super) struct Keeper {
     /// The newest term in which the clock was started.
     begun: AtomicU64,
     /// The instant from which real time is measured.
-    origin: Instant,
+    epoch: Instant,
     /// Wakes the expiry task.
     changed: Notify,
     meters: Arc<NodeMeters>,
@@ -122,14 +122,14 @@ impl Keeper {
         Self {
             term: Mutex::new(None),
             begun: AtomicU64::new(0),
-            origin: Instant::now(),
+            epoch: Instant::now(),
             changed: Notify::new(),
             meters,
         }
     }
 
     fn real(&self) -> Duration {
-        self.origin.elapsed()
+        self.epoch.elapsed()
     }
 
     /// Starts the clock for a term. The caller must subscribe to the lease feed of `store` before it reads `leases`.
@@ -302,7 +302,7 @@ impl Keeper {
         self.in_term(Some(term), |term, _| Due {
             ended: term.clock.take_ended(term.confirmed_until, revokes_max),
             marks: term.clock.take_marks(term.confirmed_until, marks_max),
-            next_round: term.next_round().map(|at| self.origin + at),
+            next_round: term.next_round().map(|at| self.epoch + at),
         })
     }
 

@@ -42,7 +42,7 @@ pub(super) fn is_full_disk(error: &anyhow::Error) -> bool {
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct History {
+struct RepairLog {
     total: u64,
     /// Oldest first.
     repairs: Vec<Repair>,
@@ -86,17 +86,16 @@ impl Journal {
     }
 
     pub(super) fn record_repair(&self, damage: &str, source: &str) {
-        let mut history = self.read();
-        history.total = history.total.saturating_add(1);
-        history
-            .repairs
-            .drain(..history.repairs.len().saturating_sub(KEPT_MAX - 1));
-        history.repairs.push(Repair {
+        let mut log = self.read();
+        log.total = log.total.saturating_add(1);
+        log.repairs
+            .drain(..log.repairs.len().saturating_sub(KEPT_MAX - 1));
+        log.repairs.push(Repair {
             at_ms: self.clock.unix_ms(),
             damage: self.shorten(damage),
             source: source.to_owned(),
         });
-        let in_last_day = self.recent(&history).count() as u64;
+        let in_last_day = self.recent(&log).count() as u64;
         tracing::warn!(
             damage,
             source,
@@ -104,17 +103,14 @@ impl Journal {
             advice = disk_advice(in_last_day),
             "repaired this member's files"
         );
-        self.write(&history);
+        self.write(&log);
     }
 
     /// An empty text clears the record.
     pub(super) fn set_unrepaired(&self, damage: &str) {
-        let (history, unrepaired) = (self.read(), self.shorten(damage));
-        if history.unrepaired != unrepaired {
-            self.write(&History {
-                unrepaired,
-                ..history
-            });
+        let (log, unrepaired) = (self.read(), self.shorten(damage));
+        if log.unrepaired != unrepaired {
+            self.write(&RepairLog { unrepaired, ..log });
         }
     }
 
@@ -123,25 +119,25 @@ impl Journal {
     }
 
     pub(super) fn set_diverged(&self, diverged: Option<String>) {
-        self.write(&History {
+        self.write(&RepairLog {
             diverged,
             ..self.read()
         });
     }
 
     pub(super) fn publish(&self, status: &RepairStatus) {
-        let history = self.read();
-        let (mut report, last) = (status.lock(), self.recent(&history).last());
+        let log = self.read();
+        let (mut report, last) = (status.lock(), self.recent(&log).last());
         *report = RepairReport {
-            total: history.total,
-            in_last_day: self.recent(&history).count() as u64,
+            total: log.total,
+            in_last_day: self.recent(&log).count() as u64,
             last_at_ms: last.map_or(0, |it| it.at_ms),
             last_damage: last.map(|it| it.damage.clone()).unwrap_or_default(),
             last_source: last.map(|it| it.source.clone()).unwrap_or_default(),
             ..report.clone()
         };
         if report.state_damage.is_empty() {
-            report.state_damage.clone_from(&history.unrepaired);
+            report.state_damage.clone_from(&log.unrepaired);
         }
     }
 
@@ -168,23 +164,22 @@ impl Journal {
         }
     }
 
-    fn recent<'a>(&self, history: &'a History) -> impl Iterator<Item = &'a Repair> {
+    fn recent<'a>(&self, log: &'a RepairLog) -> impl Iterator<Item = &'a Repair> {
         let now = self.clock.unix_ms();
-        history
-            .repairs
+        log.repairs
             .iter()
             .filter(move |it| it.at_ms.abs_diff(now) < DAY_MS)
     }
 
-    fn read(&self) -> History {
+    fn read(&self) -> RepairLog {
         let bytes = read_file(&*self.disk, &self.member_dir.join(FILE))
             .ok()
             .flatten();
         serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
     }
 
-    fn write(&self, history: &History) {
-        let bytes = serde_json::to_vec_pretty(history).map_err(io::Error::other);
+    fn write(&self, log: &RepairLog) {
+        let bytes = serde_json::to_vec_pretty(log).map_err(io::Error::other);
         if let Err(error) =
             bytes.and_then(|it| write_file_durably(&*self.disk, &self.member_dir.join(FILE), &it))
         {

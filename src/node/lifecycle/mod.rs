@@ -13,7 +13,7 @@
 //! | [`mix_ups`] | a member's files in the wrong place |
 //! | [`own_history`] | the directory's history, before consensus runs |
 //! | [`new_address`] | whether a member has moved, or is a clone |
-//! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
+//! | [`dir_watch`] [`evacuation`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
 //! | [`repair_time`] [`recovery`] | when a running member stops for a repair; what follows a failure |
 //! | [`divergence`] | confirms that this member differs from the majority, or that its copied state is right |
@@ -36,6 +36,7 @@ pub mod data_dir;
 mod dir_watch;
 mod divergence;
 mod end;
+mod evacuation;
 mod file_system;
 mod first_calls;
 mod force_new_cluster;
@@ -55,7 +56,6 @@ mod recovery;
 mod removal;
 mod repair;
 mod repair_time;
-mod rescue;
 mod restored;
 mod run;
 mod scrub;

@@ -14,8 +14,8 @@ use super::scrub::Scrubber;
 use super::start_mode::{StartMode, Startup};
 use super::state::{State, state_dir};
 use super::{
-    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, new_address,
-    own_history, rescue,
+    commit_mark, evacuation, file_system, force_new_cluster, initial_check, lost_quorum,
+    new_address, own_history,
 };
 use crate::Deployment;
 use crate::availability::Relayed;
@@ -383,7 +383,7 @@ impl OpenMember {
         hub.close();
         let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
         over.send_replace(true);
-        self.rescue(watch, data_dir, &end, &closed).await?;
+        self.evacuate(watch, data_dir, &end, &closed).await?;
         end.outcome(closed)
     }
 
@@ -422,7 +422,7 @@ impl OpenMember {
         DirWatch::new(disk, dir, consensus.clone(), self.peers.pins.clone())
     }
 
-    async fn rescue(
+    async fn evacuate(
         &self,
         watch: Option<DirWatch>,
         data_dir: &DataDir,
@@ -438,7 +438,7 @@ impl OpenMember {
             (_, Err(error)) if error.is::<Elapsed>() => return Ok(()),
             _ => LAST_CHECK_TIMEOUT,
         };
-        rescue::run(watch, data_dir.clone(), &self.closer, patience).await
+        evacuation::run(watch, data_dir.clone(), &self.closer, patience).await
     }
 
     fn scrubber(

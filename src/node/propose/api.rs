@@ -2,7 +2,7 @@
 
 use super::alarms::AlarmGuard;
 use super::batch::IfCutOff;
-use super::proposer::{Origin, Proposer};
+use super::proposer::{Proposer, Requester};
 use crate::NodeError;
 use crate::read::Reads;
 use quorate_store::state_machine::{Caller, Command, Reply};
@@ -39,7 +39,7 @@ impl Writes {
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
         self.submit(
-            Origin::default(),
+            Requester::default(),
             caller,
             command,
             deadline,
@@ -50,12 +50,12 @@ impl Writes {
     /// Like [`Self::propose`], for a client's command.
     pub fn propose_from(
         &self,
-        origin: Origin<'_>,
+        requester: Requester<'_>,
         caller: &Caller,
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(origin, caller, command, deadline, IfCutOff::Reject)
+        self.submit(requester, caller, command, deadline, IfCutOff::Reject)
     }
 
     /// Like [`Self::propose`], but for a command that no client would retry on another member. The command waits for a
@@ -66,13 +66,19 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        self.submit(Origin::default(), caller, command, deadline, IfCutOff::Wait)
-            .await
+        self.submit(
+            Requester::default(),
+            caller,
+            command,
+            deadline,
+            IfCutOff::Wait,
+        )
+        .await
     }
 
     async fn submit(
         &self,
-        origin: Origin<'_>,
+        requester: Requester<'_>,
         caller: &Caller,
         command: Command,
         deadline: Instant,
@@ -91,7 +97,7 @@ impl Writes {
             Ok(None) => {
                 let proposed = self
                     .proposer
-                    .submit(origin, caller.clone(), command, deadline, if_cut_off)
+                    .submit(requester, caller.clone(), command, deadline, if_cut_off)
                     .await;
                 proposed.inspect_err(|error| meters.count_rejected(*error))
             }

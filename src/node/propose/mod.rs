@@ -46,6 +46,6 @@ mod scheduler;
 mod ticket;
 
 pub use api::Writes;
-pub use proposer::Origin;
 pub(super) use proposer::Proposer;
+pub use proposer::Requester;
 pub use ticket::Ticket;

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// Where a write comes from.
 #[derive(Clone, Copy, Default)]
-pub struct Origin<'a> {
+pub struct Requester<'a> {
     /// The client's address. The write counts toward the share of its connection.
     pub remote: &'a str,
     /// The [ticket](super::Ticket) of the member that has relayed the write.
@@ -28,7 +28,7 @@ pub struct Origin<'a> {
     pub read_bytes: usize,
 }
 
-impl<'a> From<&'a str> for Origin<'a> {
+impl<'a> From<&'a str> for Requester<'a> {
     fn from(remote: &'a str) -> Self {
         Self {
             remote,
@@ -91,12 +91,18 @@ impl Proposer {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(Origin::default(), caller, command, deadline, IfCutOff::Wait)
+        self.submit(
+            Requester::default(),
+            caller,
+            command,
+            deadline,
+            IfCutOff::Wait,
+        )
     }
 
     pub(super) async fn submit(
         &self,
-        origin: Origin<'_>,
+        requester: Requester<'_>,
         caller: Caller,
         command: Command,
         deadline: Instant,
@@ -109,9 +115,9 @@ impl Proposer {
         key_length::check(&command, budget)?;
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
-        let flow = flow(caller.name().unwrap_or(""), origin.remote);
-        let mut pending = (!origin.remote.is_empty())
-            .then(|| pacing.begin_write(flow[2], bytes + origin.read_bytes));
+        let flow = flow(caller.name().unwrap_or(""), requester.remote);
+        let mut pending = (!requester.remote.is_empty())
+            .then(|| pacing.begin_write(flow[2], bytes + requester.read_bytes));
         let proposal = Proposal {
             caller,
             command,
@@ -119,8 +125,8 @@ impl Proposer {
             sender: pending.as_ref().map_or(Sender::Quiet, |it| it.sender),
             deadline,
             if_cut_off,
-            ticket: origin.ticket,
-            read_bytes: origin.read_bytes,
+            ticket: requester.ticket,
+            read_bytes: requester.read_bytes,
             flow,
             reply,
         };

@@ -31,19 +31,19 @@
 //! * [`segmented_log`]: the interface. [`shared`]: the queue and the processing of groups.
 //!   [`reading`]: reads entries that are no longer cached. [`write_delay`]: how slow the disk is.
 //! * [`restarts`]: keeps restarts from adding segments without end.
-//! * [`rescue`]: notices lost segments, and writes the log again. [`scrub`]: verifies an open log.
+//! * [`lost_files`]: notices lost segments, and writes the log again. [`scrub`]: verifies an open log.
 //! * [`promises`]: the vote and the log's end, outside the log. [`scan`], [`salvage`], [`rebuild`]: for repairs.
 
 mod entry;
 mod error;
 mod index;
+mod lost_files;
 mod prefill;
 mod promises;
 mod reading;
 mod rebuild;
 mod record;
 mod recovery;
-mod rescue;
 mod restarts;
 mod salvage;
 mod scan;

@@ -19,7 +19,7 @@
 //! [`reversal`] gets connections from peers that can't be dialed.
 //! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
 //! [`state`] holds what is known about one peer, and [`meters`] is the table of all peers. [`prober`],
-//! [`probe_history`] and [`round_trip`] measure the links, and [`link_times`] derives the timeouts.
+//! [`recent_probes`] and [`round_trip`] measure the links, and [`link_times`] derives the timeouts.
 //! [`retry_delay`] spaces out attempts at a follower that fails.
 
 pub(super) mod address_book;
@@ -41,9 +41,9 @@ pub(super) mod meters;
 pub(super) mod network;
 pub(super) mod network_factory;
 pub(super) mod padding;
-mod probe_history;
 pub(super) mod prober;
 mod pulse;
+mod recent_probes;
 pub(super) mod reply_rule;
 mod retry_delay;
 pub(super) mod reversal;

@@ -11,7 +11,7 @@
 //! did. A short silence doesn't count as a disconnect, because the peer might just be paused or busy.
 
 use super::link_health::{LinkHealth, LinkState};
-use super::probe_history::ProbeHistory;
+use super::recent_probes::RecentProbes;
 use super::round_trip::RoundTrip;
 use quorate_proto::peer::hello_response::Disk;
 use quorate_proto::peer::{HelloResponse, MemberReport, Position};
@@ -37,7 +37,7 @@ pub(super) struct PeerState {
     /// The newest version of this member's certificate files with which a handshake has worked.
     pub(super) accepted_certificates: u64,
     pub(super) last_probe: Option<LastProbe>,
-    pub(super) probes: ProbeHistory,
+    pub(super) probes: RecentProbes,
     pub(super) round_trip: RoundTrip,
 }
 

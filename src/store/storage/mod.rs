@@ -19,7 +19,7 @@
 //! * `resize`: changes how much memory an open engine uses.
 //! * `checkpoint`: copies of the directory, with or without hard links.
 //! * `manifest`: finds the MANIFEST, even while RocksDB switches to a new one.
-//! * `rescue`: notices lost files, and copies the rows that are still readable.
+//! * `lost_files`: notices lost files, and copies the rows that are still readable.
 //! * `salvage`: reads damaged tables without RocksDB.
 //! * `state_files`: reads the files against their checksums.
 //! * [`batch`]: changes that are written atomically.
@@ -39,10 +39,10 @@ pub mod format;
 mod headroom;
 pub mod keys;
 mod layout;
+mod lost_files;
 mod manifest;
 mod memory_only;
 pub mod options;
-mod rescue;
 mod resize;
 mod salvage;
 mod small_files;

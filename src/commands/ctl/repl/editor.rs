@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 const PROMPT: &str = "quorate> ";
-const HISTORY_MAX: usize = 1000;
+const LINES_KEPT: usize = 1000;
 
 /// The line up to the cursor, and where to send its completions.
 type Question = (String, oneshot::Sender<Completions>);
@@ -33,7 +33,7 @@ pub(super) struct Editor {
 impl Editor {
     pub(super) fn open(session: &Session) -> Result<Self, Failure> {
         let config = Config::builder()
-            .max_history_size(HISTORY_MAX)
+            .max_history_size(LINES_KEPT)
             .map_err(unusable)?
             .auto_add_history(true)
             .completion_type(CompletionType::List)

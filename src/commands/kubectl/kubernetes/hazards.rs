@@ -53,7 +53,7 @@ impl Test {
 
 const PODS: &str = "delete pods";
 const DISKS: &str = "delete pods, claims and disks";
-const HISTORY: &str = "delete rollout history";
+const ROLLOUTS: &str = "delete rollout history";
 const JOBS: &str = "delete jobs and their logs";
 const STOP: &str = "stop running work";
 const SHRINK: &str = "scale a workload down";
@@ -61,19 +61,19 @@ const SHRINK: &str = "scale a workload down";
 #[rustfmt::skip]
 const RULES: &[(&str, &str, Test, &str)] = &[
     ("Deployment", REPLICAS, Test::Lower(1), PODS),
-    ("Deployment", "/spec/revisionHistoryLimit", Test::Lower(10), HISTORY),
+    ("Deployment", "/spec/revisionHistoryLimit", Test::Lower(10), ROLLOUTS),
     ("ReplicaSet", REPLICAS, Test::Lower(1), PODS),
     ("ReplicationController", REPLICAS, Test::Lower(1), PODS),
     ("StatefulSet", REPLICAS, Test::Lower(1), DISKS),
     ("StatefulSet", "/spec/ordinals/start", Test::Moved, DISKS),
     ("StatefulSet", "/spec/persistentVolumeClaimRetentionPolicy/whenScaled", Test::Is("Delete"), "delete claims"),
     ("StatefulSet", "/spec/persistentVolumeClaimRetentionPolicy/whenDeleted", Test::Is("Delete"), "delete claims"),
-    ("StatefulSet", "/spec/revisionHistoryLimit", Test::Lower(10), HISTORY),
+    ("StatefulSet", "/spec/revisionHistoryLimit", Test::Lower(10), ROLLOUTS),
     ("DaemonSet", "/spec/template/spec/nodeName", Test::IsSet, PODS),
     ("DaemonSet", "/spec/template/spec/nodeSelector", Test::AddsEntries, PODS),
     ("DaemonSet", "/spec/template/spec/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution", Test::IsSet, PODS),
     ("DaemonSet", "/spec/template/spec/tolerations", Test::DropsItems, PODS),
-    ("DaemonSet", "/spec/revisionHistoryLimit", Test::Lower(10), HISTORY),
+    ("DaemonSet", "/spec/revisionHistoryLimit", Test::Lower(10), ROLLOUTS),
     ("HorizontalPodAutoscaler", "/spec/minReplicas", Test::Lower(1), SHRINK),
     ("HorizontalPodAutoscaler", "/spec/maxReplicas", Test::Lower(1), SHRINK),
     ("HorizontalPodAutoscaler", "/spec/scaleTargetRef", Test::IsSet, SHRINK),

@@ -11,21 +11,21 @@
 //! |---|---|
 //! | [`segments`] | the log's files, and which one to start with |
 //! | [`records`] | their records, which can be complete, torn by a crash, or corrupt |
-//! | [`history`] | the entries that were never overwritten |
+//! | [`survivors`] | the entries that were never overwritten |
 //! | [`messages`] | etcd's internal protobuf messages |
 //! | [`old_keys`] | keys of the v2 API, which aren't migrated |
 //!
 //! Files are read sequentially, at most twice, in bounded memory. They are untrusted: any input produces a result or an
 //! [`Error`].
 
-pub mod history;
 pub mod messages;
 pub mod old_keys;
 mod records;
 mod segments;
+pub mod survivors;
 
-pub use history::{Entries, Entry, EntryBody, History};
 pub use old_keys::OldKeys;
+pub use survivors::{Entries, Entry, EntryBody, Survivors};
 
 use std::io;
 

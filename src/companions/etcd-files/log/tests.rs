@@ -138,8 +138,8 @@ fn write(bytes: &[u8]) -> TempDir {
 
 /// Reads all entries after index `after`.
 fn entries(dir: &Path, after: u64) -> Result<Vec<Entry>, Error> {
-    let history = History::read(&RealDisk, dir, after)?;
-    let mut reader = history.entries(&RealDisk, after)?;
+    let survivors = Survivors::read(&RealDisk, dir, after)?;
+    let mut reader = survivors.entries(&RealDisk, after)?;
     let mut entries = Vec::new();
     while let Some(entry) = reader.next_entry()? {
         entries.push(entry);
@@ -147,8 +147,8 @@ fn entries(dir: &Path, after: u64) -> Result<Vec<Entry>, Error> {
     assert_eq!(
         entries
             .last()
-            .map_or(after.max(history.end.index), |entry| entry.position.index),
-        after.max(history.end.index)
+            .map_or(after.max(survivors.end.index), |entry| entry.position.index),
+        after.max(survivors.end.index)
     );
     Ok(entries)
 }
@@ -171,10 +171,10 @@ fn short(entries: &[Entry]) -> Vec<(u64, u64, u8)> {
 fn wal_of_a_killed_etcd_has_the_writes_missing_from_its_database() {
     let (_dir, member) = killed();
     let dir = member.join("wal");
-    let history = History::read(&RealDisk, &dir, 17).unwrap();
-    assert_eq!(history.end, Position { term: 2, index: 29 });
-    assert_eq!((history.commit, history.snapshot), (29, 16));
-    assert_eq!(history.owner.member, 6_792_100_880_611_596_845);
+    let survivors = Survivors::read(&RealDisk, &dir, 17).unwrap();
+    assert_eq!(survivors.end, Position { term: 2, index: 29 });
+    assert_eq!((survivors.commit, survivors.snapshot), (29, 16));
+    assert_eq!(survivors.owner.member, 6_792_100_880_611_596_845);
     let kinds: Vec<String> = entries(&dir, 17)
         .unwrap()
         .iter()
@@ -287,8 +287,8 @@ fn snapshot_from_the_leader_replaces_earlier_entries() {
     log.entry(2, 51, b"b");
     log.commit(51);
     let dir = log.write();
-    let history = History::read(&RealDisk, dir.path(), 2).unwrap();
-    assert_eq!((history.snapshot, history.end.index), (50, 51));
+    let survivors = Survivors::read(&RealDisk, dir.path(), 2).unwrap();
+    assert_eq!((survivors.snapshot, survivors.end.index), (50, 51));
     assert_eq!(short(&entries(dir.path(), 50).unwrap()), [(2, 51, b'b')]);
     let gap = entries(dir.path(), 2).unwrap_err();
     assert!(

@@ -9,7 +9,7 @@ use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
 use quorate_base::memory::Budget;
-use quorate_node::{Credentials, Node, Origin, ReadLimits};
+use quorate_node::{Credentials, Node, ReadLimits, Requester};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,8 +70,8 @@ impl Call {
         self.service.inner.remote.as_deref()
     }
 
-    pub(in crate::api) fn origin(&self) -> Origin<'_> {
-        Origin {
+    pub(in crate::api) fn requester(&self) -> Requester<'_> {
+        Requester {
             remote: self.remote().unwrap_or(""),
             ticket: self.service.inner.relayer.ticket,
             read_bytes: 0,

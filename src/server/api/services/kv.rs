@@ -4,7 +4,7 @@ use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate, written};
 use quorate_base::types::Revision;
-use quorate_node::{Origin, ReadLimits};
+use quorate_node::{ReadLimits, Requester};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -157,13 +157,13 @@ pub(in crate::api) async fn propose(
     let deadline = admission
         .extra_time
         .map_or(call.deadline, |extra| call.extended_deadline(extra));
-    let origin = Origin {
+    let requester = Requester {
         read_bytes: admission.listed_bytes,
-        ..call.origin()
+        ..call.requester()
     };
     let proposed = node
         .writes
-        .propose_from(origin, &call.caller, command, deadline.at)
+        .propose_from(requester, &call.caller, command, deadline.at)
         .await;
     drop((admission.disk_space, admission.listing_turn));
     let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());

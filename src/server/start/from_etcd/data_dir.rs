@@ -8,7 +8,7 @@ use quorate_base::sha256::Sha256;
 use quorate_base::types::{Position, Revision};
 use quorate_etcd_files::bbolt::Database;
 use quorate_etcd_files::contents::Contents;
-use quorate_etcd_files::log::{self, History, OldKeys};
+use quorate_etcd_files::log::{self, OldKeys, Survivors};
 use quorate_etcd_files::{self as etcd, Imported};
 use quorate_store::backup::Report;
 use std::io;
@@ -26,7 +26,7 @@ pub struct EtcdDataDir {
     applied: u64,
     /// The old cluster's member count according to the database. Some etcd versions leave removed members in it.
     pub members: usize,
-    history: History,
+    survivors: Survivors,
     _lock: Option<Lock>,
 }
 
@@ -73,10 +73,10 @@ impl EtcdDataDir {
         let wal = wal_dir.map_or_else(|| dir.join("member/wal"), Path::to_owned);
         let (written_at, old_keys) = OldKeys::read(disk.as_ref(), &snap)?.unwrap_or_default();
         let from = applied.min(written_at);
-        let history = match History::read(disk.as_ref(), &wal, from) {
+        let survivors = match Survivors::read(disk.as_ref(), &wal, from) {
             // Newer etcd versions no longer write v2 snapshot files, so the newest one can predate the log.
             Err(log::Error::Gap { .. }) if from < applied => {
-                History::read(disk.as_ref(), &wal, applied)
+                Survivors::read(disk.as_ref(), &wal, applied)
             }
             read => read,
         }?;
@@ -85,11 +85,11 @@ impl EtcdDataDir {
             database,
             applied,
             members,
-            history,
+            survivors,
             _lock: lock,
         };
         etcd_dir.use_received_database(&snap)?;
-        let (end, applied) = (etcd_dir.history.end.index, etcd_dir.applied);
+        let (end, applied) = (etcd_dir.survivors.end.index, etcd_dir.applied);
         ensure!(
             end >= applied,
             "the log in {} ends at entry {end}, but the database goes up to {applied}: they do \
@@ -111,19 +111,19 @@ impl EtcdDataDir {
 
     /// The ID of the etcd cluster.
     pub fn cluster(&self) -> u64 {
-        self.history.owner.cluster
+        self.survivors.owner.cluster
     }
 
     /// The position of the last entry in this member's log. The member with the highest position in its cluster has
     /// every acknowledged write.
     pub fn end(&self) -> Position {
-        self.history.end
+        self.survivors.end
     }
 
     /// Switches to a database that etcd had received from its leader but not yet installed, if there is one.
     fn use_received_database(&mut self, snap: &Path) -> anyhow::Result<()> {
-        let received = snap.join(format!("{:016x}.snap.db", self.history.snapshot));
-        if self.history.snapshot > self.applied && self.disk.exists(&received)? {
+        let received = snap.join(format!("{:016x}.snap.db", self.survivors.snapshot));
+        if self.survivors.snapshot > self.applied && self.disk.exists(&received)? {
             (self.applied, self.members) = read_database_info(self.disk.as_ref(), &received)?;
             self.database = received;
         }
@@ -133,8 +133,8 @@ impl EtcdDataDir {
     /// Takes the v2 keys as of entry `written_at`, and applies the later requests in the log to them. This also reads
     /// every entry that the replay will need.
     fn old_keys(&self, mut keys: OldKeys, written_at: u64) -> anyhow::Result<OldKeys> {
-        let after = written_at.max(self.history.begins()).min(self.applied);
-        let mut entries = self.history.entries(self.disk.as_ref(), after)?;
+        let after = written_at.max(self.survivors.begins()).min(self.applied);
+        let mut entries = self.survivors.entries(self.disk.as_ref(), after)?;
         while let Some(entry) = entries.next_entry()? {
             if let log::EntryBody::Old(request) = &entry.body {
                 keys.add(request);
@@ -149,7 +149,7 @@ impl EtcdDataDir {
         let mut writer = etcd::empty_store(state)?;
         let (imported, sha256) = etcd::import(file.as_ref(), false, &mut writer, report)?;
         drop(writer);
-        let mut entries = self.history.entries(self.disk.as_ref(), self.applied)?;
+        let mut entries = self.survivors.entries(self.disk.as_ref(), self.applied)?;
         let tail = replay(&mut entries, state, &imported.contents.alarms)?;
         let mut contents = Sha256::new();
         contents.update(&sha256);

@@ -33,7 +33,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The members that dial a proxy.
 #[derive(Clone, Debug)]
-pub enum Origin {
+pub enum Source {
     /// Only this member knows the proxy's address.
     Node(usize),
     /// Any member.
@@ -59,7 +59,7 @@ impl Proxy {
     /// Listens on `listen` (port 0 picks a free one), and forwards connections as the link state allows.
     pub async fn open(
         listen: &str,
-        origin: Origin,
+        source: Source,
         target: Target,
         conditions: &Arc<NetworkConditions>,
     ) -> Result<Self> {
@@ -69,7 +69,7 @@ impl Proxy {
         let address = listener
             .local_addr()
             .context("cannot get the proxy's listen address")?;
-        let accept = tokio::spawn(accept(listener, origin, target, Arc::clone(conditions)));
+        let accept = tokio::spawn(accept(listener, source, target, Arc::clone(conditions)));
         Ok(Self { address, accept })
     }
 
@@ -88,7 +88,7 @@ impl Drop for Proxy {
 /// The accept loop. It owns the connections, so aborting it aborts them too.
 async fn accept(
     listener: TcpListener,
-    origin: Origin,
+    source: Source,
     target: Target,
     conditions: Arc<NetworkConditions>,
 ) {
@@ -98,9 +98,9 @@ async fn accept(
             accepted = listener.accept() => {
                 // Ignore a failed accept, such as when file descriptors run out, and try again.
                 if let Ok((dialler, _)) = accepted {
-                    let (origin, target, conditions) = (origin.clone(), target.clone(), Arc::clone(&conditions));
+                    let (source, target, conditions) = (source.clone(), target.clone(), Arc::clone(&conditions));
                     connections.spawn(async move {
-                        let from = match origin.of(&dialler).await {
+                        let from = match source.of(&dialler).await {
                             Dialler::Member(node) => node,
                             // The dialer has already closed its socket, so it can't be identified. A real network would
                             // still deliver what it sent, such as a small snapshot. If no link has a fault, the
@@ -117,7 +117,7 @@ async fn accept(
     }
 }
 
-impl Origin {
+impl Source {
     async fn of(&self, dialler: &TcpStream) -> Dialler {
         match self {
             Self::Node(node) => Dialler::Member(*node),

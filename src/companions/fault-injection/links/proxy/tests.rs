@@ -23,7 +23,7 @@ impl Fixture {
     async fn open(listen: &str, address: String) -> Self {
         let conditions = NetworkConditions::new(1);
         let target = Target { node: TO, address };
-        let proxy = Proxy::open(listen, Origin::Node(FROM), target, &conditions);
+        let proxy = Proxy::open(listen, Source::Node(FROM), target, &conditions);
         let proxy = proxy.await.unwrap();
         Self { conditions, proxy }
     }

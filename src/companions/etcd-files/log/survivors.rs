@@ -17,7 +17,7 @@ const REPLACEMENTS_MAX: usize = 1 << 20;
 
 /// The result of the first pass over a log.
 #[derive(Debug)]
-pub struct History {
+pub struct Survivors {
     segments: Vec<Segment>,
     pub owner: Owner,
     /// The position of the last entry, or of the snapshot if no entries follow it.
@@ -51,14 +51,14 @@ impl Replacements {
     }
 }
 
-impl History {
+impl Survivors {
     /// Reads the log in `dir`, starting with the segment that contains index `after`.
     pub fn read(disk: &dyn Disk, dir: &Path, after: u64) -> Result<Self, Error> {
         let segments = segments::find(disk, dir, after)?;
         let mut records = Records::new(disk, segments.clone());
         let before = segments.first().map_or(0, |segment| segment.begins);
         let before = before.saturating_sub(1);
-        let mut history = Self {
+        let mut survivors = Self {
             segments,
             owner: Owner::default(),
             end: Position {
@@ -78,33 +78,33 @@ impl History {
             match record.kind {
                 METADATA => {
                     let owner = Owner::decode(record.data).map_err(damaged)?;
-                    if history.owner != Owner::default() && history.owner != owner {
+                    if survivors.owner != Owner::default() && survivors.owner != owner {
                         return Err(records.damaged("the log belongs to another member"));
                     }
-                    history.owner = owner;
+                    survivors.owner = owner;
                 }
                 ENTRY => {
                     let entry = RaftEntry::decode(record.data).map_err(damaged)?;
-                    history.add_entry(number, entry.term, entry.index);
+                    survivors.add_entry(number, entry.term, entry.index);
                 }
-                STATE => history.commit = HardState::decode(record.data).map_err(damaged)?.commit,
+                STATE => survivors.commit = HardState::decode(record.data).map_err(damaged)?.commit,
                 SNAPSHOT => {
                     let mark = SnapshotMark::decode(record.data).map_err(damaged)?;
-                    history.add_snapshot(number, &mark);
+                    survivors.add_snapshot(number, &mark);
                     snapshots.push(mark.index);
                 }
                 _ => return Err(records.damaged("unknown record type")),
             }
-            if history.replacements.0.len() > REPLACEMENTS_MAX {
+            if survivors.replacements.0.len() > REPLACEMENTS_MAX {
                 return Err(records.damaged("too many overwritten entries"));
             }
         }
         // Ignore a snapshot that the member was still receiving when it stopped.
         let whole = snapshots
             .into_iter()
-            .filter(|index| *index <= history.commit);
-        history.snapshot = whole.max().unwrap_or(0);
-        Ok(history)
+            .filter(|index| *index <= survivors.commit);
+        survivors.snapshot = whole.max().unwrap_or(0);
+        Ok(survivors)
     }
 
     fn add_entry(&mut self, record: u64, term: u64, index: u64) {

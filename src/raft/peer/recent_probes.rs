@@ -16,7 +16,7 @@ const SPIKES_MIN: usize = 4;
 const ERROR_CHARS_MAX: usize = 160;
 
 #[derive(Debug, Default)]
-pub(super) struct ProbeHistory {
+pub(super) struct RecentProbes {
     /// Newest first.
     round_trips: VecDeque<Duration>,
     /// When the link broke, and the latest reason.
@@ -26,7 +26,7 @@ pub(super) struct ProbeHistory {
     port_closed: Option<Instant>,
 }
 
-impl ProbeHistory {
+impl RecentProbes {
     pub(super) fn record(&mut self, outcome: Result<Duration, &str>, received: u64, now: Instant) {
         // Bytes before the first failure don't show that the peer is still alive.
         self.received = (
@@ -96,7 +96,7 @@ mod tests {
     const HEARTBEAT: Duration = Duration::from_millis(50);
 
     fn slow_ms(round_trips: &[u64]) -> u64 {
-        let (mut history, now) = (ProbeHistory::default(), Instant::now());
+        let (mut history, now) = (RecentProbes::default(), Instant::now());
         for ms in round_trips {
             history.record(Ok(Duration::from_millis(*ms)), 0, now);
         }
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn peer_counts_as_heard_only_if_bytes_arrive_during_the_failure() {
-        let (mut history, now) = (ProbeHistory::default(), Instant::now());
+        let (mut history, now) = (RecentProbes::default(), Instant::now());
         let heard = [100, 100, 200].map(|received| {
             history.record(Err("refused"), received, now);
             history.condition(HEARTBEAT, now).is_heard
