@@ -1,4 +1,6 @@
 //! Durations as Go reads and writes them.
+//!
+//! `humantime` has another syntax, so etcd's flags would change their meaning.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! Writes are batched as for plaintext: `env::write_buffer` collects those of one poll, and their records are sent in
 //! one call. At most one write is buffered here while the socket is full.
+//!
+//! `tokio-rustls` would run handshakes on the runtime. Ours run on worker threads, so that a wave of new connections
+//! doesn't delay heartbeats.
 
 use super::failure;
 use crate::env::network::{Session, Wire};

@@ -1,4 +1,6 @@
 //! Routes HTTP requests by path.
+//!
+//! There are few paths, and they share a port with gRPC. Adapting `axum` to that would take as much code as this.
 
 use super::access::{self, Access};
 use super::checks::Checks;

@@ -2,7 +2,8 @@
 //!
 //! The C library is never asked. The shipped program has its own glibc linked in, whose
 //! `getaddrinfo` would load the machine's name service modules and crash on those built for another
-//! glibc. Both files are read for each lookup, so changes need no restart.
+//! glibc. Both files are read for each lookup, so changes need no restart. A ready-made resolver would not keep
+//! the timings that `docs/network.md` promises.
 //!
 //! | file | what |
 //! |---|---|

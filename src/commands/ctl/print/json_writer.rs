@@ -1,4 +1,6 @@
 //! Writes JSON like Go's `encoding/json`: fields in order, numbers as numbers, bytes in base64, `<`, `>` and `&` escaped.
+//!
+//! It reads the encoded message directly. `prost-reflect` would first build a second copy of a large response.
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,6 @@
 //! Tables with borders, for the responses that are tabular.
+//!
+//! Making `comfy-table` print exactly what etcdctl prints would take as much code as this.
 
 use super::answer::{Answer, EndpointHash, EndpointHealth, EndpointStatus};
 use crate::go;

@@ -1,5 +1,7 @@
 //! Adds the settings in AWS's files to those in the environment, with the AWS CLI's precedence: the environment, then
 //! the credentials file, then the config file.
+//!
+//! `aws-config` reads these files too, but brings most of AWS's SDK.
 
 use super::ini::{self, Section};
 use super::variables::{Variables, check, is_true};

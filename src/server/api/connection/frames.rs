@@ -1,4 +1,6 @@
 //! The layout of HTTP/2 frames (RFC 9113), for the code that looks at them before the HTTP/2 library does.
+//!
+//! That library has no setting or hook for what this code changes.
 
 /// The first bytes of every HTTP/2 connection.
 pub(super) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
