@@ -69,7 +69,7 @@ setup_python_tools() {
 lint_python() (
     setup_python_tools
     cd tests/chart || exit
-    for directory in "$ROOT"/{tests/chart,packaging,cluster-tests/control-plane,cluster-tests/applications,cluster-tests/nodes}; do
+    for directory in "$ROOT"/{tests/chart,packaging,cluster-tests/{control-plane,applications,nodes,benchmarks/tables}}; do
         "$CHART_TOOLS/bin/ruff" format --config pyproject.toml --check "$directory"
         "$CHART_TOOLS/bin/ruff" check --config pyproject.toml --config "src = ['$directory']" "$directory"
         "$CHART_TOOLS/bin/mypy" "$directory"

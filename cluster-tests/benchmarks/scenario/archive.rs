@@ -1,4 +1,4 @@
-//! Row 24 in `bench/goals.rs`: the overhead of archiving for clients, with a bucket that is healthy, slow or dead.
+//! Row 24 in `goals.rs`: the overhead of archiving for clients, with a bucket that is healthy, slow or dead.
 //!
 //! The bucket is versitygw behind a proxy. It runs on the same machine, so its load affects the p99 latency, but not
 //! the members' CPU time. The baseline without an archive is measured both before and after, so that a gradual slowdown
@@ -15,7 +15,7 @@ use lab_runs::metrics::metric;
 use lab_runs::wait::until_ok;
 use quorate_fault_injection::links::link_state::{Cut, LinkState, LinkStates};
 use quorate_fault_injection::links::network_conditions::NetworkConditions;
-use quorate_fault_injection::links::proxy::{Origin, Proxy, Target};
+use quorate_fault_injection::links::proxy::{Proxy, Source, Target};
 use std::path::Path;
 use tokio::net::TcpStream;
 
@@ -36,7 +36,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         node: BUCKET,
         address,
     };
-    let proxy = Proxy::open("127.0.0.1:0", Origin::Node(CLUSTER), target, &conditions).await?;
+    let proxy = Proxy::open("127.0.0.1:0", Source::Node(CLUSTER), target, &conditions).await?;
     let endpoint = format!("http://{}", proxy.address());
     let variables = [
         ("AWS_ACCESS_KEY_ID", SECRET),

@@ -1,4 +1,4 @@
-//! Row 32 in `bench/goals.rs`: puts at the leader, with a round trip of 30 ms between any two members.
+//! Row 32 in `goals.rs`: puts at the leader, with a round trip of 30 ms between any two members.
 
 use crate::figures::{Figures, Unit};
 use crate::load::{Call, Keys, KvCaller, Outcome, closed_loop};

@@ -1,4 +1,4 @@
-//! Rows 14 and 15 in `bench/goals.rs`: the leader is killed, and later stopped gracefully, while clients use the other
+//! Rows 14 and 15 in `goals.rs`: the leader is killed, and later stopped gracefully, while clients use the other
 //! two members.
 //!
 //! The figure is the longest time that a client went without a response, including requests in flight.

@@ -1,4 +1,4 @@
-//! Row 31 in `bench/goals.rs`: the puts and gets of a quiet client, while another one floods the same members from the same address.
+//! Row 31 in `goals.rs`: the puts and gets of a quiet client, while another one floods the same members from the same address.
 
 use super::go_client::run;
 use crate::figures::{Figures, Unit};

@@ -1,4 +1,4 @@
-//! Row 27 in `bench/goals.rs`: puts and gets through etcd's Go client, which takes more of the shared cores than ours.
+//! Row 27 in `goals.rs`: puts and gets through etcd's Go client, which takes more of the shared cores than ours.
 
 use crate::figures::{Figures, Unit};
 use crate::load::Keys;

@@ -1,4 +1,4 @@
-//! Row 18 in `bench/goals.rs`: a member joins a cluster that holds 2 GB, while clients put at a fixed rate.
+//! Row 18 in `goals.rs`: a member joins a cluster that holds 2 GB, while clients put at a fixed rate.
 //!
 //! Only Quorate runs this, because etcd's default quota is 2 GB. For comparison, the disk's raw speed is measured just
 //! before, by writing and syncing a file of the same size three times. All members share that disk.

@@ -1,4 +1,4 @@
-//! Row 28 in `bench/goals.rs`: puts of the size of Kubernetes' objects.
+//! Row 28 in `goals.rs`: puts of the size of Kubernetes' objects.
 
 use crate::figures::{Figures, Unit};
 use crate::load::{Call, Keys, KvCaller, closed_loop};

@@ -1,4 +1,4 @@
-//! Row 30 in `bench/goals.rs`: paged lists and watchers that catch up, on one member with more values than its cache holds.
+//! Row 30 in `goals.rs`: paged lists and watchers that catch up, on one member with more values than its cache holds.
 
 use super::watch::{wait_for_events, watch_from};
 use crate::figures::{Figures, Unit};

@@ -1,4 +1,4 @@
-//! Row 11 in `bench/goals.rs`: each client renews its own lease in a closed loop.
+//! Row 11 in `goals.rs`: each client renews its own lease in a closed loop.
 
 use crate::connection::Connection;
 use crate::figures::{Figures, Unit};

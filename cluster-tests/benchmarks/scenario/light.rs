@@ -1,4 +1,4 @@
-//! Row 33 in `bench/goals.rs`: what an idle or lightly loaded cluster costs.
+//! Row 33 in `goals.rs`: what an idle or lightly loaded cluster costs.
 //!
 //! These costs are small, and vary with whatever else the machine does. So all systems run at the same time.
 

@@ -1,4 +1,4 @@
-//! Rows 1 to 7 in `bench/goals.rs`: one kind of call at a time in a closed loop, with connections spread over three
+//! Rows 1 to 7 in `goals.rs`: one kind of call at a time in a closed loop, with connections spread over three
 //! members.
 
 use crate::figures::{Figures, Unit};

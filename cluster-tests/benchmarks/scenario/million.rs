@@ -1,4 +1,4 @@
-//! Rows 8, 9, 12 and 13 in `bench/goals.rs`: a million keys of 256 bytes on three members.
+//! Rows 8, 9, 12 and 13 in `goals.rs`: a million keys of 256 bytes on three members.
 
 use crate::figures::{Figures, Unit};
 use crate::load::{Call, Keys, KvCaller, approximate, closed_loop};

@@ -1,4 +1,4 @@
-//! Row 19 in `bench/goals.rs`: puts at a fixed rate of three times the cluster's capacity.
+//! Row 19 in `goals.rs`: puts at a fixed rate of three times the cluster's capacity.
 //!
 //! The figure includes the client's own CPU use, which is the same whether a call succeeds or is rejected.
 

@@ -1,4 +1,4 @@
-//! Rows 22 and 23 in `bench/goals.rs`: the overhead of a thousand open web UI pages for writers, and the cost of a
+//! Rows 22 and 23 in `goals.rs`: the overhead of a thousand open web UI pages for writers, and the cost of a
 //! member sampling its own metrics.
 //!
 //! Clients put at a fixed rate while the leader serves the maximum number of pages. Measurements with and without pages

@@ -1,4 +1,4 @@
-//! Rows 25 and 26 in `bench/goals.rs`: what scrubbing 2 GB adds to puts, and how long a member takes to replace that state.
+//! Rows 25 and 26 in `goals.rs`: what scrubbing 2 GB adds to puts, and how long a member takes to replace that state.
 
 use super::join::{CALLERS, KEYS, puts};
 use crate::figures::{Figures, Unit};

@@ -1,4 +1,4 @@
-//! Rows 20 and 21 in `bench/goals.rs`: what TLS and auth add to a put and a get on a persistent connection.
+//! Rows 20 and 21 in `goals.rs`: what TLS and auth add to a put and a get on a persistent connection.
 //!
 //! One cluster serves all measurements. It accepts plain connections and starts without auth, which gives the baseline.
 

@@ -1,4 +1,4 @@
-//! Rows 16 and 17 in `bench/goals.rs`: compaction, and defragmentation of the leader, while 64 clients put.
+//! Rows 16 and 17 in `goals.rs`: compaction, and defragmentation of the leader, while 64 clients put.
 
 use crate::figures::{Figures, Unit};
 use crate::load::{Call, Keys, KvCaller, Outcome, approximate, closed_loop};

@@ -1,4 +1,4 @@
-//! Row 10 in `bench/goals.rs`: the server's cost per event, with many watchers of one prefix on one member.
+//! Row 10 in `goals.rs`: the server's cost per event, with many watchers of one prefix on one member.
 //!
 //! Puts run in a closed loop, first without watchers and then with them. Every watcher must receive every put. The CPU
 //! time of the first part is subtracted from the second, which leaves the watchers' cost.

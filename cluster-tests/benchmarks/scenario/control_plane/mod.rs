@@ -1,4 +1,4 @@
-//! Row 29 in `bench/goals.rs`: the largest Kubernetes cluster that a store carries. `docs/performance.md` has the method.
+//! Row 29 in `goals.rs`: the largest Kubernetes cluster that a store carries. `docs/performance.md` has the method.
 //!
 //! | module | contents |
 //! |---|---|
