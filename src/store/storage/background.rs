@@ -78,12 +78,18 @@ impl BackgroundWork {
         if self == Self::Concurrent {
             return done;
         }
-        let done = done.and_then(|()| {
-            let waited = engine
-                .db
-                .wait_for_compact(&WaitForCompactOptions::default());
-            waited.map_err(Error::engine("wait for compactions"))
-        });
+        let done = match done {
+            // A manual compaction doesn't say why it failed, but the wait does.
+            Ok(()) | Err(Error::Compaction { .. }) => {
+                let waited = engine
+                    .db
+                    .wait_for_compact(&WaitForCompactOptions::default());
+                waited
+                    .map_err(Error::engine("wait for compactions"))
+                    .and(done)
+            }
+            Err(_) => done,
+        };
         if let Err(error) = &done {
             // From now on, a flush would report only the cancellation.
             if let Error::Engine { source, .. } = error {
