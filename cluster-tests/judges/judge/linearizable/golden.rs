@@ -93,7 +93,7 @@ fn finish<'a>(
 fn checker_agrees_with_all_published_verdicts() {
     let packed = concat!(
         env!("CARGO_MANIFEST_DIR"),
-        "/../tests/data/jepsen-etcd.tar.xz"
+        "/../../tests/data/jepsen-etcd.tar.xz"
     );
     let unpacked = tempfile::tempdir().unwrap();
     let tar = Command::new("tar")

@@ -28,7 +28,7 @@ static FIXTURES: LazyLock<Vec<(String, Vec<u8>, String)>> = LazyLock::new(|| {
 fn unpacked(name: &str) -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
     let package = env!("CARGO_MANIFEST_DIR");
-    let archive = format!("{package}/../../tests/data/kubernetes/{name}");
+    let archive = format!("{package}/../../../tests/data/kubernetes/{name}");
     let mut tar = std::process::Command::new("tar");
     let listing = tar.args(["-xvf", &archive, "-C"]).arg(dir.path()).output();
     (dir, String::from_utf8(listing.unwrap().stdout).unwrap())
