@@ -1,6 +1,6 @@
 //! The parts of etcd's API that a store may lack.
 
-/// A part of etcd's API. [`lab_src::trial::features`] detects which features a store supports. Workloads and judges skip
+/// A part of etcd's API. `cluster-tests/src/trial/features.rs` detects which features a store supports. Workloads and judges skip
 /// the unsupported ones.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,

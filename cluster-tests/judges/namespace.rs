@@ -1,7 +1,7 @@
 //! Keeps a run under one key prefix, on a cluster that has other users.
 //!
 //! The prefix is added to requests and removed from responses, so workloads and judges see a store of their own. As with
-//! [`lab_runs::dial`], the setting is process-wide, so it works for one cluster at a time.
+//! `cluster-tests/runs/dial.rs`, the setting is process-wide, so it works for one cluster at a time.
 
 use bytes::Bytes;
 use parking_lot::RwLock;

@@ -515,7 +515,7 @@ pub const CATALOGUE: &[Nemesis] = &[
 const SILENCE: &str = "silence-";
 const SLOW_LINKS: &str = "slow-links";
 
-/// The faults that also hit the links of a [tested program](lab_runs::application). Schedules have them only if they are named.
+/// The faults that also hit the links of a tested program (`cluster-tests/runs/application/`). Schedules have them only if they are named.
 pub const FOR_PROGRAMS: &[Nemesis] = &[
     at_leader(nemesis("silence-leader", SERVES, |_| {
         partition(Shape::IsolateLeader)

@@ -173,7 +173,7 @@ impl Fault {
     }
 
     /// Whether the fault affects a member's disk. With real processes, such a fault needs a
-    /// [supervisor](lab_runs::supervisor).
+    /// supervisor (`cluster-tests/runs/supervisor/`).
     pub fn needs_supervisor(&self) -> bool {
         matches!(
             self,

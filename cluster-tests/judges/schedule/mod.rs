@@ -62,7 +62,7 @@ pub struct Schedule {
 }
 
 /// The final liveness test, as in TigerBeetle's VOPR. A random majority is healed, and outside it the active faults stay
-/// as they are. Each member of that majority must pass a [roll call](lab_runs::run::roll_call). Then the others are healed
+/// as they are. Each member of that majority must pass a roll call (`cluster-tests/runs/run/roll_call.rs`). Then the others are healed
 /// too, and all must pass one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -83,7 +83,7 @@ impl LastAct {
         self.at_ms + self.for_ms
     }
 
-    /// The step that the [`ScheduleRunner`](lab_runs::run::schedule_runner) runs for this final liveness test.
+    /// The step that the `ScheduleRunner` (`cluster-tests/runs/run/schedule_runner/`) runs for this final liveness test.
     pub fn as_step(&self) -> Step {
         Step {
             at_ms: self.at_ms,
