@@ -4,6 +4,7 @@ use super::go_client::run;
 use crate::figures::{Figures, Unit};
 use crate::load::Keys;
 use crate::setup::Setup;
+use crate::system::System;
 use anyhow::Result;
 use lab_runs::dial;
 use quorate_proto::quorate::QuotaSetRequest;
@@ -43,6 +44,11 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
     // A p99 needs about a thousand calls.
     let duration = 3 * setup.duration;
+    // etcd also rejects the quiet client during a flood. Its figure is then the time until a repeated call succeeds.
+    let puts = match setup.system {
+        System::Etcd => format!("{QUIET} -retry"),
+        System::Quorate | System::Empty => QUIET.to_owned(),
+    };
     for (name, flags) in FLOODS {
         let servers = setup
             .start(3, &["--quota-backend-bytes=8589934592"])
@@ -66,9 +72,9 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         let flood = run(&flags, duration + 2 * Setup::WARM_UP, &endpoints);
         let quiet = async {
             tokio::time::sleep(Setup::WARM_UP).await;
-            let gets = format!("{QUIET} -call=get");
+            let gets = format!("{puts} -call=get");
             tokio::try_join!(
-                run(QUIET, duration, &endpoints),
+                run(&puts, duration, &endpoints),
                 run(&gets, duration, &endpoints)
             )
         };
