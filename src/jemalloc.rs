@@ -3,7 +3,7 @@
 use tikv_jemalloc_ctl::{Access, AsName, arenas};
 use tikv_jemallocator::Jemalloc;
 
-/// jemalloc also replaces `malloc` for RocksDB's C++ code. It saves a tenth of a put's CPU time (docs/performance.md).
+/// jemalloc also replaces `malloc` for RocksDB's C++ code. docs/decisions.md says what it saves.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
