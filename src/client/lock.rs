@@ -85,7 +85,7 @@ impl Lock {
         while safe_until.changed().await.is_ok() {}
     }
 
-    /// Whether [`Self::lost`] is due.
+    /// Whether the lock's key is known to be gone, or its lease could have expired. [`Self::lost`] waits for the same condition.
     pub fn is_lost(&self) -> bool {
         self.safe_until.has_changed().is_err() || *self.safe_until.borrow() <= Instant::now()
     }

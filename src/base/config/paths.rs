@@ -38,8 +38,8 @@ pub(super) fn data_dir(given: &mut Given, name: &str) -> Result<PathBuf, ConfigE
     Ok(dir)
 }
 
-/// Rejects a `path` with stray text, unless the path `evidence` exists, which shows that the member is already using
-/// it.
+/// Rejects a `path` that has stray text, such as quotes or a comment. If `evidence` exists, the member already uses `path`, so
+/// this only warns.
 pub(super) fn check(
     given: &mut Given,
     flag: &str,

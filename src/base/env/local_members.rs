@@ -46,7 +46,8 @@ fn bound() -> Vec<PathBuf> {
     paths.filter(|path| path.ends_with(ADMIN_SOCKET)).collect()
 }
 
-/// Needs permission to see the process's open files.
+/// Returns the admin socket's path in each data directory whose `member/LOCK` a wanted process has open. Needs permission to
+/// see that process's open files.
 fn beside_locks(is_wanted: impl Fn(u32) -> bool) -> Vec<PathBuf> {
     // Not `/proc/locks`, which skips entries if other processes release locks while it is read.
     let entries = fs::read_dir("/proc").into_iter().flatten();

@@ -31,8 +31,9 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
 const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// A donor can die, and then the quorum needs this member all the more. After this many failures in a row, the repair takes
-/// over, because it has more patience with a slow link.
+/// How many times in a row a running member can fail to copy a peer's state before it stops for a repair, which has longer
+/// timeouts for a slow link. It doesn't stop after the first failure, because the peer may have died, and the quorum would
+/// then need this member.
 const COPY_FAILURES_MAX: u32 = 3;
 const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);

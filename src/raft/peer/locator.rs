@@ -530,7 +530,7 @@ impl Locator {
         }
     }
 
-    /// Returns the first of these URL lists at which a process responds with the member's data directory.
+    /// Probes all `places` at once. Returns the first process to respond that runs on `node`'s data directory, and its URLs.
     async fn find(
         &self,
         node: NodeId,
