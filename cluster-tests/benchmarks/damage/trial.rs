@@ -27,7 +27,7 @@ const PAGE_KEYS: usize = 1000;
 const PROBE: &str = "probe";
 /// As under a supervisor, a member is restarted until it has exited this often.
 const EXITS_MAX: usize = 3;
-/// A member is waiting if it hasn't served for this long.
+/// How long a trial waits for the members to serve. A member that still doesn't serve gets the outcome `Waiting`.
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// From best to worst. A trial has the outcome of its worst member.

@@ -113,7 +113,7 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
         done: &'a mut (dyn FnMut(Transition) + Send),
     ) -> BoxFuture<'a, Result<()>>;
 
-    /// Damages a member's files. Only a simulated member may be running. Returns a description of the damage.
+    /// Damages a member's files. The member must be stopped, unless it is simulated. Returns a description of the damage.
     fn damage<'a>(
         &'a mut self,
         node: usize,

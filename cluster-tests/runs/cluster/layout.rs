@@ -94,12 +94,12 @@ impl Layout {
         format!("http://{}", self.peer_address(node))
     }
 
-    /// Where the proxy listens through which `from` dials `to`.
+    /// The address of the proxy that `from` dials to reach `to`.
     pub fn link_address(self, from: usize, to: usize) -> String {
         self.proxy_address(Self::number(from), to)
     }
 
-    /// Where the proxy listens through which all other members dial `to`.
+    /// The address of the proxy that all other members dial to reach `to`.
     pub fn advertised_address(self, to: usize) -> String {
         self.proxy_address(0, to)
     }

@@ -104,8 +104,8 @@ impl Case {
 }
 
 impl Reducer {
-    /// Returns the smallest case found for which `fails` is true. It must be true for `case`. The search ends soon once
-    /// `fails` rejects every candidate, for example because its budget is spent.
+    /// Returns the smallest failing case that the search finds. `fails` must return true for the initial `case`. To end
+/// the search early, for example when a budget is spent, make `fails` return false for every further candidate.
     pub async fn reduce(
         &self,
         mut case: Case,

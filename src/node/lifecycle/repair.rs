@@ -26,13 +26,15 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Each attempt to copy a state makes its donor flush, so the pause after failed ones grows to this.
+/// The longest pause after a failed repair attempt. The pause doubles with each failure, because every attempt to copy
+/// a peer's state makes that peer flush its state to disk.
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// After this long, a member whose state still opens stops waiting for silent members. The scrubber notices their return.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The next write may meet the damage again at once.
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
-/// A peer's copy is faster than the archive's, and the peer may only be starting.
+/// How long a repair waits for peers before it tries the archive. Copying from a peer is faster, and a peer that
+/// doesn't respond might still be starting.
 const ARCHIVE_AFTER: Duration = Duration::from_secs(2);
 /// If a repair attempt runs this long, assume it is copying data, and stop showing why the last attempt was blocked.
 const COPYING_AFTER: Duration = Duration::from_secs(6);

@@ -38,7 +38,7 @@ impl HttpFallback for Echo {
                     sleep(3 * TICK).await;
                 }
             }
-            // Each unread frame has cost about 256 bytes.
+            // h2 needs about 256 bytes for each unread frame, so small frames must be merged while the handler stalls.
             assert!(pace != "/stalled" || frames * 256 <= bytes, "{frames}");
             Response::new(Box::pin(Full::new(Bytes::from(read))) as HttpBody)
         })
