@@ -105,7 +105,7 @@ impl Case {
 
 impl Reducer {
     /// Returns the smallest failing case that the search finds. `fails` must return true for the initial `case`. To end
-/// the search early, for example when a budget is spent, make `fails` return false for every further candidate.
+    /// the search early, for example when a budget is spent, make `fails` return false for every further candidate.
     pub async fn reduce(
         &self,
         mut case: Case,
