@@ -45,6 +45,7 @@ pub(super) fn open(path: &Path, disk: &Arc<dyn Disk>) -> Result<Box<dyn DiskFile
         let advice = match error.downcast_ref::<io::Error>().map(io::Error::kind) {
             Some(ErrorKind::UnexpectedEof) => "the archive is truncated",
             Some(ErrorKind::InvalidInput | ErrorKind::InvalidData | ErrorKind::Other) => DAMAGED,
+            Some(ErrorKind::Unsupported) => UNSUPPORTED,
             Some(ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 "TMPDIR has no room to unpack it"
             }
