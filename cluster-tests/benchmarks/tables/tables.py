@@ -20,7 +20,11 @@ def read_figures(reports: list[str]) -> Figures:
     """Returns each figure's cells by column. A figure from two runs is an error, because either choice would hide the other."""
     figures: Figures = {}
     for report in reports:
-        lines = Path(report).read_text().partition("## All figures\n")[2].strip().splitlines()
+        summary, _, listing = Path(report).read_text().partition("## All figures\n")
+        # Otherwise a failed store would get a dash, or the median of fewer rounds.
+        if "\nNot measured: " in summary:
+            sys.exit(f"tables: a scenario failed in {report}; run the benchmark again")
+        lines = listing.strip().splitlines()
         for line in lines[2:]:
             name, *cells = line.strip("| ").split(" | ")
             if name in figures:
