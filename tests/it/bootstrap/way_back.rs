@@ -4,6 +4,7 @@ use crate::harness::authority::Authority;
 use crate::harness::eventually;
 use crate::harness::process::{BINARY, Place, Server, TIMEOUT, cached, command, failure};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -206,6 +207,31 @@ fn assert_has_writes(listing: &str, acknowledged: usize) {
     assert_eq!(Vec::from_iter(keys), Vec::from_iter(expected));
 }
 
+/// The complete objects under `dir`. An upload in progress has a temporary name that ends with `#` and a number.
+fn objects(dir: &Path) -> BTreeSet<PathBuf> {
+    let mut found = BTreeSet::new();
+    for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().contains('#') {
+            continue;
+        }
+        match entry.file_type().unwrap().is_dir() {
+            true => found.extend(objects(&entry.path())),
+            false => drop(found.insert(entry.path())),
+        }
+    }
+    found
+}
+
+/// Copies the objects of one moment. A single listing could miss a new object and still show a later one.
+async fn copy_live_archive(from: &Path, to: &Path) {
+    let unchanged = async || Some(objects(from)).filter(|it| *it == objects(from));
+    for object in eventually("two equal listings", unchanged).await {
+        let copy = to.join(object.strip_prefix(from).unwrap());
+        std::fs::create_dir_all(copy.parent().unwrap()).unwrap();
+        std::fs::copy(object, copy).unwrap();
+    }
+}
+
 /// Restores the archive with each program, and checks that it has all writes so far.
 async fn assert_archive_restores(site: &Site, load: &Load, programs: &[&Path]) {
     let (acknowledged, url) = (
@@ -218,12 +244,7 @@ async fn assert_archive_restores(site: &Site, load: &Load, programs: &[&Path]) {
         // A restore from the original would tell the archive that the running cluster has been replaced.
         let copy = site.path("copy");
         std::fs::remove_dir_all(&copy).ok();
-        succeeded(
-            Command::new("cp")
-                .args(["-a", &site.path("archive"), &copy])
-                .output()
-                .unwrap(),
-        );
+        copy_live_archive(site.path("archive").as_ref(), copy.as_ref()).await;
         let member = site.restored(program, &[&format!("file://{copy}")]);
         let listing = member.text(&[&LIST[..], &["--user=root:secret"]].concat());
         assert_has_writes(&listing, acknowledged);
