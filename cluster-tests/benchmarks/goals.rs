@@ -1,7 +1,7 @@
 //! The performance goals: the minimums (`floor`) and targets (`aim`), in numbered rows.
 //!
-//! CPU times in that table are expressed here as fractions of etcd's, because this machine may be half as fast as the
-//! one that measured etcd's column.
+//! Goals for CPU time are fractions of etcd's time in the same run, because this machine may be half as fast as the one
+//! on which the goals were set.
 
 /// A bound on one of Quorate's figures.
 #[derive(Clone, Copy, Debug, PartialEq)]

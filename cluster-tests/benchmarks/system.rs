@@ -24,7 +24,7 @@ impl fmt::Display for System {
     }
 }
 
-/// A number of nodes, for one store or for both.
+/// The number of Kubernetes nodes in a control-plane run, for one store or for both.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     pub system: Option<System>,

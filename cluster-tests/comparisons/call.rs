@@ -216,14 +216,16 @@ impl Call {
         first.set_sort_target(SortTarget::Create);
         let answer = client.kv.range(first).await.context("who holds the lock")?;
         let holder = answer.into_inner().kvs.into_iter().next();
-        // A repeated Lock is compared by itself, because it takes a revision only in Quorate.
+        // For `ContendedLock`, even the holder's own key counts. Locking again creates a revision only in Quorate, so
+        // that case is compared only as a single Lock call.
         if let Self::ContendedLock { .. } = self {
             return Ok(holder.is_some());
         }
         Ok(holder.is_some_and(|holder| holder.key != lock_key(name, lease)))
     }
 
-    /// The put with which Quorate adopts the call's existing key, unless etcd writes the key too.
+    /// When a Lock or Campaign finds its key already there, Quorate rewrites the key. Returns the equivalent put, or
+    /// `None` if there is no such key or etcd rewrites it too.
     pub async fn adopted_key(&self, client: &mut MemberClient) -> Result<Option<PutRequest>> {
         let (name, lease, value) = match self {
             Self::Lock(call) => (&call.name, call.lease, None),

@@ -161,7 +161,8 @@ impl Lockstep {
         let (our_answer, answer) = both(call, &mut ours, &mut theirs).await;
         let (our_answer, mut answer) = (our_answer?, answer?);
         if let Some(rewrite) = adopted.filter(|_| !answer.is_error()) {
-            // Quorate rewrites the key for a repeated call. The same put keeps etcd's revisions in step.
+            // Quorate rewrites the key on a repeated Lock or Campaign. Send etcd the same put, so that the revisions
+            // stay equal.
             let put = theirs.client.kv.put(rewrite).await.context("the rewrite")?;
             if let Answer::Lock(LockResponse {
                 header: Some(header),

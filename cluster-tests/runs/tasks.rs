@@ -10,7 +10,7 @@ pub fn panics(tasks: &mut JoinSet<()>) -> impl Iterator<Item = JoinError> {
         .filter(JoinError::is_panic)
 }
 
-/// Removes the tasks that have ended. A panic continues in the caller, whose owner reports it.
+/// Removes the tasks that have ended. If one panicked, the calling task panics too, and its owner reports that.
 pub fn reap(tasks: &mut JoinSet<()>) {
     if let Some(panic) = panics(tasks).next() {
         resume_unwind(panic.into_panic());

@@ -30,7 +30,8 @@ const SETS_SIZE: u64 = 8;
 pub(super) struct BadSector(PathBuf);
 
 impl BadSector {
-    /// `names` are all hard links of the file. `mount` is a new path outside the data directory.
+    /// Makes the sector that holds byte `at` unreadable. `names` are all hard links of the file. `mount` is a new path
+    /// outside the data directory.
     pub(super) fn at(names: &[PathBuf], at: u64, mount: PathBuf) -> Result<Self> {
         let open = |path: &Path| {
             File::options()
@@ -58,7 +59,8 @@ impl BadSector {
             fs::remove_file(name)?;
             symlink(&mounted.0, name)?;
         }
-        // In another process, because one that has its own FUSE file open can hang when it is killed.
+        // Test the sector from another process. This process serves the FUSE file, and could hang if it were killed
+        // with that file open.
         let reads = |at: u64| {
             let mut dd = Command::new("dd");
             dd.args([
@@ -79,7 +81,7 @@ impl BadSector {
 
 impl Drop for BadSector {
     fn drop(&mut self) {
-        // Otherwise it goes away with the mount namespace.
+        // If this fails, the mount still goes away with the mount namespace.
         Command::new("umount").arg("-ln").arg(&self.0).status().ok();
     }
 }
@@ -88,7 +90,7 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().rfold(0, |sum, it| sum << 8 | u64::from(*it))
 }
 
-/// Returns once the file is unmounted.
+/// Answers the kernel's FUSE requests until the file is unmounted.
 fn serve(mut device: &File, file: &File, mut bad: Range<u64>) {
     let mut request = vec![0; 1 << 20];
     while let Ok(length) = device.read(&mut request) {
@@ -101,7 +103,7 @@ fn serve(mut device: &File, file: &File, mut bad: Range<u64>) {
             Err(error) => (-error.raw_os_error().unwrap_or(libc::EIO), Vec::new()),
         };
         let length = (16 + body.len()).to_le_bytes();
-        // This fails if the caller was killed.
+        // Ignore errors, because the reply fails if the process that made the request was killed.
         device
             .write_all(&[&length[..4], &error.to_le_bytes(), &request[8..16], &body].concat())
             .ok();
@@ -148,7 +150,7 @@ fn answer(kind: u64, body: &[u8], file: &File, bad: &mut Range<u64>) -> io::Resu
         OPEN => vec![0; 16],
         STATFS => vec![0; 80],
         RELEASE => Vec::new(),
-        // The kernel then treats a sync as done, and keeps locks by itself.
+        // After `ENOSYS`, the kernel treats syncs as successful, and handles file locks itself.
         _ => return Err(io::Error::from_raw_os_error(libc::ENOSYS)),
     })
 }

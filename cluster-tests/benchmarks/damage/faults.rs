@@ -31,7 +31,8 @@ impl Fault {
             .chain([Self::ReadError])
     }
 
-    /// Strikes a random used byte of the log or the state, or one of a random small file. Says what it did.
+    /// Applies the fault at a random used byte of `part`, and returns a description. Files are weighted by their used
+    /// bytes, except that small files are all equally likely.
     pub(super) fn strike(
         self,
         program: Program,
@@ -70,7 +71,7 @@ impl Fault {
     }
 }
 
-/// Both stores preallocate, so trailing zeros don't count.
+/// The length without trailing zeros, which don't count because both stores preallocate. `None` if all bytes are zero.
 fn used_bytes(bytes: &[u8]) -> Option<usize> {
     const ZEROS: [u8; 4096] = [0; 4096];
     let blank = bytes

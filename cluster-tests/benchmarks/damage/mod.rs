@@ -118,7 +118,8 @@ fn erase_data(dir: &Path) -> Result<()> {
         .try_for_each(|it| fs::remove_dir_all(dir.join(lab_runs::cluster::program::name(*it))))?)
 }
 
-/// Each thread has a network of its own, because all copies of a cluster have the same addresses.
+/// Runs `work` on every task, in parallel. Each thread has its own network namespace, because all copies of a cluster
+/// have the same addresses.
 fn side_by_side<'t, T: Sync, R: Send>(
     tasks: &'t [T],
     threads: usize,
@@ -138,7 +139,7 @@ fn side_by_side<'t, T: Sync, R: Send>(
             .enable_all()
             .build()?;
         for task in std::iter::from_fn(|| queue.lock().next()) {
-            // The table would be incomplete, so an error ends the other threads too.
+            // After an error the table would be incomplete, so empty the queue to stop the other threads too.
             let result = runtime
                 .block_on(work(task))
                 .inspect_err(|_| *queue.lock() = [].iter())?;

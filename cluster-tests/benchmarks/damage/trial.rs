@@ -1,4 +1,4 @@
-//! Loads a cluster once, and finds out what becomes of a copy of it.
+//! Loads a cluster once, and then judges whether damaged copies of it recover.
 
 use crate::connection::Connection;
 use crate::load::Keys;
@@ -25,7 +25,7 @@ const KEYS: Keys = Keys {
 const PAGE_KEYS: usize = 1000;
 /// Sorts after all other keys.
 const PROBE: &str = "probe";
-/// As under a supervisor, a member is restarted until it has exited this often.
+/// A member is restarted, as a process supervisor would do, until it has exited this many times.
 const EXITS_MAX: usize = 3;
 /// How long a trial waits for the members to serve. A member that still doesn't serve gets the outcome `Waiting`.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -55,7 +55,7 @@ impl Original {
         cluster.wait_serving(&NODES, CLUSTER_TIMEOUT).await?;
         let leader = cluster.wait_leader(&NODES, CLUSTER_TIMEOUT).await?;
         let connection = Connection::dial(&cluster.client_address(leader)).await?;
-        // One at a time, because both stores take their first snapshot after 10,000 entries.
+        // Write one key per log entry, because both stores take their first snapshot only after 10,000 entries.
         for number in 0..KEYS.count {
             KEYS.fill(&mut connection.kv(), number..number + 1).await?;
         }
@@ -130,7 +130,7 @@ impl Original {
         }
     }
 
-    /// Fails unless the member accepts a write, and serves all keys linearizably.
+    /// Whether the member's linearizable reads return exactly the original pairs. Fails if a write or a read fails.
     async fn is_right(&self, address: &str) -> Result<bool> {
         let connection = timeout(Duration::from_secs(3), async {
             let connection = Connection::dial(address).await?;
@@ -150,7 +150,7 @@ impl Original {
                 return Ok(false);
             }
         }
-        // This makes it read its own history, which Quorate keeps apart from the live keys.
+        // `HashKV` makes the member read its history too, which Quorate stores separately from the live keys.
         connection
             .maintenance()
             .hash_kv(HashKvRequest::default())
@@ -159,7 +159,8 @@ impl Original {
     }
 }
 
-/// Its members run in the calling thread's network, which a new spawner inherits.
+/// Prepares a cluster whose members run in the calling thread's network namespace. Each member gets a new spawner,
+/// which inherits that namespace.
 async fn prepare(spec: Spec) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(spec).await?;
     for node in NODES {

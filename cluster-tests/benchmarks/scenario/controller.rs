@@ -41,7 +41,7 @@ impl Controller {
         controllers.collect()
     }
 
-    /// Returns whether the guard held. Either way, it learns the object's revision.
+    /// Updates the object if it is unchanged, and returns whether it was. Either way, records its current revision.
     async fn update(&mut self, number: u64, value: Bytes) -> Result<bool, Status> {
         let (key, known) = (
             self.keys.key(number),

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 const LIMIT: u64 = 256 << 20;
-/// 40 MB, of which the large values replace a few.
+/// 40 MB of values. Writes of `LARGE` overwrite a few of these keys.
 const LISTED: Keys = Keys {
     count: 4_000,
     value_bytes: 10_000,
@@ -39,7 +39,7 @@ enum Habit {
     Pages,
     StallsList,
     WatchesHistory,
-    /// Starts at this revision.
+    /// The watch starts at this revision.
     StallsWatch(i64),
     WritesLargeValues,
     TakesBackups,
@@ -78,7 +78,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             }
             groups.push(closed_loop(clients, duration));
         }
-        // The crowd keeps this thread busy, which must not delay the small client.
+        // Run the small client on its own thread, because the crowd keeps this thread busy and would delay it.
         let address = servers.address(node)?;
         let small = tokio::task::spawn_blocking(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -121,7 +121,8 @@ struct Greedy {
 
 impl Caller for Greedy {
     async fn call(&mut self) -> Result<(), Status> {
-        // If all give up after the same time, the first in line is always about to leave. Success would then depend on luck.
+        // One client of each listing group waits longer. If all had the same timeout, the client at the front of the
+        // server's queue would always be about to give up, and success would depend on luck.
         let patience = match (self.habit, self.seed) {
             (Habit::Lists | Habit::Pages, 0) => 6 * PATIENCE,
             _ => PATIENCE,

@@ -10,7 +10,8 @@ use lab_runs::cluster::local::Spec;
 use lab_runs::cluster::proxies::Wiring;
 use std::time::Duration;
 
-/// The links are slowed only after the start, and a member takes 32 heartbeats to tell distance from a queue.
+/// The links get their delay only after startup. A member then needs 32 heartbeats to attribute the longer round trip
+/// to distance rather than to queueing.
 const WARM_UP: Duration = Duration::from_secs(5);
 const SMALL: Keys = Keys::new(10_000);
 const LARGE: Keys = Keys {

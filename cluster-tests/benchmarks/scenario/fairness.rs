@@ -12,9 +12,9 @@ use quorate_proto::quorate::teams_client::TeamsClient;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-/// Without `-retry`, any error fails the benchmark.
+/// The quiet client's flags. They omit `-retry`, so any error fails the benchmark.
 const QUIET: &str = "-callers=3 -connections=3 -interval=20ms";
-/// This prefix has a quota, which its flood uses up at once.
+/// This prefix has a quota, which the "puts over a quota" flood uses up immediately.
 const TEAM: &str = "team/";
 const FLOODS: [(&str, &str); 9] = [
     ("small puts", "-callers=5000"),
@@ -44,7 +44,8 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
     // A p99 needs about a thousand calls.
     let duration = 3 * setup.duration;
-    // etcd also rejects the quiet client during a flood. Its figure is then the time until a repeated call succeeds.
+    // During a flood, etcd rejects the quiet client too. So that client retries on etcd, and its latency is the time
+    // until a call succeeds.
     let puts = match setup.system {
         System::Etcd => format!("{QUIET} -retry"),
         System::Quorate | System::Empty => QUIET.to_owned(),
@@ -94,7 +95,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Returns false if the store has no such quotas.
+/// Sets a quota on the `TEAM` prefix. Returns false if the store doesn't support prefix quotas.
 async fn limit_team(endpoint: &str) -> Result<bool> {
     let request = QuotaSetRequest {
         prefix: TEAM.into(),

@@ -1,4 +1,5 @@
-//! Row 27 in `goals.rs`: puts and gets through etcd's Go client, which takes more of the shared cores than ours.
+//! Row 27 in `goals.rs`: puts and gets through etcd's Go client. It takes more CPU time away from the servers than the
+//! benchmark's own client does.
 
 use crate::figures::{Figures, Unit};
 use crate::load::Keys;
@@ -31,7 +32,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Runs `clients/go/throughput`.
+/// Runs `clients/go/throughput`. Returns the number of calls, the seconds they took, and the p99 in milliseconds.
 pub(super) async fn run(flags: &str, duration: Duration, endpoints: &[String]) -> Result<[f64; 3]> {
     let program = std::env::var_os("GO_THROUGHPUT_BIN")
         .context("GO_THROUGHPUT_BIN is not set; use scripts/bench")?;

@@ -1,4 +1,4 @@
-//! Single calls that change more than the members' memory holds, each beside a watcher of the previous values.
+//! Single calls that change more data than fits in a member's memory, while a watcher asks for the previous values.
 
 use super::limited;
 use crate::connection::Connection;
@@ -120,7 +120,7 @@ async fn put(link: &Connection, keys: Keys, numbers: Range<u64>, lease: i64) -> 
     Ok(())
 }
 
-/// Writes while the change is being applied. The call must wait, however long that takes.
+/// Puts a key while the huge change is being applied. The put must wait rather than fail, however long that takes.
 async fn bystander(link: &Connection) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let put = PutRequest {
@@ -165,7 +165,8 @@ async fn make(link: &Connection, change: Change) -> Result<()> {
     Ok(())
 }
 
-/// Runs until it is dropped. `gap` gets the longest wait, including that of an unanswered renewal.
+/// Renews the lease until the future is dropped. Sets `gap` to the longest wait for a response, including a wait that
+/// is still in progress.
 async fn keep_renewing(link: &Connection, id: i64, gap: &mut Duration) -> Result<()> {
     loop {
         let sent = Instant::now();

@@ -14,7 +14,7 @@ const CLIENTS: usize = 2;
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
-    // Values of 5 kB are the smallest that need a second lookup.
+    // Quorate stores values above 4 KiB separately, so a list needs a second lookup for each of these keys.
     for kilobytes in [5, 10, 100] {
         let value_bytes = kilobytes * 1000;
         let keys = Keys {

@@ -29,11 +29,13 @@ const KEYS: Keys = Keys::new(1000);
 /// The most calls in flight.
 const CALLERS: usize = 32;
 const OBJECT_BYTES: usize = 1000;
-/// A member has one event loop with two processors, and three kinds of them with eight.
+/// With two processors, a member runs one event loop. With eight, it runs three kinds of event loop.
 const PROCESSORS: [usize; 2] = [2, 8];
-/// With more calls a second, tracing would slow the members enough to make their batches larger.
+/// The highest rate at which system calls are traced. Above it, tracing would slow the members enough to enlarge their
+/// batches.
 const TRACED_RATE_MAX: u32 = 100;
-/// A new cluster has some work of its own to do. How little it does afterward is the question, so no condition can tell.
+/// The time for a new cluster to finish its startup work. This can't be a wait until the cluster is idle, because its
+/// idle activity is what is being measured.
 const SETTLING: Duration = Duration::from_secs(3);
 const TRACED_FOR: Duration = Duration::from_secs(2);
 
@@ -125,7 +127,7 @@ pub(super) async fn measure(setups: &[Setup]) -> Result<Vec<Figures>> {
         }
         let mut all = try_join_all(setups.iter().map(|setup| shape.start(setup))).await?;
         for load in loads {
-            // The systems take turns, so that their calls don't compete for the processors.
+            // Stagger the systems' calls, so that they don't compete for the processors.
             let turn = Duration::from_secs(1) / load.1.max(10) / u32::try_from(all.len())?;
             let cells = (0..).zip(&mut all).zip(&mut figures);
             let mut cells = Vec::from_iter(cells.map(|((at, servers), figures)| Cell {
@@ -278,7 +280,8 @@ enum Client {
     Renewal(Box<Renewer>),
 }
 
-/// Calls each member in turn. At a low rate, the open loop uses the same caller again and again.
+/// Calls each member in turn. One caller must cover all members, because at a low rate the open loop keeps reusing the
+/// same caller.
 struct Rotation(VecDeque<Client>);
 
 impl Caller for Rotation {
@@ -329,7 +332,7 @@ impl Caller for Updater {
     }
 }
 
-/// A watcher on each member, and how long after their [`Updater`]'s call the events have arrived.
+/// A watcher on each member, and the delays from an [`Updater`]'s call to the arrival of its event.
 struct Events {
     watchers: tokio::task::JoinSet<()>,
     received: Arc<AtomicU64>,
@@ -352,7 +355,7 @@ impl Events {
                 }
             }
         };
-        // A member that lags would otherwise report the puts of the previous load.
+        // Start after the current revision. Otherwise a lagging member would report the puts of the previous load.
         let mut start = 0;
         if let Some(first) = connections.first() {
             let request = RangeRequest {

@@ -18,7 +18,8 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         .await?;
     servers.fill(KEYS, 0).await?;
     servers.wait_until_idle().await?;
-    // A p99 varies a lot, so the settings take turns. With the second, all members scrub without a break, on one disk.
+    // A p99 varies a lot, so alternate between the two settings. With an interval of 1 s, all members scrub
+    // continuously, on one shared disk.
     let mut p99s = [Vec::new(), Vec::new()];
     for _ in 0..TURNS {
         p99s[0].push(put_p99(setup, &mut servers, "--scrub-interval=0s").await?);
@@ -35,7 +36,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let cluster = servers.cluster()?;
     cluster.member(node)?.kill();
     let dir = cluster.data_dir(node).join("member");
-    // Losing a table of the snapshot too rules out a local repair.
+    // Delete a table from the snapshot as well as from the state, so that the member can't repair itself locally.
     for part in [Part::State, Part::Snapshot] {
         let oldest = part.files(&dir)?.into_iter().next();
         std::fs::remove_file(oldest.context("there is no table")?)?;

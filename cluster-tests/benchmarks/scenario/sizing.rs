@@ -1,4 +1,4 @@
-//! The sizing table in docs/operations.md. Each row loads objects of 10 kB, and replaces a member beside
+//! The sizing table in docs/operations.md. Each row loads objects of 10 kB, and replaces a member while clients run
 //! [updates and lists](super::controller). The last row needs about 35 GB of disk, and `--quick` skips it.
 
 use super::controller::Controller;

@@ -46,7 +46,7 @@ pub fn common(recording: &Recording) -> Recording {
         stdout = parts.join(",");
     }
     if recording.line.ends_with("-w protobuf") {
-        // A header's last field is the term, and etcd starts in term 2.
+        // Mask the term, which is a header's last field, because etcd starts in term 2.
         let is_number = |character| ('\u{1}'..'\t').contains(&character);
         stdout = masked_after(&stdout, " ", is_number);
     }

@@ -220,7 +220,7 @@ impl Generator {
         AlarmRequest {
             action,
             member_id: match self.random.random_range(u64::from(action != 0)..4) {
-                // A CORRUPT alarm with this ID is `adopt`'s, which also blocks reads.
+                // Avoid member ID 2. `adopt` uses that ID for a CORRUPT alarm that also blocks reads.
                 2 => 4,
                 id => id,
             },

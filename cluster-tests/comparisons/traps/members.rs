@@ -139,7 +139,8 @@ pub(super) async fn a_stream_that_needs_a_leader_ends_without_one(
         other.is_none(),
         "a watch that needs no leader got a response, although nothing was written"
     );
-    // Quorate may accept a new stream, and let it wait for a leader as long as the existing streams did.
+    // Quorate may accept a new stream, and fail it only after it has waited for a leader as long as the existing
+    // streams did.
     match Listener::open_as(&client, anything(), true).await {
         Ok(late) => is_status(&late?.end().await?, Code::Unavailable, words),
         Err(refusal) => is_status(&refusal, Code::Unavailable, words),

@@ -106,7 +106,8 @@ pub(super) async fn permissions_hold_at_apply_in_both_branches(
     };
     root.auth.role_revoke_permission(request).await?;
     let mut answer = ann.kv.put(put("a", "y")).await;
-    // An etcd member that hasn't applied the revocation yet rejects the put as outdated, and Go's client then repeats it.
+    // An etcd member that hasn't applied the revocation yet rejects the put as outdated. Retry then, as etcd's Go
+    // client does.
     let is_outdated = |status: &Status| status.message().ends_with("revision of auth store is old");
     if answer.as_ref().is_err_and(is_outdated) {
         answer = ann.kv.put(put("a", "y")).await;

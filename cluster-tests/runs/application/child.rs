@@ -1,4 +1,4 @@
-//! The program's process. It has a group of its own, so that whatever it starts is stopped with it.
+//! The program's process. It gets its own process group, so that its child processes are stopped with it.
 
 use anyhow::{Context as _, Result};
 use lab_judges::record::recorder::Recorder;
@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// The time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(20);
-/// The settings of the user's own cluster, such as certificates, don't fit this one.
+/// Environment variables with these prefixes are removed. They configure the user's own cluster (its certificates, for
+/// example), and don't apply to the test cluster.
 const FOREIGN_PREFIXES: [&str; 2] = ["ETCDCTL_", "ETCD_"];
 
 /// Why the program was told to stop.
@@ -36,7 +37,8 @@ pub(super) struct Ending {
 }
 
 impl Ending {
-    /// Whether the program has only obeyed our signal. A shell reports that as 128 plus the signal's number.
+    /// Whether the program ended because we stopped it, and not with an error of its own. A shell reports death by a
+    /// signal as 128 plus the signal's number.
     fn has_obeyed(self) -> bool {
         let term = Signal::SIGTERM as i32;
         self.stop.is_some()
@@ -88,7 +90,7 @@ pub(super) async fn run(
     let (program, arguments) = words.split_first().context("no program")?;
     let mut command = Command::new(program);
     command.args(arguments).process_group(0).kill_on_drop(true);
-    // Outside the terminal's process group, reading from it would suspend the program.
+    // The program is outside the terminal's foreground process group, so reading from the terminal would suspend it.
     if std::io::stdin().is_terminal() {
         command.stdin(Stdio::null());
     }
@@ -111,7 +113,7 @@ pub(super) async fn run(
         stop = stop => Some(stop),
     };
     let (at, limit) = (recorder.now(), Instant::now() + GRACE);
-    // These signals fail if nobody is left in the group.
+    // Ignore errors from `killpg`, which fails if no process is left in the group.
     killpg(group, Signal::SIGTERM).unwrap_or_default();
     let status = timeout_at(limit, child.wait()).await.ok().transpose()?;
     while Instant::now() < limit && killpg(group, None).is_ok() {

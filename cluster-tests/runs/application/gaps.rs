@@ -1,4 +1,4 @@
-//! Finds the times in which a watch left the program ignorant of changes.
+//! Finds the periods in which a watch failed to tell the program about changes in time.
 
 use super::traffic::{Call, Traffic, Watcher};
 use super::truth::Event;
@@ -14,9 +14,9 @@ pub(super) struct Gap {
     pub(super) node: usize,
     pub(super) from: u64,
     pub(super) to: u64,
-    /// The changes that the program learned of late, through this watch, a later one or a read.
+    /// The number of changes that reached the program late, through this watch, a later watch or a read.
     pub(super) late: u64,
-    /// The changes that it never learned of.
+    /// The number of changes that never reached the program.
     pub(super) missed: u64,
 }
 
@@ -48,7 +48,8 @@ pub(super) fn gaps(traffic: &Traffic, events: &[Event], end: u64) -> Vec<Gap> {
     gaps
 }
 
-/// For each event that was late or missed: when it was due, when the program learned of it, and until when this watcher is to blame.
+/// For each late or missed event: when it was due, when the program learned of it, and when this watcher stopped being
+/// responsible for it.
 fn delays(
     watcher: &Watcher,
     later: &[Watcher],
@@ -63,7 +64,8 @@ fn delays(
         events.filter(|it| wants(watcher, it))
     };
     let due = |event: &Event| event.at.max(watcher.opened);
-    // A program also cancels a watch in order to move it away from a silent member.
+    // A canceled watch also counts as failed if an event was overdue, because programs cancel a watch to move it away
+    // from a silent member.
     let is_overdue = |it: &Event| delivery(watcher, it).is_none() && due(it) + LATE < closed;
     let has_failed = closed < end && (watcher.is_broken || owed(closed).any(is_overdue));
     let is_successor = |it: &&Watcher| it.span == watcher.span && it.opened + LATE >= closed;

@@ -63,7 +63,7 @@ impl Gateway {
     }
 }
 
-/// The body has the gRPC status, if it came with the headers.
+/// Takes the gRPC status from the body, if the body arrived with the headers. Otherwise reports the HTTP status.
 fn error(http_status: &str, response: &str) -> Error {
     #[derive(serde::Deserialize)]
     struct Body {

@@ -23,12 +23,12 @@ use tonic::{Code, Status};
 pub(super) const CANCELED: &str = "the program canceled the call, for example at its deadline";
 pub(super) const CONNECTION_LOST: &str = "the connection was lost";
 const CONNECTION_CLOSED: &str = "the program closed the connection";
-/// The reply to a call that requires a leader, before the call is executed.
+/// The error for a call that requires a leader when there is none. It is returned before the call is executed.
 const NO_LEADER: &str = "etcdserver: no leader";
 const HEALTH: &str = "/grpc.health.";
 const WATCH: &str = "Watch";
 const RENEW: &str = "LeaseKeepAlive";
-/// The streams that last until somebody ends them.
+/// The streaming calls that stay open until one side ends them.
 const STREAMS: [&str; 3] = [WATCH, RENEW, "Observe"];
 /// The calls, besides transactions, that must not be applied twice.
 const WRITES: [&str; 7] = [
@@ -40,7 +40,8 @@ const WRITES: [&str; 7] = [
     "Proclaim",
     "Resign",
 ];
-/// Libraries also ping right after data has arrived, to measure the bandwidth. A keep-alive follows a silence.
+/// A ping counts as a keep-alive only after this much silence, because libraries also ping right after data arrives, to
+/// measure the bandwidth.
 const PING_AFTER: u64 = SECOND;
 
 /// Where and when a connection's bytes pass.
@@ -133,7 +134,7 @@ impl Grpc {
         Ok(())
     }
 
-    /// `by` is `None` at the end of the run.
+    /// Ends the open streams. `by` is the side that closed the connection, or `None` at the end of the run.
     pub(super) fn close(&mut self, by: Option<Side>, scene: &mut Scene<'_>) {
         self.note_quiet(scene);
         let kind = match by {
@@ -211,7 +212,7 @@ fn reset(is_refused: bool) -> Error {
 struct Stream {
     call: Call,
     unread: [BytesMut; 2],
-    /// The watchers and the renewals that await their response, and when they were sent.
+    /// The watch creations and lease renewals that await a response, each with the time it was sent.
     creations: VecDeque<(u64, WatchCreateRequest)>,
     renewals: VecDeque<Call>,
     /// The index in `traffic.watchers` for each watch ID.
@@ -220,7 +221,7 @@ struct Stream {
 
 impl Stream {
     fn read(&mut self, side: Side, bytes: &[u8], scene: &mut Scene<'_>) {
-        // A large list would only be collected to be dropped.
+        // Only these methods' responses are needed. Skip the rest, to avoid buffering a large list for nothing.
         if side == Side::Member && ![WATCH, RENEW, "LeaseGrant"].contains(&&*self.call.method) {
             return;
         }
@@ -373,7 +374,8 @@ impl Stream {
             let watcher = &mut scene.traffic.watchers[at];
             (watcher.closed, watcher.is_broken) = (Some(scene.now), kind != Some(CANCELED));
         }
-        // That is how a program ends a stream that it no longer needs.
+        // Canceling or closing the connection isn't a failure, because that is how a program ends a stream it no longer
+        // needs.
         let is_failure = !matches!(kind, None | Some(CANCELED | CONNECTION_CLOSED));
         if is_failure && self.renewals.is_empty() {
             let call = scene.call(&self.call.method);

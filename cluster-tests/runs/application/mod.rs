@@ -93,7 +93,7 @@ pub async fn run(arguments: &Arguments, plan: &Plan, dir: &Path) -> Result<bool>
         ended,
         ends_ms: plan.schedule.ends_ms,
     };
-    // The cluster must outlive the program, so the program's end ends the run.
+    // The cluster must outlive the program, so make the schedule endless, and end the run when the program ends.
     let mut endless = plan.clone();
     endless.schedule.ends_ms = u64::from(u32::MAX);
     let cluster = run::run_with(target, &endless, &mut progress, |load| {
@@ -155,10 +155,11 @@ fn is_complete(recording: &Recording, ending: Ending) -> bool {
     ending.stop == Some(child::Stop::TimeIsUp) || ending.at / 1000 >= recording.schedule.ends_ms
 }
 
-/// The judges can't check a store in which a stranger has changed their keys, or has removed their history.
+/// The judges' findings. If the program changed the laboratory's keys or removed their history (`disturbance`), a
+/// failure proves nothing, and all findings become not applicable.
 fn findings(recording: &Recording, disturbance: Option<&str>) -> Vec<Finding> {
     let mut findings = judge(recording);
-    // The laboratory's own load is light on purpose.
+    // Drop the coverage findings, because the laboratory's own load is deliberately light.
     findings.retain(|it| Cause::of(it) != Cause::Coverage);
     if let Some(what) = disturbance.filter(|_| findings.iter().any(|it| it.verdict.fails_run())) {
         for it in &mut findings {
@@ -248,7 +249,7 @@ impl Progress for UntilEnded {
         self.terminal.begin(recorder, leader, self.ends_ms);
     }
 
-    /// Those messages are about the laboratory's own clients.
+    /// Prints nothing, because the run's messages are about the laboratory's own clients, not the program.
     fn say(&mut self, _: &str) {}
 
     fn end(&mut self) {

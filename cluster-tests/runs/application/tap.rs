@@ -1,4 +1,5 @@
-//! The program's endpoints. Each is a tap, which reads what passes, in front of a proxy, which carries the link's faults.
+//! The program's endpoints. Each is a tap, which records the traffic, in front of a proxy, which applies the link's
+//! faults.
 
 use super::frames::PREFACE;
 use super::gateway::Gateway;
@@ -33,7 +34,7 @@ pub(super) struct Taps {
 }
 
 impl Taps {
-    /// `members` are numbers and client URLs.
+    /// Opens a tap for each of `members`, which are pairs of a member number and a client URL.
     pub(super) async fn open(members: &[(usize, String)], seed: u64) -> Result<Self> {
         let (conditions, mut taps) = (NetworkConditions::new(seed), Vec::new());
         for (node, url) in members {
@@ -109,7 +110,8 @@ pub(super) struct Recording {
 }
 
 impl Recording {
-    /// The traffic up to `at`. A program that is stopping cancels its calls, which says nothing about the faults.
+    /// Returns the traffic up to `at`. Later traffic is dropped, because a program that is stopping cancels its calls,
+    /// and those errors aren't caused by faults.
     pub(super) fn end(self, at: u64) -> Traffic {
         std::mem::take(&mut *self.log.lock()).end(at)
     }
@@ -226,14 +228,15 @@ impl Tap {
             self.copy(Side::Member, from_member, to_program),
         );
         if copied.is_err() {
-            // Passes the reset on.
+            // Forward the failure to both sides as a TCP reset.
             program.set_zero_linger()?;
             member.set_zero_linger()?;
         }
         Ok(())
     }
 
-    /// Bytes are recorded before they are passed on, so a response is never read before its request.
+    /// Forwards one direction. Bytes are recorded before they are forwarded, so a response is never recorded before its
+    /// request.
     async fn copy(
         &self,
         side: Side,

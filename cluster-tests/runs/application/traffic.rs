@@ -111,11 +111,11 @@ pub(super) struct Watcher {
     pub(super) span: Span,
     pub(super) skips_puts: bool,
     pub(super) skips_deletes: bool,
-    /// The first revision that it is owed.
+    /// The first revision that the watcher should receive.
     pub(super) start: i64,
     pub(super) opened: u64,
     pub(super) closed: Option<u64>,
-    /// It ended with an error or with its connection, and not because the program canceled it.
+    /// Whether the watch ended with an error or a closed connection, rather than being canceled by the program.
     pub(super) is_broken: bool,
     /// When each response with events arrived, and its last revision.
     pub(super) deliveries: Vec<(u64, i64)>,

@@ -19,12 +19,12 @@ use tokio::time::sleep;
 use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
 
-/// No lease is that short, so each is listed at least once.
+/// The polling interval. It is shorter than any lease's TTL, so each lease is listed at least once.
 const POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Truth {
-    /// In the order of their revisions, without the laboratory's own.
+    /// In revision order. Events on the laboratory's own keys are left out.
     pub(super) events: Vec<Event>,
     /// When each lease was first missing.
     pub(super) lease_ends: BTreeMap<i64, u64>,
@@ -45,7 +45,7 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// It reaches the members directly, so the faults of the program's links don't affect it.
+    /// Starts following the members. It connects to them directly, so faults on the program's links don't affect it.
     pub(super) fn start(members: &[(usize, String)], recorder: &Recorder) -> Result<Self> {
         let (truth, mut tasks) = (Arc::<Mutex<Truth>>::default(), JoinSet::new());
         for (_, url) in members {
@@ -119,7 +119,8 @@ impl Source {
         Ok(())
     }
 
-    /// Compares each member's list only with its own, because another member can be ahead.
+    /// Polls one member's leases, and records when each disappears. A list is compared only with the same member's
+    /// previous list, because another member can be ahead.
     async fn list_leases(&self) {
         let mut client =
             LeaseClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX);

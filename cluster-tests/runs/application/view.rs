@@ -32,7 +32,7 @@ struct Expired {
     lease: String,
     at: u64,
     ttl: i64,
-    /// Otherwise the program may have meant it to expire.
+    /// Whether the program ever renewed the lease. If not, it may have meant the lease to expire.
     was_renewed: bool,
 }
 
@@ -291,7 +291,7 @@ fn latency(us: u64) -> String {
     }
 }
 
-/// Nothing, if there are no rows.
+/// Formats an HTML table. Returns an empty string if there are no rows.
 fn table(title: &str, columns: &str, rows: impl Iterator<Item = Vec<String>>) -> String {
     let rows = Vec::from_iter(rows);
     let shown = rows.iter().take(ROWS_MAX).map(|row| {

@@ -97,7 +97,7 @@ impl Access {
             .filter_map(|(flag, command)| Some((flag, command.as_ref()?)))
     }
 
-    /// Finds the mistakes that show without the cluster.
+    /// Checks the flags for mistakes that can be found without contacting the cluster.
     pub fn check(&self) -> Result<()> {
         ensure!(!self.prefix().is_empty(), "--prefix is empty");
         for (flag, command) in self.commands() {

@@ -20,7 +20,7 @@ const LIMITS: &str = "The laboratory did not start this cluster. It can only cut
     commands that it was given. The same command makes every cut, so dropped and reset links don't differ.";
 /// How long a killed member can still respond.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for a response that must not come. The schedule waits too.
+/// How long to wait for a response that must not come. The wait also delays the fault schedule.
 const SILENCE: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -111,7 +111,7 @@ impl CommandedCluster {
         };
         self.has_failed = true;
         self.stop.send_replace(true);
-        // The verdict can be minutes away if the cluster stays broken.
+        // Warn now, because the verdict can be minutes away if the cluster stays broken.
         warn(&format!("ending the run early: {error:#}"));
         if self.warden.set(&BTreeSet::new()).await.is_err()
             && let Err(second) = self.warden.stop().await
@@ -121,7 +121,8 @@ impl CommandedCluster {
         bail!("{error:#}; every fault was undone")
     }
 
-    /// A run whose commands do nothing would pass without having tested anything.
+    /// Checks that killed members stop responding. Otherwise a kill command that does nothing would let the run pass
+    /// without testing anything.
     async fn verify_kills(&self, killed: &[usize]) -> Result<()> {
         for &node in killed {
             let client = self.client(node, SILENCE)?;
@@ -169,7 +170,8 @@ impl ClusterMembers for CommandedCluster {
         self.endpoints.observer(node)
     }
 
-    /// A crash can't be told from a network failure. If the member stays away, the run fails when it reads the final state.
+    /// Never reports an exit, because a crash looks the same as a network failure. If the member stays down, the run
+    /// fails when it reads the final state.
     fn has_ended(&mut self, _: usize) -> Result<Option<String>> {
         Ok(None)
     }
@@ -235,7 +237,8 @@ impl ControlledCluster for CommandedCluster {
             }
             let (starts, kills): (Vec<Transition>, Vec<_>) =
                 transitions.iter().partition(|it| it.runs());
-            // A member can respond before its command returns, and that response must count for its new life.
+            // Report starts before running the commands. A member can respond before its start command returns, and
+            // that response must be recorded as coming after the restart.
             for start in starts {
                 self.down.remove(&start.node);
                 done(start);

@@ -82,7 +82,8 @@ pub struct Cluster {
     throttles: BTreeMap<usize, Throttle>,
 }
 
-/// A wrapper script's children must be gone too, or they could write into a directory that is being erased.
+/// Kills the members and any children of a wrapper script, which could otherwise write into a directory that is being
+/// erased.
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.members.iter_mut().for_each(Process::signal_kill);
@@ -381,7 +382,7 @@ impl Cluster {
         let members = self.members.iter_mut();
         let stopping = members.map(async |member| {
             let ended = process::terminate(member, limit).await;
-            // Another store may survive the panic of a task.
+            // Check only Quorate's log, because another store may be designed to survive a task's panic.
             if is_quorate {
                 process::check_no_panic(member.log())?;
             }

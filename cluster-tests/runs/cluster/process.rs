@@ -53,7 +53,8 @@ pub async fn terminate(process: &mut Process, limit: Duration) -> Result<()> {
     ended
 }
 
-/// Searches a member's whole log, because a fault can excuse an exit, and a kill or a restart can hide one.
+/// Fails if a member's log mentions a panic. Checking for exits isn't enough, because a fault can excuse an exit, and a
+/// kill or a restart can hide one.
 pub fn check_no_panic(log: &Path) -> Result<()> {
     let file = match std::fs::File::open(log) {
         // The member was never started.

@@ -1,8 +1,8 @@
 //! The process that runs the user's commands, and undoes their effects when the laboratory goes away.
 //!
-//! The laboratory can end without a chance to clean up: by SIGKILL, a panic or a closed terminal. A signal handler would
-//! then leave a real cluster partitioned. So a child process injects the faults. It ignores signals, and undoes everything
-//! when its standard input closes.
+//! The laboratory can end without a chance to clean up: by SIGKILL, a panic or a closed terminal. Cleanup in a signal
+//! handler would not run then, and a real cluster would stay partitioned. So a child process injects the faults. It
+//! ignores signals, and undoes everything when its standard input closes.
 //!
 //! Each request is a line of JSON with the faults that should be active. The reply is a line with the errors.
 
@@ -42,14 +42,14 @@ pub struct Injection {
 pub struct Warden {
     child: Child,
     replies: BufReader<ChildStdout>,
-    /// What may be active, in case the child is killed.
+    /// The faults that may be active, so that this process can undo them if the child is killed.
     active: BTreeSet<Injection>,
 }
 
 impl Warden {
     pub fn start() -> Result<Self> {
         let mut command = Command::new(std::env::current_exe().context("find this program")?);
-        // In its own process group, it survives a SIGKILL for the laboratory's group.
+        // Give the child its own process group, so that it survives a SIGKILL sent to the laboratory's group.
         command.arg("warden").process_group(0);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = child.context("start the process that runs the commands")?;
@@ -100,7 +100,7 @@ impl Warden {
 /// The child's main function.
 pub fn serve(runtime: &Runtime) -> Result<()> {
     let _inside = runtime.enter();
-    // Unlike ignored signals, handlers are not inherited by the commands.
+    // Install handlers that do nothing. Ignoring the signals instead would make the commands ignore them too.
     for kind in STOP_SIGNALS {
         drop(signal(kind)?);
     }
@@ -165,7 +165,7 @@ async fn change(active: &mut BTreeSet<Injection>, wanted: &BTreeSet<Injection>) 
 pub async fn execute(words: &[String]) -> Result<()> {
     let line = shell_line(words);
     let (program, arguments) = words.split_first().context("the command is empty")?;
-    // With a pipe, a member that the command leaves running would lose its output's reader.
+    // Send the output to a file. A member that the command leaves running would inherit a pipe, and lose its reader.
     let mut output = tempfile::tempfile().context("create a temporary file")?;
     let mut command = Command::new(program);
     command
@@ -179,7 +179,7 @@ pub async fn execute(words: &[String]) -> Result<()> {
         .spawn()
         .with_context(|| format!("cannot run `{line}`"))?;
     let Ok(status) = tokio::time::timeout(COMMAND_TIMEOUT, child.wait()).await else {
-        // Otherwise a late cut could take effect after its heal.
+        // Kill the command's process group. Otherwise a slow cut could take effect after the link was healed.
         if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
             killpg(Pid::from_raw(id), Signal::SIGKILL).unwrap_or_default();
         }

@@ -41,7 +41,8 @@ struct Shared {
     members: Members,
     /// Members that were removed or are about to be, so their exit is expected.
     leaving: Arc<Mutex<BTreeSet<usize>>>,
-    /// Machines for members that haven't been added yet. If the end of a fault started one, it would found a cluster of its own.
+    /// Members that are prepared but not yet added. They must not be started when a fault ends, because each would
+    /// bootstrap a cluster of its own.
     spare: Arc<Mutex<BTreeSet<usize>>>,
     joined: mpsc::Sender<usize>,
     newcomer: Arc<Mutex<Option<usize>>>,
@@ -124,7 +125,7 @@ impl ApiFaults {
         self.joined.try_recv().ok()
     }
 
-    /// The member that the latest membership change has started, once it has.
+    /// The member that the latest membership change started, or `None` if it hasn't started one yet.
     pub fn newcomer(&self) -> Option<usize> {
         *self.shared.newcomer.lock()
     }
@@ -339,7 +340,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Failures are ignored, because another fault may have hit the member.
+    /// Defragments each member in turn. Failures are ignored, because another fault may have hit the member.
     async fn defragment(self) -> Result<()> {
         for (_, url) in self.members.all() {
             let mut client = MemberClient::open(&url, CLUSTER_TIMEOUT)?;

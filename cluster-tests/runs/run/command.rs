@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime};
 
 const TIME: Duration = Duration::from_secs(60);
 const RATE: u32 = 400;
-/// Beside a program, the laboratory's own clients only give the judges something to check.
+/// The workloads that run alongside a user's program. They only need to give the judges something to check.
 const WORKLOADS_BESIDE_PROGRAM: [Workload; 3] =
     [Workload::Register, Workload::Set, Workload::Watch];
 const RATE_BESIDE_PROGRAM: u32 = 40;
@@ -125,7 +125,7 @@ pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Res
     conclude(&plan, &recording, &dir, control.as_deref())
 }
 
-/// The command as it was typed. `seed` is added to it.
+/// The command line as the user typed it, plus `--seed` if `seed` is set.
 fn typed_again(seed: Option<u64>) -> String {
     let seed = seed.map(|it| format!(" --seed {it}")).unwrap_or_default();
     let words = Vec::from_iter(std::env::args().skip(2));
@@ -196,7 +196,8 @@ fn plan_beside_program(arguments: &Arguments) -> Result<Plan> {
     })
 }
 
-/// Checks that the workloads can share a cluster with others, and returns the features that they must then do without.
+/// Checks that the workloads can run on a cluster that has other clients. Returns the features that they must not use
+/// there.
 fn confined(workloads: &[Workload]) -> Result<Vec<Feature>> {
     if let Some(workload) = workloads.iter().find(|it| !Workload::CONFINED.contains(it)) {
         bail!(
@@ -276,7 +277,7 @@ pub fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
             Ok(names.chain([COMBINED.to_owned()]).collect())
         }
         names => {
-            // A run says which of its faults only the simulation has, and goes on without them.
+            // Reject only unknown names. If a fault exists only in the simulation, the run reports that and skips it.
             for name in names
                 .iter()
                 .filter(|it| *it != COMBINED && nemesis::find(it).is_none())

@@ -135,7 +135,8 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     );
     let mut rows: Vec<Row> = Vec::new();
     let mut interrupted = false;
-    // The last faults in the list take longer than their share. Run them first, so that the others can make up for it.
+    // The last faults in the list overrun their share of the budget. Run them first, so that the remaining runs can be
+    // shortened to compensate.
     for (at, name) in names.iter().enumerate().rev() {
         let left = budget.saturating_sub(begun.elapsed());
         let turn = left / u32::try_from(at + 1).unwrap_or(u32::MAX);

@@ -74,7 +74,7 @@ pub async fn run(plan: &Plan) -> Result<Recording> {
     Ok(recording)
 }
 
-/// The load of the last minute, if the kernel tells.
+/// The one-minute load average and the processor count, if the kernel reports them.
 pub fn machine_load() -> Option<MachineLoad> {
     let averages = std::fs::read_to_string("/proc/loadavg").ok()?;
     Some(MachineLoad {
@@ -127,7 +127,8 @@ pub async fn run_with(
     let caught_up = caught_up.await;
     errors.extend(caught_up.as_ref().err().map(|error| format!("{error:#}")));
     load.stop_watchers(&mut errors).await;
-    // Other clients keep writing, and the judges can't check a state at a revision that no watcher has reached.
+    // On a shared cluster, read the final state at the last watched revision. Other clients keep writing, and the
+    // judges can't check a revision that no watcher has reached.
     let is_shared = namespace::current().is_some();
     let at = if is_shared && caught_up.is_ok() {
         load.last_watched()
@@ -155,7 +156,8 @@ pub async fn run_with(
     };
     let mut recording = recorded(plan, &load.context, about, final_states);
     if let Some(time) = liveness::time_without_copy(&recording) {
-        // Some faults need a working cluster, such as a membership change.
+        // Drop the errors of faults that began while the majority may have had no intact state. Some faults, such as a
+        // membership change, need a working cluster.
         let windows = recording.windows.iter();
         for window in windows.filter(|it| time.contains(&it.began)) {
             let prefix = format!("step {}, ", window.step);
@@ -166,7 +168,8 @@ pub async fn run_with(
         }
     }
     if let Some(cause) = liveness::needs_operator(&recording) {
-        // Such a cluster can't be examined at the end, but its members must stay up.
+        // A cluster that needs an operator can't be examined at the end, so drop its errors. Keep only unexpected
+        // exits, because its members must stay up.
         let about = &mut recording.about;
         about.trouble.retain(|it| it.contains(ENDED_BY_ITSELF));
         about

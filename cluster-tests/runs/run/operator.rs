@@ -42,7 +42,7 @@ impl Operator {
         }
     }
 
-    /// Takes the current faults, and starts disarming when they end.
+    /// Takes the current faults, and starts disarming the alarm once its cause is gone.
     pub fn update(&mut self, disks: &BTreeMap<usize, DiskFault>, has_diverged: bool) {
         // If only a minority of the disks is nearly full, don't disarm the alarm. The cluster must clear it without
         // help.
@@ -100,7 +100,7 @@ pub(super) async fn disarm(members: Members, kind: AlarmType) -> Result<()> {
         let all = members.all();
         if let Some((_, url)) = all.get(turn % all.len().max(1)) {
             match disarm_by(&mut MemberClient::open(url, DEADLINE)?, kind).await {
-                // A repaired member gives no cause for a second alarm.
+                // Disarming CORRUPT once is enough, because a repaired member won't raise it again.
                 Ok(_) if kind == AlarmType::Corrupt => break,
                 Ok(0) => {}
                 Ok(_) => quiet_since = Instant::now(),

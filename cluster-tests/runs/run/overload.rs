@@ -20,14 +20,15 @@ use tonic::Status;
 const BALLAST_BYTES: usize = 512 << 10;
 /// How long the cluster stays over its quota before the operator acts.
 const OVER_QUOTA: Duration = Duration::from_millis(1500);
-/// With the smallest memory limit, this many puts overfill the pool for requests, and as many lists that for responses.
+/// The number of concurrent calls. With the smallest memory limit, this many puts exceed the memory pool for requests,
+/// and this many lists exceed the pool for responses.
 const GREEDY_CALLS: usize = 8;
 const GREEDY_KEYS: usize = 3;
 const GREEDY_BYTES: usize = 200_000;
 const GREEDY_PAUSE: Duration = Duration::from_millis(700);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Writes until the quota stops that. Then it makes room as the manual says: delete, compact, defragment and disarm.
+/// Writes until the quota is exceeded, and then makes room as the manual says: delete, compact, defragment and disarm.
 pub(super) async fn exceed_quota(context: ClientContext) -> Result<()> {
     fill(&context).await?;
     sleep(OVER_QUOTA).await;
@@ -43,7 +44,7 @@ pub(super) async fn exceed_quota(context: ClientContext) -> Result<()> {
     let header = deleted.await?.into_inner().header;
     compact(&context, header.context("no header")?.revision).await?;
     for (_, url) in context.members.all() {
-        // Another fault may have hit the member.
+        // Ignore a failed defragmentation, because another fault may have hit the member.
         let mut client = MemberClient::open(&url, DEADLINE)?;
         drop(client.maintenance.defragment(DefragmentRequest {}).await);
     }
@@ -79,7 +80,8 @@ async fn fill(context: &ClientContext) -> Result<()> {
     Ok(())
 }
 
-/// The compaction is recorded, because the judges must know of it. They also need a watcher that has seen the history.
+/// Compacts at `revision`, and records the call so that the judges know of it. First waits until a watcher has seen the
+/// history up to `revision`, because the judges need those events.
 async fn compact(context: &ClientContext, revision: i64) -> Result<()> {
     let deadline = Instant::now() + CLUSTER_TIMEOUT;
     let has_seen = |(node, _): &(usize, String)| {

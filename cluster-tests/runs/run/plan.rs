@@ -85,8 +85,8 @@ pub struct Plan {
 /// The default workloads: all of them. `users` enables auth, and the other workloads then run as root. So real runs
 /// test every property with auth enabled, and most simulation seeds run with auth disabled.
 ///
-/// Auth stays off during an upgrade, because the older binary may not support it. An external cluster keeps its users
-/// and its history.
+/// Auth stays off during an upgrade, because the older binary may not support it. An external cluster gets only the
+/// workloads that leave its users and its history alone.
 pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload] {
     if matches!(cluster, Kind::Endpoints(_)) {
         Workload::CONFINED
@@ -97,7 +97,7 @@ pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload]
     }
 }
 
-/// How the user starts a run.
+/// The command with which the user starts a run.
 pub(super) fn invocation() -> String {
     let name = std::env::args_os().next().unwrap_or_default();
     match name.to_string_lossy().ends_with("quorate-lab") {

@@ -22,7 +22,8 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// The leases outlive the run, because an expiry could change the members' states while they are compared.
 const TTL_SECONDS: i64 = 600;
 
-/// Calls the members of `core`, and records their answers. It gives up after `patience`.
+/// Asks each member of `core` to perform every duty, and records the outcomes. Failures are retried until `patience`
+/// runs out.
 pub async fn call(context: ClientContext, core: Vec<usize>, patience: Duration) {
     let (asked, until) = (context.recorder.now(), Instant::now() + patience);
     let duties = core
@@ -39,7 +40,7 @@ pub async fn call(context: ClientContext, core: Vec<usize>, patience: Duration) 
             let attempt = timeout(DEADLINE, member.perform(duty)).await;
             match attempt.context("no answer").and_then(|it| it) {
                 Ok(()) => break None,
-                // The run has replaced it, and has reported why.
+                // The run has replaced this member, and has already reported why.
                 Err(_) if context.members.url(node).is_none() => return None,
                 Err(error) if Instant::now() >= until => break Some(format!("{error:#}")),
                 Err(_) => sleep(PAUSE).await,
@@ -85,7 +86,7 @@ impl Called<'_> {
             Some(revision) => revision,
             None => *self.written.insert(client.put(KEY, "converge").await?),
         };
-        // A response could have been relayed, but a sample describes the member's own state.
+        // Check the sampler's data, which describes the member's own state. A read could have been relayed to a peer.
         let notes = self.context.recorder.notes();
         let sample = notes.samples.iter().rfind(|it| it.node == self.node);
         let reached = sample.map_or(0, |it| it.revision);

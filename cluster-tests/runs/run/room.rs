@@ -7,11 +7,12 @@ use quorate_proto::etcdserverpb::StatusResponse;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// How much of a large quota stays unused. That is far more than clients write while a run heals and stops.
+/// A run leaves this much of a large quota unused. It is far more than clients write while the run heals and stops.
 const MARGIN_BYTES: i64 = 16 << 20;
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// Why the laboratory must not write to this member, if it must not. etcd reports its quota from version 3.6 on.
+/// Returns the reason if this member has too little room for the laboratory to write. etcd reports its quota from
+/// version 3.6 on.
 pub(super) fn shortage(status: &StatusResponse) -> Option<String> {
     if status.errors.iter().any(|it| it.contains("alarm:NOSPACE")) {
         return Some("has a NOSPACE alarm; make room, and run `alarm disarm`".to_owned());

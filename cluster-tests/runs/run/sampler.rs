@@ -89,7 +89,8 @@ impl Sampler {
             loop {
                 ticks.tick().await;
                 let boot = samples.boots.of(node);
-                // After a power cut, TCP can keep the old connection silent for seconds.
+                // Reconnect after a restart, because after a power cut TCP can keep the old connection silent for
+                // seconds.
                 if std::mem::replace(&mut connected_in, boot) != boot
                     && let Ok(fresh) = target.observer(node).await
                 {
@@ -102,7 +103,7 @@ impl Sampler {
                     && samples.boots.of(node) == boot
                     && seen.role != "starting"
                 {
-                    // A member that repairs itself starts again on its own.
+                    // A member that repairs itself restarts without the run's help, so count that as a start too.
                     if before.is_some_and(|(same, process)| same == boot && process != seen.process)
                     {
                         samples.boots.started(node);

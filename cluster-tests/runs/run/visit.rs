@@ -99,7 +99,8 @@ pub(super) async fn run(plan: &Plan, endpoints: &Endpoints) -> Result<Recording>
     Ok(recording)
 }
 
-/// Logs in, and enters the namespace once every member has confirmed that it is empty, and that the user can write there.
+/// Logs in, and confines the run to `prefix`. First checks that the prefix is empty on every member, and that the user
+/// can write there.
 async fn enter(
     clients: &[(MemberClient, String)],
     credentials: Option<&(String, String)>,
@@ -137,14 +138,14 @@ async fn enter(
             bail!("{url} {shortage}");
         }
     }
-    // A delete needs the same permission as a put, but changes nothing here.
+    // Test write access with a delete, which needs the same permission as a put but changes nothing in an empty prefix.
     let erased = erase(clients).await;
     erased.with_context(|| format!("cannot write under {prefix}"))?;
     namespace::set(Some(space));
     Ok(())
 }
 
-/// Says what is wrong with an endpoint, before the next calls wait a minute for it.
+/// Reports a problem with an endpoint immediately, because the calls that follow would first retry for a minute.
 async fn greet(client: &mut MemberClient, url: &str) -> Result<()> {
     match client.status().await.map_err(|status| failure(&status)) {
         Ok(status) => ensure!(!status.is_learner, "{url} is a learner; name only voters"),
@@ -159,10 +160,11 @@ async fn greet(client: &mut MemberClient, url: &str) -> Result<()> {
     Ok(())
 }
 
-/// Faults are planned around a majority of the endpoints, so with a voter missing they could hit harder than planned.
+/// Fails if a voter is missing from the endpoints. Faults are planned around a majority of the endpoints, so they could
+/// then hit harder than planned.
 async fn check_voters(clients: &[(MemberClient, String)]) -> Result<()> {
     let mut client = clients.first().context("no endpoints")?.0.clone();
-    // Some stores show their members only to root.
+    // Skip the check if the list fails, because some stores show their members only to root.
     let Ok(list) = client
         .cluster
         .member_list(MemberListRequest::default())
@@ -182,7 +184,7 @@ async fn check_voters(clients: &[(MemberClient, String)]) -> Result<()> {
     Ok(())
 }
 
-/// Waits for a member that is still starting, but not for a wrong password or certificate to become right.
+/// Retries `call` while a member is still starting. Fails immediately on a wrong password or certificate.
 async fn patiently<T>(mut call: impl AsyncFnMut() -> Result<T, Status>) -> Result<T> {
     let attempt = async || {
         let status = match call().await {
@@ -214,7 +216,8 @@ async fn log_in(
     caller::set_default_token(Some(&token))
 }
 
-/// Tokens expire, and a member can forget them when it restarts. Checking one is much cheaper than logging in again.
+/// Checks the token periodically, and logs in again if it is rejected. Tokens expire, and a member can forget them when
+/// it restarts. A check is much cheaper than a login.
 async fn stay_logged_in(clients: Vec<(MemberClient, String)>, credentials: (String, String)) {
     let read = Call::Range(Range {
         serializable: true,
@@ -274,7 +277,7 @@ fn stop_on_signals() -> Result<&'static watch::Sender<bool>> {
     Ok(stop)
 }
 
-/// The terminal, interrupted by a signal or a failed command.
+/// Shows progress on the terminal, and interrupts the run after a signal or a failed fault command.
 struct Stoppable {
     terminal: Terminal,
     stop: watch::Receiver<bool>,

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 /// The unit that a disk writes atomically.
 const SECTOR: u64 = 512;
-/// Linux starts to write back by itself after this time.
+/// After this time, Linux starts writing dirty pages to disk even without a sync.
 const WRITEBACK: Duration = Duration::from_secs(30);
 
 /// Unsynced writes, by device and inode.
@@ -130,7 +130,7 @@ fn size(bytes: u64) -> usize {
 
 /// Which sectors reach the disk.
 enum Luck {
-    /// All sectors of the writes before this one, and some of this one's.
+    /// All sectors of the writes before this index, and some sectors of the write at this index.
     UpTo(usize),
     /// Each sector, with this probability.
     Each(f64),

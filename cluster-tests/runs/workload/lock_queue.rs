@@ -1,8 +1,9 @@
 //! Contenders share one queue through Lock and Campaign. They give up, retry at other members, and lose their leases
 //! while they wait.
 //!
-//! A contender uses a new lease in each round, and attaches a second key to it, the *witness*. When the lease ends, both
-//! keys go in one revision. So the judge can tell that from a cleanup, which deletes only the key in the queue.
+//! A contender uses a new lease in each round, and attaches a second key to it, the *witness*. When the lease ends,
+//! both keys are deleted in one revision. So the judge can distinguish the end of a lease from a cleanup, which deletes
+//! only the key in the queue.
 
 use super::client::Client;
 use futures_util::future::OptionFuture;
@@ -21,7 +22,7 @@ const ATTEMPTS: usize = 6;
 /// A holder renews its lease at this interval.
 const RENEWAL: Duration = Duration::from_secs(1);
 
-/// The second client makes the calls that overlap those of the first.
+/// Runs one contender. `other` makes the calls that overlap those of `client`.
 pub async fn contend([mut client, mut other]: [Client; 2]) {
     while client.turn().await {
         let lease = client.random.random_range(1..i64::MAX);
@@ -45,7 +46,7 @@ async fn begin(client: &mut Client, lease: i64) -> Option<()> {
     client.txn(txn).await.map(drop)
 }
 
-/// Returns whether an attempt succeeded.
+/// Tries to acquire the lock a few times, and returns whether an attempt succeeded.
 async fn acquire(client: &mut Client, other: &mut Client, lease: i64) -> bool {
     let is_campaign = client.random.random_bool(0.5);
     let call = Call::Acquire {
@@ -62,7 +63,7 @@ async fn acquire(client: &mut Client, other: &mut Client, lease: i64) -> bool {
         };
         let delay = first / 4;
         if loses_lease {
-            // Its turn should come while it still waits.
+            // Wait as long as possible, so that the contender's turn comes while this call is still waiting.
             first = DEADLINE;
         }
         let meanwhile = async {
@@ -70,7 +71,7 @@ async fn acquire(client: &mut Client, other: &mut Client, lease: i64) -> bool {
             if loses_lease {
                 other.call(Call::Revoke { id: lease }).await;
             }
-            // To the members, this is a retry that overtakes the cancellation of the attempt before it.
+            // To the members, this looks like a retry that arrives before the previous attempt's cancellation.
             let retry = overlaps.then(|| other.ask_until(call.clone(), sleep(second)));
             OptionFuture::from(retry).await
         };

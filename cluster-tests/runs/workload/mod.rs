@@ -78,7 +78,7 @@ fn start_clients(
         }
     }
     if workload == Workload::Lock && !context.lacks.contains(&Feature::Locks) {
-        // So do these.
+        // The lock's contenders also mostly wait, and don't count toward the request rate.
         for first in (clients(workload)..)
             .step_by(2)
             .take(lock_queue::CONTENDERS)

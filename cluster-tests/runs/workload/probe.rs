@@ -24,13 +24,15 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_millis(40);
 /// Below this many operations per second, probes come half as often, so that they don't dominate a simulation's cost.
 const LIGHT_RATE: u32 = 150;
-/// A lull slows the probes only up to this size, because `liveness-answers` needs one on each member every second.
+/// A lull slows the probes only in clusters of up to this many members, because the `liveness-answers` judge needs a
+/// probe on each member every second.
 const STRETCHED_MEMBERS_MAX: usize = 5;
 
 #[derive(Clone)]
 struct Connection {
     client: MemberClient,
-    /// Later probes then reconnect. After a long power cut, TCP's backoff can keep this connection silent for just as long.
+    /// Set after a timeout, so that later probes reconnect. After a long power cut, TCP's backoff can keep the old
+    /// connection silent for as long as the power was off.
     has_timed_out: Arc<AtomicBool>,
 }
 

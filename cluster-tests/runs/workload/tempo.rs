@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Clones share it.
+/// Whether there is a lull. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Tempo {
     has_lulls: Arc<AtomicBool>,
@@ -11,7 +11,7 @@ pub struct Tempo {
 }
 
 impl Tempo {
-    /// Without this, the load is steady.
+    /// Enables lulls. Until this is called, the load is steady.
     pub fn allow_lulls(&self) {
         self.has_lulls.store(true, Ordering::Relaxed);
     }
@@ -24,7 +24,8 @@ impl Tempo {
         self.has_lulls.load(Ordering::Relaxed) && self.is_lull.load(Ordering::Relaxed)
     }
 
-    /// The factor for the interval of a client that measures liveness. It is small, because judges need its calls.
+    /// The factor by which a client that measures liveness lengthens its interval. It is only 2 in a lull, because the
+    /// judges need that client's calls.
     pub fn stretch(&self) -> u32 {
         1 + u32::from(self.is_lull())
     }

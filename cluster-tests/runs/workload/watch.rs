@@ -56,7 +56,8 @@ pub async fn work(mut client: Client) {
     watches.join_all().await;
 }
 
-/// A client that moves to a member that lags has such a watch. Its first revision can arrive together with earlier ones.
+/// A brief watch that starts a few revisions in the future, as happens when a client moves to a lagging member. The
+/// member can receive the watch's first revision together with earlier ones.
 fn just_ahead(client: &mut Client, count: u64, latest: i64) -> Watch {
     Watch {
         name: format!("{}.ahead.{count}", client.name()),

@@ -26,7 +26,8 @@ use quorate_proto::v3electionpb::CampaignRequest;
 use quorate_proto::v3lockpb::LockRequest;
 use tonic::Status;
 
-/// The connection's deadline covers only the response's headers, and a machine can lose power before it sends the rest.
+/// Like `perform`, with a timeout for the whole response. The connection's deadline covers only the headers, and a
+/// machine can lose power before it sends the rest.
 pub async fn perform_in_time(
     client: &mut MemberClient,
     call: &Call,

@@ -36,7 +36,7 @@ impl Judgment {
         overall(&self.findings, false)
     }
 
-    /// The verdict on safety and availability, and then [`Self::sentence`].
+    /// The verdict on safety and availability, followed by [`Self::sentence`].
     pub(super) fn sentences(&self) -> String {
         let none = About::default();
         let about = self.run.as_ref().map_or(&none, |it| &it.about);

@@ -1,4 +1,4 @@
-//! One API server's clients. Each resource has its own, which sends its calls to the members in turn.
+//! One API server's clients. Each resource has its own client, which sends its calls to the members in turn.
 
 use super::requests::Resource;
 use crate::connection::Connection;

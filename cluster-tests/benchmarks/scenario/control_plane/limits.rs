@@ -1,11 +1,11 @@
-//! The latencies of a run, and the limits that each minute must keep. Times count from when a request was due.
+//! The latencies of a run, and the limits that they must meet in every minute. Times count from when a request was due.
 
 use super::requests::Resource;
 use anyhow::{Result, ensure};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An API server's cache waits this long to become fresh.
+/// The limit for the slowest request or event. An API server waits this long for its cache to catch up.
 pub(super) const SLOWEST: Duration = Duration::from_secs(3);
 pub(super) const LIST: Duration = Duration::from_secs(30);
 
@@ -26,7 +26,7 @@ impl Measure {
 #[derive(Default)]
 pub(super) struct Latencies {
     minute: BTreeMap<(Measure, Resource), Vec<Duration>>,
-    /// How many requests exceeded the limit for their p99, by the second of the run in which they were due.
+    /// How many requests took longer than the p99 limit, keyed by the second of the run in which they were due.
     slow: BTreeMap<u64, u32>,
     /// The highest p99 of any resource in any judged minute.
     pub(super) worst: BTreeMap<Measure, Duration>,

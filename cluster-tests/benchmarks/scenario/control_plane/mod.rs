@@ -21,7 +21,7 @@ use crate::setup::Setup;
 use anyhow::{Result, ensure};
 use trial::Length;
 
-/// Both stores start here, so that their first runs have equal sizes.
+/// The first size that the search tries. It is the same for both stores, so that their first runs are comparable.
 const FIRST_NODES: u32 = 4000;
 const NODES_MIN: u32 = 100;
 
@@ -40,7 +40,8 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     }
     if setup.sizes.is_empty() {
         let mut nodes = search(async |nodes| passes(nodes, length).await).await?;
-        // The steps grow, because each miss takes over ten minutes, and a store can be far below its short runs' size.
+        // Reduce the size in growing steps. Each failed full-length run takes over ten minutes, and a store may sustain
+        // far fewer nodes than it did in the short runs.
         let mut divisors = [10, 6, 4].into_iter();
         while !setup.quick && !passes(nodes, Length::FULL).await? {
             nodes -= nodes / divisors.next().unwrap_or(2);

@@ -16,9 +16,9 @@ use tokio::time::{Instant, sleep_until};
 const SECOND: Duration = Duration::from_secs(1);
 const POD_UPDATES: u32 = 5;
 const EVENTS_PER_POD: u32 = 4;
-/// One lease takes this many events, or those of one minute.
+/// Events share a lease until it has this many, or until it is a minute old.
 const EVENTS_PER_LEASE: u32 = 1000;
-/// Multiplying by a prime picks each old pod once, in another order than they were written.
+/// A prime. Multiplying by it modulo the pod count picks each old pod once, but not in the order they were written.
 const SHUFFLE: u64 = 2_654_435_761;
 
 #[derive(Clone, Copy, Debug)]
@@ -181,7 +181,7 @@ impl Traffic {
             .lock()
             .await;
         if lease.events >= EVENTS_PER_LEASE || lease.used_until < Some(Instant::now()) {
-            // That is a minute at full length.
+            // Events share a lease for this long, which is a minute in a full-length run.
             let reuse = self.period / 5;
             let request = LeaseGrantRequest {
                 ttl: (self.period + reuse).as_secs().try_into()?,
@@ -226,7 +226,8 @@ impl Traffic {
             .map_or(0, |it| it.mod_revision))
     }
 
-    /// Puts an object with `lease`, which can be 0, or deletes it if that is `None`. Returns the new revision.
+    /// Puts an object with `lease` (0 for no lease), or deletes the object if `lease` is `None`. Returns the new
+    /// revision.
     async fn write(
         &self,
         resource: Resource,

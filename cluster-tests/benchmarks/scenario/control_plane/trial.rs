@@ -25,8 +25,9 @@ const FLAGS: [&str; 2] = [
     "--quota-backend-bytes=17179869184",
     "--watch-progress-notify-interval=5s",
 ];
-/// kubeadm sets the first, and the interval of progress notices. Each batch of a compaction blocks etcd's writes, and with
-/// the default of 1,000 revisions it misses the limits at any size.
+/// kubeadm sets this snapshot count, and also the progress interval in `FLAGS`. The compaction batches are small
+/// because each one blocks etcd's writes. With the default of 1,000 revisions, etcd misses the latency limits at any
+/// cluster size.
 const ETCD_FLAGS: [&str; 2] = ["--snapshot-count=10000", "--compaction-batch-limit=100"];
 const IDLE_WATCHES: usize = 50;
 const OBJECTS_PER_FILL: u32 = 64;
@@ -47,7 +48,7 @@ impl Length {
         end: 1200,
         compact_every: 300,
     };
-    /// As at full length, the warm-up includes the first compaction, which has the whole bulk load to go through.
+    /// As in a full-length run, the warm-up includes the first compaction, which must process the whole bulk load.
     pub(super) const SEARCH: Self = Self {
         warm_up: 60,
         list_at: 86,
@@ -66,7 +67,7 @@ type Tasks = JoinSet<Result<()>>;
 /// How many events each watcher has received.
 type Received = Vec<(Resource, Arc<AtomicU64>)>;
 
-/// Returns whether the store kept the limits. A run ends with the first minute that misses one.
+/// Returns whether the store met the latency limits. The run ends after the first minute in which it misses a limit.
 pub(super) async fn run(
     setup: &Setup,
     nodes: u32,

@@ -39,7 +39,8 @@ impl Watch {
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
-        // These go with the reads of the revision, which use the same resource.
+        // Only the watch on nodes sends progress requests. They accompany `Work::ReadRevision`, which also uses that
+        // resource.
         let progress = stream::iter((folder == Resource::Nodes.folder()).then_some(()))
             .cycle()
             .then(async |()| {
@@ -104,7 +105,8 @@ impl Watch {
     }
 }
 
-/// Lists all resources at once, and watches each from its list until the present. Returns how long the lists took.
+/// Lists all resources concurrently, and watches each from its list's revision until the watch has caught up. Returns
+/// how long the lists took.
 ///
 /// This blocks. It has its own runtime, because decoding a page of 150 MB would delay the other API servers' requests.
 pub(super) fn restart(

@@ -1,4 +1,5 @@
-//! Takes `doctor` at its word. If it says that a member can be lost, one is killed, and the others must pass a roll call.
+//! Tests `doctor`'s verdict. If it says that a member can be lost, a member is killed, and the rest of the healthy
+//! majority must pass a roll call.
 
 use super::ScheduleRunner;
 use crate::caller::Caller;
@@ -20,10 +21,11 @@ const SPARE: &str = "You can lose";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ScheduleRunner {
-    /// `core` is the healthy majority of the last act, so the kill makes the cluster depend on the members outside it.
+    /// Kills a member of `core` if `doctor` says that one can be lost. `core` is the healthy majority of the last act,
+    /// so the kill makes the cluster depend on the members outside it.
     pub(super) async fn trust_doctor(&mut self, mut core: Vec<usize>, number: usize) -> Result<()> {
         core.shuffle(&mut self.random);
-        // Nobody can know of damage that hasn't been read yet.
+        // Skip the test if any member was damaged, because `doctor` can't know of damage that hasn't been read yet.
         let Some(victim) = core.pop().filter(|_| self.damaged.is_empty()) else {
             return Ok(());
         };

@@ -1,5 +1,5 @@
-//! Decides when clients send fewer calls. Bugs show mostly when something changes, but a fault must last long enough to be
-//! judged. A full load for all that time would take most of a simulation's CPU.
+//! Decides when there is a lull, in which clients send fewer calls. Bugs show mostly when something changes, but a
+//! fault must last long enough to be judged. A full load for all that time would take most of a simulation's CPU.
 
 use crate::run::sampler::Leadership;
 use lab_judges::judge::coverage::FAULT_WRITES;
@@ -8,21 +8,21 @@ use std::time::Duration;
 
 /// The full load runs for at least this long before and after a change.
 const MARGIN: Duration = Duration::from_millis(200);
-/// It also runs if no write has succeeded for this many microseconds.
+/// The full load also runs if no write has succeeded for this many microseconds.
 const STALL: u64 = 500_000;
 
 #[derive(Default)]
 pub(super) struct Lulls {
-    /// The leader, and the lengths of the recording's lists of changes.
+    /// The leader, and the numbers of recorded fault windows, link changes and process changes.
     situation: (Leadership, [usize; 3]),
-    /// When the last change happened or was about to, in microseconds.
+    /// The last time that a change happened or was imminent, in microseconds.
     since: u64,
     is_lull: bool,
 }
 
 impl Lulls {
-    /// There is a lull once the cluster has served some writes since the last change. `quiet_for` is the time until the next
-    /// planned one.
+    /// Whether there is a lull, which begins once the cluster has served some writes since the last change. `quiet_for`
+    /// is the time until the next planned change.
     pub(super) fn is_lull(
         &mut self,
         notes: &Notes,

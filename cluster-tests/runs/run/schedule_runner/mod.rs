@@ -45,7 +45,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 const TICK: Duration = Duration::from_millis(20);
 /// How long a fault waits for a leader to target.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A roll call gives up this long after its limit in election timeouts. That covers everything that its judge can add.
+/// A roll call keeps trying for this long beyond `RECOVERS_WITHIN` election timeouts. That covers any extra time that
+/// its judge can allow.
 const ROLL_CALL_GRACE: Duration = Duration::from_secs(19);
 
 /// A step in progress.
@@ -59,7 +60,7 @@ struct Active {
     api_fault: Option<ApiFault>,
     /// Whether a damage fault has already been applied.
     damaged: bool,
-    /// What the last act has kept of earlier faults.
+    /// The effects of earlier faults that stay in force during the last act.
     frozen: World,
 }
 
@@ -110,7 +111,7 @@ impl Clock {
         self.elapsed
     }
 
-    /// A step that begins late must delay the later ones, or they would overlap it.
+    /// Sets the clock back to `due`. A step that begins late must delay the later steps, or they would overlap it.
     fn stop_at(&mut self, due: Duration) {
         self.elapsed = self.elapsed.min(due);
     }
@@ -264,7 +265,8 @@ impl ScheduleRunner {
                 self.active.is_empty() && !self.operator.is_busy() && self.roll_call.is_empty();
             let all = steps.peek().is_none() && last_act.is_none();
             let over = all && Duration::from_millis(schedule.ends_ms) <= elapsed;
-            // An edited schedule may leave no time after its last fault. A last act ends with a roll call instead.
+            // Wait for recovery, because an edited schedule may leave no time after its last fault. A schedule with a
+            // last act doesn't need this, because it ends with a roll call.
             let has_ended = over && (schedule.last_act.is_some() || self.has_recovered());
             if done && (interrupted || has_ended) {
                 let since: Instant = *done_since.get_or_insert_with(Instant::now);
@@ -288,7 +290,7 @@ impl ScheduleRunner {
         }
     }
 
-    /// Lulls occur only during faults. `elapsed` is the schedule's time.
+    /// Starts or ends a lull. Lulls occur only during faults. `elapsed` is the time on the schedule's clock.
     fn set_tempo(&mut self, next: Option<&Step>, elapsed: Duration) {
         let left = |ms: u64, gone: Duration| Duration::from_millis(ms).saturating_sub(gone);
         let ends = self
@@ -333,8 +335,8 @@ impl ScheduleRunner {
         })
     }
 
-    /// Calls the roll, once in a run, if a member hasn't caught up in the time that it had. Otherwise the next election or restart
-    /// would hide that it is stuck.
+    /// Starts a roll call if a member hasn't caught up in the time allowed, at most once per run. Without it, the next
+    /// election or restart would hide that the member is stuck.
     async fn check_stragglers(&mut self) {
         if self.has_called_stragglers || !self.active.is_empty() {
             return;
@@ -373,7 +375,7 @@ impl ScheduleRunner {
         }
     }
 
-    /// Asks `doctor` once the last act, which is step `number`, is about to end.
+    /// Asks `doctor` when the last act is about to end. `number` is the last act's step number.
     async fn consult_doctor(&mut self, number: usize, is_interrupted: bool) {
         let act = self.active.iter().find(|it| it.number == number);
         let Some(act) = act.filter(|it| it.is_over() && self.roll_call.is_empty()) else {
@@ -393,7 +395,7 @@ impl ScheduleRunner {
     async fn examine(&mut self) -> Result<()> {
         let present = self.target.nodes().await;
         for &node in self.damaged.keys() {
-            // A membership change may have removed it since.
+            // Skip a member that a membership change has removed since it was damaged.
             if present.contains(&node) && !self.verified.contains(&node) {
                 let mut observer = self.target.observer(node).await?;
                 let look = observer.observe(true, STATUS_TIMEOUT).await;
@@ -485,7 +487,7 @@ impl ScheduleRunner {
         });
     }
 
-    /// Heals a random majority and calls its roll. Outside it, the active faults stay as they are.
+    /// Heals a random majority, and starts a roll call of it. Faults outside that majority stay as they are.
     async fn begin_last_act(&mut self, number: usize, act: &LastAct) {
         self.trusts_doctor = act.trusts_doctor;
         self.set_traps(&[]).await;
@@ -503,7 +505,8 @@ impl ScheduleRunner {
         let Some((window, world, roles)) = own else {
             return;
         };
-        // If no other fault had to end, this one isn't in force yet, and the roll call could overtake it.
+        // Apply the last act's fault now. If no other fault had to end, it isn't in force yet, and the roll call could
+        // start before it.
         self.enforce().await;
         let began = self.context.recorder.now();
         if let Some(window) = self.context.recorder.notes().windows.get_mut(window) {

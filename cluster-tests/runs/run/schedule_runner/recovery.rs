@@ -1,4 +1,5 @@
-//! Decides whether the cluster has recovered, so that the next fault can begin, and whom that should hit.
+//! Decides whether the cluster has recovered enough for the next fault to begin, and which member that fault should
+//! hit.
 
 use lab_judges::judge::coverage::CALM_WRITES;
 use lab_judges::judge::liveness::bound;
@@ -7,7 +8,8 @@ use std::collections::BTreeSet;
 
 /// How long the clients get to make progress before the first fault, in microseconds.
 const CALM_MAX: u64 = 5_000_000;
-/// The samples of healthy members differ by fewer entries.
+/// A follower counts as behind if its log is more than this many entries shorter. Samples of healthy members differ by
+/// less.
 const BEHIND_MIN: u64 = 12;
 
 /// Whether each of `members` has caught up and acknowledged a write since the last fault, or has had all the time that the judges allow.
@@ -28,7 +30,8 @@ pub(super) fn is_over(notes: &Notes, members: &[usize], now: u64, election_timeo
         || windows.all(|it| now > it.ended + bound(it, election_timeout))
 }
 
-/// Whether a member still lacks entries that were committed when the last fault ended. It can still serve through a peer.
+/// Whether a member still lacks entries that were committed when the last fault ended. Its responses don't reveal that,
+/// because it can relay calls to a peer.
 pub(super) fn has_straggler(notes: &Notes, members: &[usize]) -> bool {
     let since = notes.windows.iter().map(|it| it.ended).max().unwrap_or(0);
     let samples = notes.samples.iter().rev();

@@ -319,7 +319,7 @@ async fn last_act_heals_only_a_majority_until_it_ends() {
     assert!(!interrupted && runner.take_errors().is_empty());
     let commands = mock.commands();
     assert_eq!(commands.iter().filter(|it| it.ends_with("Down")).count(), 3);
-    // The third member stays down, which is worse than the act's own pause.
+    // The third member is never paused. It stays down, and a kill takes precedence over the last act's pause.
     assert!(!commands.iter().any(|it| it.ends_with("Paused")));
     let lives = runner.context.recorder.notes().lives.clone();
     let [.., second, third] = lives.as_slice() else {

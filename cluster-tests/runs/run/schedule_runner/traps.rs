@@ -17,7 +17,7 @@ impl ScheduleRunner {
         }
     }
 
-    /// The faults' numbers start at `first`.
+    /// Starts the faults of the traps that have sprung since the last call. Their step numbers start at `first`.
     pub(super) async fn follow_traps(&mut self, first: usize) {
         let trapped = self.target.ours().await.map(|mut it| it.take_trapped());
         for (node, trap) in trapped.unwrap_or_default() {
@@ -45,7 +45,8 @@ impl ScheduleRunner {
                 window.struck = struck(&world, &roles);
                 self.strike(number, &step, roles.clone(), window);
             }
-            // The last act can end this fault at once, and only a member that is known to be down gets restarted.
+            // Apply the fault now. The last act can end it immediately, and a member is restarted only if it is known
+            // to be down.
             self.enforce().await;
         }
     }

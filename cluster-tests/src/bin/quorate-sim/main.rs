@@ -27,12 +27,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::thread;
 
-/// Members allocate as they do in production, which also saves a twentieth of the time.
+/// Members use the same allocator as in production. It also makes a simulation 5% faster.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Every process has this same name for its own directory. Members store and send paths in their error messages, so different
-/// names would make two runs of a seed differ.
+/// The path of the process's own directory, which is the same string in every process. Members store and send paths in
+/// their error messages, so different paths would make two runs of a seed differ.
 const ROOT: &str = "/proc/self/cwd";
 
 #[derive(Parser)]
@@ -108,7 +108,8 @@ fn main() -> Result<ExitCode> {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
         Command::Run(run) => {
             let seed = run.seed()?;
-            // On the simulation's thread, the filter's hash maps would change the order of all later ones.
+            // Set up logging on this thread. On the simulation's thread, creating the filter's hash maps would change
+            // the iteration order of all later hash maps.
             if let Some(filter) = &run.log {
                 lab_simulation::logs::print(filter)?;
             }

@@ -288,7 +288,7 @@ pub(crate) unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: s
     }
 }
 
-/// RocksDB makes its hard links with this call. The simulated disk's own use `linkat`.
+/// RocksDB creates its hard links with this call. The simulated disk creates its own links with `linkat`.
 ///
 /// # Safety
 /// Both paths must be NUL-terminated.
