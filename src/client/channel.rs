@@ -13,15 +13,15 @@ use std::time::Duration;
 use tonic::body::Body;
 use tower::Service;
 
-/// Tells members that this client retries a rejected call, so they needn't hold it.
+/// This user agent tells members that the client retries a rejected call, so they needn't keep the call waiting.
 pub const USER_AGENT: &str = "quorate-client";
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
-/// The largest window that HTTP/2 allows. Unread streams must not block the other calls. h2 also closes the connection
-/// once its unread messages, at 256 bytes each, add up to half of this.
+/// The largest window that HTTP/2 allows, so that unread streams don't block the other calls. Also, h2 closes the
+/// connection once its unread messages, counted as 256 bytes each, add up to half of the window.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
-/// Has tonic's wording, which the commands explain to the user.
+/// Has the same message as tonic's error, which the CLI commands explain to the user.
 #[derive(Debug, thiserror::Error)]
 #[error("transport error")]
 pub(super) struct TransportError(#[source] hyper::Error);
@@ -38,13 +38,13 @@ impl Channel {
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            // By default, the connection closes after 1,024 responses to calls that were already canceled.
+            // Without this setting, h2 closes the connection after 1,024 responses to calls that were already canceled.
             .max_local_error_reset_streams(None)
             .keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .handshake(TokioIo::new(stream))
             .await?;
-        // Its calls report its error.
+        // The task's result is ignored, because a connection error also fails the calls on that connection.
         tokio::spawn(connection);
         Ok(Self { sender, authority })
     }
@@ -59,7 +59,7 @@ impl Service<Request<Body>> for Channel {
     type Error = TransportError;
     type Future = BoxFuture<'static, Result<Self::Response, TransportError>>;
 
-    /// A closed connection fails the call instead, with an error that says that it was never sent.
+    /// Always ready. If the connection is closed, the call itself fails, with an error that says it was never sent.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), TransportError>> {
         Poll::Ready(Ok(()))
     }
@@ -67,7 +67,7 @@ impl Service<Request<Body>> for Channel {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
         (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(self.authority.clone()));
-        // It has all its parts now, because every call has a path.
+        // This can't fail: the scheme and authority were just set, and every call has a path.
         *request.uri_mut() = Uri::from_parts(uri).unwrap_or_default();
         let agent = HeaderValue::from_static(USER_AGENT);
         request.headers_mut().insert(header::USER_AGENT, agent);

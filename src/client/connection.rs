@@ -22,7 +22,8 @@ pub(super) struct Connection {
     pub(super) address: String,
     network: Arc<dyn Network>,
     dial_timeout: Duration,
-    /// Whether the client has other endpoints. Otherwise there is nothing better to do than to wait for this one.
+    /// Whether the client has other endpoints. If it doesn't, calls keep waiting for this endpoint even if it is
+    /// silent.
     has_alternatives: bool,
     link: Mutex<Option<Link>>,
     is_avoided: AtomicBool,
@@ -89,13 +90,14 @@ impl Connection {
         self.is_avoided.store(true, Relaxed);
     }
 
-    /// For a member that is cut off from the others. It would pass a test.
+    /// Avoids this endpoint for `REST`, because its member can't serve, for example without a leader. `forget` wouldn't
+    /// work here, because such a member still passes a test.
     pub(super) fn rest(&self) {
         *self.rests_until.lock() = Some(Instant::now() + REST);
     }
 
-    /// Whether calls should go elsewhere. After a failure, it tests the endpoint in the background. A dial would prove nothing, because
-    /// the kernel accepts connections for a frozen process too.
+    /// Whether calls should use another endpoint. After a failure, this also tests the endpoint in the background. The
+    /// test makes a call, because the kernel accepts connections even for a frozen process.
     pub(super) fn is_avoided(self: &Arc<Self>) -> bool {
         let is_avoided = self.has_alternatives && self.is_avoided.load(Relaxed);
         if is_avoided && !self.is_tested.swap(true, Relaxed) {

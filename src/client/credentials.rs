@@ -12,7 +12,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 /// The metadata key for the token.
 const TOKEN: &str = "token";
-/// How long a client waits for another one's login. That one's endpoint may be down.
+/// How long a client waits for another client's login. The wait is short, because that client's endpoint may be down.
 const OTHER_LOGIN_WAIT: Duration = Duration::from_millis(300);
 
 /// A user's password or token. Clones share the token that a member issued, so several clients of one user need only
@@ -82,7 +82,8 @@ impl Credentials {
         }
     }
 
-    /// For a client with its own endpoints. It shares the token, but doesn't depend on the other clients' endpoints.
+    /// Returns the credentials for a new client. It shares the token, but can log in through its own endpoints if
+    /// another client's login hangs.
     pub(super) fn for_new_client(self) -> Self {
         Self {
             own_turn: Arc::default(),

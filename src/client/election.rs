@@ -18,7 +18,7 @@ use std::time::Duration;
 pub struct Leader(Lock);
 
 impl Client {
-    /// Waits until this program leads the election `name`. Otherwise it is like [`Self::lock`].
+    /// Waits until this program leads the election `name`. In other respects it works like [`Self::lock`].
     pub async fn campaign(
         &self,
         name: impl AsRef<[u8]>,

@@ -20,7 +20,7 @@ use tonic::Status;
 
 /// The first page is small, because its values may be large.
 const FIRST_PAGE_KEYS: usize = 64;
-/// Later pages aim for this size. etcd counts all remaining keys for each page, so they must not be small.
+/// Later pages aim for this size. Small pages would be slow, because etcd counts all remaining keys for each page.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_GROWTH_MAX: usize = 8;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -79,7 +79,8 @@ impl<T> Stream for Feed<T> {
         let Some(task) = &mut self.task else {
             return Poll::Ready(None);
         };
-        // A task that its runtime has dropped must not look like the end of a list.
+        // If the runtime has dropped the task, report an error, so that the caller doesn't take a partial list for
+        // complete.
         let ended = ready!(Pin::new(task).poll(context));
         let ended = ended.unwrap_or_else(|lost| Err(Status::cancelled(lost.to_string()).into()));
         self.task = None;
@@ -142,7 +143,7 @@ impl Client {
         self.changes_after(span(prefix), revision)
     }
 
-    /// A linearizable read says when "now" is, because the watch may go to a member that lags.
+    /// Gets the current revision from a linearizable read, because the watch may go to a member that lags.
     async fn changes_from_now(&self, span: (Bytes, Bytes)) -> Result<Feed<Change>, ClientError> {
         let now = self.read_key(span.0.clone()).await?;
         Ok(self.changes_after(span, revision_of(now.header)))
@@ -216,7 +217,8 @@ impl Changes {
             key,
             range_end,
             start_revision: after.saturating_add(1),
-            // Otherwise a quiet range would resume at a revision that is long compacted.
+            // Progress notifications advance the resume revision. Without them, a watch of a quiet range would resume
+            // at a revision that was compacted long ago.
             progress_notify: true,
             ..WatchCreateRequest::default()
         };

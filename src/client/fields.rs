@@ -8,7 +8,8 @@ pub(super) fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }
 
-/// The `key` and the `range_end` that cover a prefix. The protocol has no empty key.
+/// The `key` and the `range_end` that cover a prefix. The protocol has no empty key, so the empty prefix starts at
+/// `\0`.
 pub(super) fn span(prefix: impl AsRef<[u8]>) -> (Bytes, Bytes) {
     match prefix.as_ref() {
         [] => (copy([0]), copy([0])),

@@ -94,7 +94,8 @@ impl KeepAlive<'_> {
         }
     }
 
-    /// For a lease that was `asked` for just now. Its TTL is known, so the first renewal has time to fail over too.
+    /// Keeps alive a lease whose grant was just requested, at `asked`. The TTL is already known, so even the first
+    /// renewal has time to fail over.
     pub(super) fn of_new_lease(
         client: &Client,
         id: LeaseId,
@@ -134,7 +135,8 @@ impl KeepAlive<'_> {
     async fn answer(&mut self) -> Option<LeaseKeepAliveResponse> {
         loop {
             tokio::time::sleep_until(self.due).await;
-            // A caller that keeps canceling must not keep putting the failover off.
+            // Time out relative to the pending request, so that a caller that keeps canceling can't postpone the
+            // failover.
             let asked = self.open.as_ref().filter(|it| it.is_asked);
             let asked_at = asked.map_or_else(Instant::now, |it| it.asked_at);
             let waiting = tokio::time::timeout_at(asked_at + self.answer_max, self.ask());

@@ -23,7 +23,8 @@ use tonic::Status;
 
 /// How long a connection may be quiet while a response is due.
 const QUIET_CALL: Duration = Duration::from_millis(400);
-/// How long it may be quiet while a watch waits. This is also how often an idle watcher's connection is probed.
+/// How long a connection may be quiet while a watch waits. This is also how often an idle watcher's connection is
+/// probed.
 const QUIET_WATCH: Duration = Duration::from_millis(2500);
 /// A member is silent if not one byte arrives for this long after a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -37,7 +38,7 @@ pub(super) struct Link {
 }
 
 struct Pulse {
-    /// `None` if nobody asks whether the member is silent.
+    /// Called when the member goes silent. `None` turns silence detection off.
     on_silence: Option<Box<dyn Fn() + Send + Sync>>,
     traffic: Arc<ConnectionTraffic>,
     /// The bytes received, and when that number was first seen.
@@ -94,7 +95,7 @@ impl Link {
         Box::pin(self.silence(QUIET_CALL)).await
     }
 
-    /// Like [`Self::fails_call`], for a member that may have nothing to say. Canceling it doesn't restart the wait.
+    /// Like [`Self::fails_call`], but for a watch, which can be idle. Canceling this future doesn't restart the wait.
     pub(super) async fn fails_watch(&self) -> Status {
         if self.pulse.on_silence.is_none() {
             return pending().await;
@@ -128,11 +129,12 @@ impl Link {
         heard.1
     }
 
-    /// Any bytes count, because on a slow link the probe's response can wait behind a large one.
+    /// Probes the member, and declares it silent if nothing arrives. Any received bytes count, because on a slow link
+    /// the probe's response can be queued behind a large response.
     async fn check(self) {
         let before = self.quiet_since();
         if self.probe(PROBE_TIMEOUT).await.is_err() && self.quiet_since() == before {
-            // This link is done for, so it stays marked as probed.
+            // `is_probed` stays set, because a silent link is never probed again.
             self.pulse.is_silent.send_replace(true);
             if let Some(on_silence) = &self.pulse.on_silence {
                 on_silence();

@@ -134,13 +134,13 @@ impl Contender {
                     drop(won.send(Err(error)));
                     return drop(session.end().await);
                 }
-                // If this fails, the lease expires.
+                // If the revoke fails, the lease expires by itself.
                 None => drop(session.end().await),
             }
         }
     }
 
-    /// `None` if the lease or the key is gone.
+    /// Joins the queue and waits to be first in it. Returns `None` if the lease or the key is gone.
     async fn queue(&self, lease: LeaseId) -> Option<Result<Place<'static>, ClientError>> {
         loop {
             let queued = async {
@@ -164,7 +164,7 @@ impl Contender {
     ) {
         let (renewed, safe_until) = watch::channel(session.keep_alive.deadline);
         let (release, mut released) = oneshot::channel();
-        // If the caller has just given up, the lock is dropped here, and so released.
+        // If the caller has just stopped waiting, the send fails and drops the lock, which releases it.
         drop(won.send(Ok(Lock {
             client: self.client.clone(),
             key: place.key.clone(),
@@ -183,7 +183,8 @@ impl Contender {
             }
             drop(renewed);
         };
-        // A lease that could not be renewed is left alone while the holder is still stopping.
+        // Even if renewal fails, revoke the lease only after the release, because the holder may still be stopping its
+        // work.
         let confirm = tokio::select! {
             biased;
             confirm = &mut released => confirm,

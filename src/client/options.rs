@@ -50,7 +50,7 @@ impl Client {
         let first = self.connections().iter().map(async |connection| {
             loop {
                 let connection = connection.clone();
-                // A task, so that the slower tests finish too.
+                // Run the test in its own task, so that it finishes even if another member responds first.
                 let test = tokio::spawn(async move { connection.test().await });
                 match test.await {
                     Ok(true) => return,
@@ -173,7 +173,7 @@ impl Options {
         if let Some(token) = &self.token {
             return Credentials::token(token).map(Some).map_err(invalid);
         }
-        // Going on without them would act as the certificate's user.
+        // Reject an empty name or password. Ignoring it would make the client act as the certificate's user.
         let complete = |(user, password): &(String, String)| {
             Credentials::password(user, password)
                 .ok_or_else(|| invalid("a login needs both a user name and a password"))

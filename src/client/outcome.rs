@@ -22,8 +22,8 @@ enum Attempt {
 }
 
 impl Client {
-    /// Repeats a call while the cluster rejects it for a passing reason. A member without a leader is told to reject it, because
-    /// etcd would otherwise hold it until its deadline.
+    /// Repeats a call while the cluster rejects it for a temporary reason. The request tells a member without a leader
+    /// to reject the call, because etcd would otherwise hold it until the deadline.
     pub(super) async fn persist<Q, A, Answering>(
         &self,
         repeat: Repeat,
@@ -39,7 +39,8 @@ impl Client {
         let (deadline, send) = (self.deadline(), &send);
         let last_try = deadline - LAST_TRY.min(self.timeout / 5);
         let send = |channel, request| async move {
-            // An attempt that the deadline cuts short would turn a certain outcome into an unknown one.
+            // Don't retry a rejected call close to the deadline. If that attempt timed out, the outcome would become
+            // unknown.
             let was_rejected = matches!(*latest.lock(), Attempt::Rejected(_));
             if was_rejected && Instant::now() > last_try {
                 pending::<()>().await;
@@ -105,8 +106,9 @@ fn will_pass(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(_)) && (is_refused || error.is_passing())
 }
 
-/// Whether a write that ends with this status was certainly not applied. The list is closed, because some errors that sound final
-/// aren't: etcd applies the write that exceeds its quota, and a response can be too large to send or to read.
+/// Whether a write that ends with this status was certainly not applied. Only the listed errors count, because some
+/// others only sound like rejections: etcd applies the write that exceeds its quota, and an applied write's response
+/// can be too large to send or to read.
 fn had_no_effect(status: &Status) -> bool {
     if !is_from_member(status) {
         return was_never_sent(status);

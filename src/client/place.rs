@@ -185,12 +185,14 @@ impl Place<'_> {
         }
     }
 
-    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise gives up the place, unless the session has
-    /// another one in this queue. If it has had one, the key takes a few seconds to go.
+    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise leaves the queue, unless the session has
+    /// another `Place` in it. If the session had another `Place` earlier, the key is left to expire, which takes a few
+    /// seconds.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let delete = || Op::delete(&self.key).0;
         if self.has_won {
-            // Each delete names the write that it follows, so one that arrives late can't hit a later join.
+            // Each delete checks the key's mod revision, so a delete that arrives late can't remove the key of a later
+            // join.
             let mut own = self.view.own;
             while let Some(seen) = own.filter(|it| it.create_revision == self.create_revision) {
                 let release = || self.if_unchanged(seen.mod_revision, vec![delete()]);
@@ -212,7 +214,8 @@ impl Place<'_> {
         self.client.hedged(withdraw).await.map(drop)
     }
 
-    /// Reads the key before this contender's, or the last one if it has none, and then its own.
+    /// Requests for the key ahead of this contender's, and then for its own key. If it has no key yet, the first
+    /// request reads the last key in the queue.
     fn reads(&self) -> Vec<Request> {
         let ahead = RangeRequest {
             max_create_revision: self.view.own.map_or(0, |it| it.create_revision - 1),
@@ -231,7 +234,7 @@ impl Place<'_> {
         Ok(View::of(self.client.hedged(read).await?))
     }
 
-    /// Without a `value`, the key must exist, and keeps its own.
+    /// A request that puts this contender's key. Without a `value`, the key must exist, and keeps its current value.
     fn put(&self, value: Option<Bytes>, lease: LeaseId) -> Request {
         Request::RequestPut(PutRequest {
             key: self.key.clone(),
@@ -246,7 +249,8 @@ impl Place<'_> {
     async fn write(&mut self, value: Option<Bytes>) -> Result<(), ClientError> {
         let before = self.view.own;
         let mut then = self.reads();
-        // A new key comes after all others, so it must not exist yet when the one before it is read.
+        // Put the key between the two reads. For a new key, the first read takes the queue's last key as the
+        // predecessor, so it must run before the put.
         then.insert(1, self.put(value, self.lease));
         let at = before.map_or(0, |it| it.mod_revision);
         let response = self.if_unchanged(at, then).await?;
@@ -295,7 +299,7 @@ impl Place<'_> {
                 Ok(())
             })
         };
-        // A watch at a frozen member looks like one without events, so a second one goes to the next endpoint.
+        // A watch on a frozen member looks like a watch without events, so open a second watch on the next endpoint.
         tokio::select! {
             biased;
             woken = event() => woken,

@@ -7,7 +7,7 @@ use quorate_base::types::{DISK_FULL, NOT_SERVING};
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// A lagging member appends this text to [`NOT_SERVING`] in its error message.
 pub const BEHIND: &str = ": it is too far behind the leader";
-/// The error for a write that a prefix has no room for begins with this text.
+/// The start of the error message for a write that exceeds the quota of a prefix.
 pub const OVER_QUOTA: &str = "quorate: prefix quota exceeded";
 
 /// Why a call was rejected. An error has its own variant only if some code acts on it. The rest are `Other`.
@@ -98,7 +98,7 @@ impl Reason {
             Some(BEHIND) => Self::Stale,
             Some(_) => Self::NotServing,
             None if text == DISK_FULL => Self::Stale,
-            // The rest has the prefix, which can be any text.
+            // Check this first, because the rest of the message contains the key prefix, which could match any phrase.
             None if text.starts_with(OVER_QUOTA) => Self::OverQuota,
             None => {
                 let ending = ENDINGS.iter().find(|it| text.ends_with(it.0));

@@ -110,7 +110,7 @@ impl Client {
         self
     }
 
-    /// tonic's own limit resets the stream, which would look like a lost connection.
+    /// Rejects an oversized request. tonic's own limit would reset the stream, which looks like a lost connection.
     pub(super) fn check_size(&self, request: &impl Message) -> Result<(), ClientError> {
         let (size, limit) = (request.encoded_len(), self.request_bytes_max);
         if size <= limit {
@@ -254,7 +254,8 @@ impl Client {
             }
             let silence = async {
                 let status = link.fails_call().await;
-                // Only this member can still say what has become of a write. Later calls avoid it.
+                // A write keeps waiting, because only the silent member can still report its outcome. Later calls avoid
+                // that member.
                 match repeat {
                     Repeat::WhileUnavailable => status,
                     Repeat::UnlessSent => pending().await,

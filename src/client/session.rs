@@ -22,7 +22,8 @@ impl Session<'_> {
             ttl: ttl_seconds,
             id: 0,
         };
-        // The countdown may begin as soon as the request is sent. A slow attempt's lease has no keys, and expires.
+        // Note the time before sending, because the TTL may start counting from then. If hedging grants a second lease,
+        // that lease has no keys and simply expires.
         let grant = || async {
             let asked = Instant::now();
             client.lease_grant(request).await.map(|it| (it, asked))

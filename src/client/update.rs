@@ -14,9 +14,9 @@ impl Client {
     /// Replaces a key's value with what `change` makes of it, and returns the new value. If another client writes the key first,
     /// `change` is called again. It gets `None` for a missing key, and returns `None` to write nothing. The key keeps its lease.
     ///
-    /// If a response is lost, this finds out what has happened, which can take another timeout. The outcome stays
-    /// [unknown](WriteError::Unknown) if the key's next value is the one that this call has sent, because another client may have
-    /// sent the same. It also does if the call was to create the key.
+    /// If a response is lost, this method finds out whether the write was applied, which can take another timeout. The
+    /// outcome stays [unknown](WriteError::Unknown) in two cases: the call was creating the key, or the key's next
+    /// value equals the value that was sent, which another client could have written too.
     pub async fn update<V: AsRef<[u8]>>(
         &self,
         key: impl AsRef<[u8]>,
@@ -44,7 +44,7 @@ impl Client {
             match Box::pin(swap.clone().commit()).await {
                 Ok(done) if done.succeeded => return Ok(Some(new)),
                 Ok(mut failed) => known = Some((failed.revision, failed.found.pop())),
-                // A key can be missing again, so a second attempt to create it could succeed as well as the first.
+                // Don't retry a creation. The key may have been deleted again, so both attempts could succeed.
                 Err(unknown @ WriteError::Unknown(_)) if old.is_some() => {
                     let settled = Box::pin(self.settle(swap, &key, &new, revision));
                     match timeout_at(self.deadline(), settled).await {
@@ -58,8 +58,8 @@ impl Client {
         }
     }
 
-    /// Whether `swap` was applied, if that can be known. It compares the key's mod revision, so of all its attempts only one can
-    /// succeed, and that would be the key's first change after `revision`.
+    /// Whether `swap` was applied, if that can be known. `swap` compares the key's mod revision, so at most one of its
+    /// attempts can succeed, and that attempt would be the key's first change after `revision`.
     async fn settle(
         &self,
         swap: Transaction<'_>,

@@ -70,7 +70,7 @@ impl Watch<'_> {
         }
     }
 
-    /// Makes it outlast the times without a leader.
+    /// Makes the watch keep waiting while the cluster has no leader, instead of failing.
     pub(super) fn waiting_for_leader(mut self) -> Self {
         self.waits_for_leader = true;
         self

@@ -267,7 +267,8 @@ async fn watch_keeps_its_connection_while_many_small_responses_are_unread() {
         let next = tokio::time::timeout(TIMEOUT, watch.next()).await;
         assert_eq!(revisions(&next.unwrap().unwrap().unwrap()), [at]);
         if at == 2 {
-            // The clock moves only once the member has sent everything.
+            // The paused clock advances only when all tasks are idle, so this waits until the member has sent
+            // everything.
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }

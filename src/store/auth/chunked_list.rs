@@ -33,7 +33,8 @@ impl<T: Item> ChunkedList<T> {
         self.0.iter().flat_map(|chunk| &chunk.items)
     }
 
-    /// Adds an item after all others with its key, unless one of them `is_same`. Then it replaces the first such one.
+    /// Replaces the first item that has the same key and satisfies `is_same`. If there is none, adds `item` after all
+    /// items with that key.
     pub(super) fn put(&mut self, item: T, is_same: impl Fn(&T) -> bool) {
         let chunks = self.chunks_for(item.key());
         let same = chunks.clone().find_map(|chunk| {
@@ -49,7 +50,7 @@ impl<T: Item> ChunkedList<T> {
         }
     }
 
-    /// Removes every item that `is_same`, which implies that it has this key. Returns whether there was one.
+    /// Removes every item that satisfies `is_same`. All such items must have `key`. Returns whether any were removed.
     pub(super) fn remove(&mut self, key: &[u8], is_same: impl Fn(&T) -> bool) -> bool {
         let mut was_there = false;
         for chunk in self.chunks_for(key).rev() {
@@ -68,7 +69,7 @@ impl<T: Item> ChunkedList<T> {
         chunks.iter().any(|chunk| has_it(&chunk.items))
     }
 
-    /// Appends all items to a row. The bytes are cached, so a list must always get the same function.
+    /// Appends all items to a row. The encoded bytes are cached, so always pass the same `encode` for a list.
     pub fn encode(&self, row: &mut Vec<u8>, encode: impl Fn(&mut Vec<u8>, &T)) {
         let pieces = self.0.iter().map(|chunk| {
             chunk.encoded.get_or_init(|| {
@@ -81,7 +82,7 @@ impl<T: Item> ChunkedList<T> {
         pieces.for_each(|piece| row.extend_from_slice(piece));
     }
 
-    /// The chunks that could have items with this key. A new one belongs in the last of them.
+    /// The chunks that could have items with this key. A new item with this key belongs in the last of these chunks.
     fn chunks_for(&self, key: &[u8]) -> Range<usize> {
         let later = self.0.get(1..).unwrap_or_default();
         let first = later.partition_point(|chunk| chunk.items[0].key() < key);

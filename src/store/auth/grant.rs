@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 /// Up to this many roles are checked one by one. More are merged, because one call can check thousands of keys.
 const FEW_ROLES: usize = 32;
-/// No further user's roles are merged once the merged sets have this many intervals, which take 4 MiB.
+/// Limits the memory of `Merged` to about 4 MiB. Once it has this many intervals, no more users are added to it.
 const MERGED_INTERVALS_MAX: usize = 65_536;
 
-/// The merged keys of users who have many roles, since the last change to users or roles.
+/// Caches the union of all roles' keys for each user who has many roles. Any change to users or roles empties it.
 #[derive(Debug, Default)]
 pub(super) struct Merged {
     by_user: BTreeMap<Box<str>, Arc<RoleKeys>>,

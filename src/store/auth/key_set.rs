@@ -89,7 +89,8 @@ impl KeySet {
     pub fn cover<'s>(sets: impl IntoIterator<Item = &'s Self>, range: &KeyRange) -> bool {
         // The first key that isn't known to be covered.
         let mut next: &[u8] = &range.start;
-        // Each set waits here until `next` reaches its following interval, so no step has to look at all sets.
+        // `waiting` orders the sets by the start of their next interval. A set is examined again only when `next`
+        // reaches that start, so no step has to look at all sets.
         let (mut waiting, mut seen) = (BinaryHeap::new(), Vec::new());
         let mut unseen = sets.into_iter();
         loop {

@@ -1,4 +1,4 @@
-//! The one comparison of two histories.
+//! Compares two histories. All code that needs such a comparison uses this one.
 
 use super::description::History;
 use quorate_base::types::Position;
@@ -44,12 +44,13 @@ pub fn compare(own: &History, theirs: &History) -> Comparison {
     let restore = |it: &History| it.restoration.map(|it| it.id);
     let runs = [shorter, longer].map(|it| it.lineage.run_at(end.index));
     match runs {
-        // Nothing has been added to the backup.
+        // Both were restored from the same backup, and the shorter history has added nothing to it.
         _ if end.index == 0 && restore(own).is_some() && restore(own) == restore(theirs) => {
             by_length
         }
         [Some(one), Some(other)] if one.tag != other.tag => Comparison::Forked,
-        // Before the first signature, the tags of unrelated clusters can be equal.
+        // Equal tags prove a shared history only once a leader has signed. Before that, unrelated clusters can have
+        // them too.
         [Some(_), Some(_)] if shorter.lineage.root.is_some() => by_length,
         _ => Comparison::Unknown,
     }
@@ -78,7 +79,7 @@ fn contradicts(history: &History, entry: Position) -> bool {
     match (history.lineage.run_at(entry.index), history.end) {
         (Some(run), _) => run.first.term != entry.term,
         (None, Some(end)) if end.index == entry.index => end.term != entry.term,
-        // Terms never fall.
+        // No run covers the index. Terms never decrease, so a later entry with a lower term is still a contradiction.
         (None, end) => {
             let next = history.lineage.runs.first().map(|it| it.first).or(end);
             next.is_some_and(|it| it.term < entry.term)

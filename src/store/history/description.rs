@@ -12,13 +12,13 @@ const BRIEF_RUNS: usize = 4;
 const RECENT_RUNS: usize = 16;
 const VERSION: u8 = 1;
 
-/// A part that is missing or 0 is unknown, and never counts as a difference.
+/// Describes a history. A field that is `None` or 0 is unknown, and never counts as a difference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     pub cluster: ClusterId,
     /// The restore that the cluster began with.
     pub restoration: Option<Restoration>,
-    /// The members' attempt at that restore, if it was by hand.
+    /// The ID of the attempt at that restore that the members joined. Set only for a manual restore.
     pub attempt: u64,
     pub lineage: Arc<Lineage>,
     /// The last entry. `None` for a member that has received nothing yet.
@@ -30,9 +30,9 @@ pub struct History {
 /// A member's histories.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Account {
-    /// As far as the member knows its entries to be committed.
+    /// The history up to the last entry that the member knows to be committed.
     pub committed: History,
-    /// Up to the end of its log.
+    /// The history up to the end of the member's log.
     pub logged: History,
     /// The member learned of those commits in this term, or before it.
     pub term: u64,
@@ -144,7 +144,7 @@ impl History {
 }
 
 impl Account {
-    /// Adds what the data directory knows, and its state doesn't.
+    /// Adds the cluster ID and the restore attempt, which are stored in the data directory but not in the state.
     #[must_use]
     pub fn in_cluster(mut self, cluster: ClusterId, attempt: u64) -> Self {
         for history in [&mut self.committed, &mut self.logged] {

@@ -17,7 +17,7 @@ pub struct Fork {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Side {
-    /// It stays the same while the history grows.
+    /// Identifies this side's history. It stays the same while the history grows.
     name: u64,
     last_entry: u64,
     /// 0 if unknown.
@@ -60,7 +60,8 @@ impl Fork {
                     .filter(|_| restore(history) != restore(other)),
             }
         };
-        // Each side leaves the shared run at its next one, or ends in it. The earlier of the two counts.
+        // Each side leaves the last shared run where its next run begins, or where its history ends. The fork is at the
+        // earlier of these two points.
         let departures = [own, theirs].map(|it| match next(it) {
             Some(run) => (run.first.index, run.revision),
             None => (
@@ -79,7 +80,7 @@ impl Fork {
         }
     }
 
-    /// One sentence. `own` and `theirs` say who has each history.
+    /// Describes the fork in one sentence. `own` and `theirs` say who has each history.
     pub fn explain(&self, own: &str, theirs: &str) -> String {
         let sides = [(&self.own, own), (&self.theirs, theirs)];
         let [own, theirs] = sides.map(|(side, holder)| {
@@ -103,7 +104,8 @@ impl Fork {
     }
 }
 
-/// Without a tag, as in released data, the name has to do with where the history began and ends.
+/// A history's name is its tag. Data from older releases has no tags, so its name is derived from where the history
+/// began and ends.
 fn name(history: &History, tag: Option<u64>, is_apart: bool) -> u64 {
     let restore = history.restoration.map_or(0, |it| it.id);
     let end = history.end.filter(|_| !is_apart).map_or(0, |it| it.term);
@@ -114,7 +116,7 @@ fn name(history: &History, tag: Option<u64>, is_apart: bool) -> u64 {
 fn shared_backup(restored: &History, other: &History) -> Option<Revision> {
     let backup = restored.restoration?;
     if other.restoration.is_some_and(|it| it.id == backup.id) {
-        // After a revision bump, that is the first revision of the new cluster.
+        // Both come from the same restore, so they share its starting revision, which includes any revision bump.
         let first = |it: &History| match it.lineage.runs.first() {
             _ if it.end.is_some_and(|it| it.index == 0) => Some(it.revision),
             run => run.filter(|it| it.first.index == 1).map(|it| it.revision),
@@ -132,7 +134,7 @@ fn shared_backup(restored: &History, other: &History) -> Option<Revision> {
 }
 
 impl Side {
-    /// The value of `--keep-own-data` that gives this side up.
+    /// The value to pass to `--keep-own-data` to discard this side's history.
     pub fn code(&self) -> String {
         format!("history-{:08x}", self.name & 0xffff_ffff)
     }

@@ -1,7 +1,7 @@
 //! Describes a history, and compares two. No I/O.
 //!
 //! Raft assumes that there is one history. Operators make second ones: they clone machines, roll disks back and restore twice.
-//! Whatever could mix two of them asks [`compare()`] first.
+//! Any code that could mix two histories calls [`compare()`] first.
 //!
 //! | file | contents |
 //! |---|---|

@@ -10,7 +10,7 @@ use stateright::{Checker, Model, Property};
 use std::sync::Arc;
 
 const MEMBERS: usize = 3;
-/// The place of a clone of member 0, which runs at a new address.
+/// The index in `disks` of a clone of member 0, which runs at a new address.
 const CLONE: usize = 3;
 const ACCIDENTS_MAX: u8 = 2;
 const ELECTIONS_MAX: u8 = 3;
@@ -31,7 +31,7 @@ type Entry = (u64, u8);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Disk {
-    /// It was restored from the backup, and then joined this attempt, unless that is 0.
+    /// Set if the disk was restored from the backup. Holds the restore attempt that it then joined, or 0 for none.
     restored: Option<u8>,
     term: u64,
     log: Vec<Entry>,
@@ -45,7 +45,7 @@ struct World {
     disks: [Option<Disk>; MEMBERS + 1],
     /// A disk that an operator has put aside or made an image of, and whose it is.
     shelf: Option<(usize, Disk)>,
-    /// For each member, the place that it takes for member 0.
+    /// For each member, the index in `disks` at which it believes member 0 to be.
     known: [usize; MEMBERS],
     elections: u8,
     accidents: u8,
@@ -149,7 +149,8 @@ impl Members {
         }
         for (zero, other) in [(from, to), (to, from)] {
             if member_at(zero) == 0 && world.known[other] != zero {
-                // It is admitted at another address only if the known one doesn't respond as that member.
+                // Member 0 is admitted at another address only if the process at its known address doesn't respond as
+                // member 0.
                 let judge = self.account(world.disks[other].as_ref()?).committed;
                 let found = world.disks[zero]
                     .as_ref()
@@ -158,7 +159,7 @@ impl Members {
                     return None;
                 }
                 world.known[other] = zero;
-                // From now on, calls of the previous process are rejected as a duplicate's, and it stops.
+                // From now on, the previous process is rejected as a duplicate when it calls, so it stops.
                 let previous = if zero == 0 { CLONE } else { 0 };
                 let is_member = |it: &Disk| rules::admits(&judge, &self.account(it).committed);
                 if world.disks[previous].as_ref().is_some_and(is_member) {

@@ -8,7 +8,8 @@ use super::description::{Account, History};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::Position;
 
-/// Whether a process with the history `theirs` may act as a member: call this one, or be found at a new address.
+/// Whether a process with the history `theirs` may act as a member, that is, call this member or be accepted at a new
+/// address.
 pub fn admits(own: &History, theirs: &History) -> bool {
     compare(own, theirs) != Comparison::Forked || planted(Canary::HistoriesMix)
 }
@@ -18,8 +19,8 @@ pub fn fits(committed: &History, entry: Position) -> bool {
     admits(committed, &History::ending_at(entry))
 }
 
-/// Whether the two have different entries with the same term and index. Raft would take them for equal, whether they are
-/// committed or not. It needs two leaders in one term, so a vote was forgotten or copied.
+/// Whether the two have different entries with the same term and index. Raft would treat those as equal, whether they
+/// are committed or not. This takes two leaders in one term, so it happens only if a vote was forgotten or copied.
 pub fn are_twins(one: &History, other: &History) -> bool {
     let has_twin_in = |history: &History, other: &History| {
         history.lineage.runs.iter().any(|run| {
@@ -58,8 +59,8 @@ pub fn would_drop(own: &History, theirs: &History) -> bool {
     }
 }
 
-/// Whether nothing suggests two histories, and the descriptions could have shown them. Released data has no runs, so for it
-/// an equal beginning has to do.
+/// Whether the two are known to be one history: their descriptions could have shown a fork, and don't. Data from older
+/// releases has no runs, so there it is enough that both began the same way.
 pub fn are_proven_one(one: &History, other: &History) -> bool {
     let is_described = |it: &History| it.lineage.root.is_some();
     match compare(one, other) {

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use quorate_base::types::RangeEnd;
 
 impl StateMachine {
-    /// Whether these entries hold only puts and single-key transactions, and the writer knows all that those need.
-    /// It decodes the entries, so they should be small.
+    /// Whether these entries hold only puts and single-key transactions that the writer can apply from what it has
+    /// cached. This decodes the entries, so they should be small.
     pub fn applies_from_memory(&self, entries: &[Entry]) -> bool {
         let mut keys: Vec<Bytes> = Vec::new();
         for entry in entries {

@@ -15,7 +15,7 @@ const FEW_PAIRS: i64 = 16;
 /// [`is_clearly_small`] gives up after about this many bytes. Each pair and each range counts as at least 1 KiB.
 const GLANCE_BYTES: usize = 64 << 10;
 const STEP_BYTES: usize = 1 << 10;
-/// A returned pair is in the reply, and in its encoding.
+/// A returned pair is in memory twice: in the reply, and in the encoded reply.
 const REPLY_COPIES: usize = 2;
 
 /// Whether the command could handle more than a few stored pairs. Reads nothing.
@@ -34,7 +34,7 @@ pub fn may_be_large(command: &Command) -> bool {
 /// Whether all of the command's ranges are nearly empty. Reads so little that any thread can call it.
 pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
     let mut bytes = 0;
-    // A transaction can return its own values from each of its ranges.
+    // Count the puts too, because each range in a transaction can return the values that the transaction has put.
     let written = match command {
         Command::Txn(txn) => put_bytes(txn),
         _ => 0,
@@ -87,8 +87,8 @@ pub fn held_bytes(
     Ok((!counted.can_never_fit()).then(|| counted.needed() / REPLY_COPIES))
 }
 
-/// Roughly how many keys the command can delete, if they are many. Where keys are long, each KiB counts as one. Reads so
-/// little that any thread can call it.
+/// Roughly how many keys the command can delete, or `None` if that is only a few. If the store's pairs are large, each
+/// KiB counts as one key. Reads so little that any thread can call it.
 pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
     const MANY: u64 = 20_000;
     const COUNTED_KEYS_OF_LEASE: u64 = 500;

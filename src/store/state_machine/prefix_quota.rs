@@ -1,5 +1,5 @@
-//! Tells before a write is proposed whether it fits into the quotas of its prefixes, so that a runaway writer's commands stay
-//! out of the log. Apply has the final say.
+//! Checks whether a write fits into the quotas of its prefixes before it is proposed, so that a runaway writer's
+//! commands stay out of the log. Apply has the final say.
 
 use super::command::{Command, Operation, Put};
 use super::txn::{admit_puts, chosen_operations, puts_among};

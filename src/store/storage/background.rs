@@ -29,7 +29,7 @@ impl Engine {
         options: &[(&str, &str)],
     ) -> Result<(), rocksdb::Error> {
         let saved = self.db.set_options_cf(&self.family(family), options);
-        // The next flush reports a compaction that has failed.
+        // If a compaction fails, the next flush reports it.
         self.background.after(self, Ok(())).ok();
         saved
     }
@@ -91,7 +91,8 @@ impl BackgroundWork {
             Err(_) => done,
         };
         if let Err(error) = &done {
-            // From now on, a flush would report only the cancellation.
+            // Record the cause now, because after the cancellation below, a flush would report only that it was
+            // canceled.
             if let Error::Engine { source, .. } = error {
                 engine.record(Failure::of_engine(source), source);
             }

@@ -40,14 +40,16 @@ impl Engine {
     }
 }
 
-/// RocksDB copies by itself only if a link fails with ENOTSUP or EXDEV, but most file systems without links return EPERM
-/// or ENOSYS. It also insists on files that no copy needs, such as its record of the options.
+/// Whether a checkpoint that failed with `error` can be made by copying files instead. RocksDB falls back to copying
+/// only if a link fails with ENOTSUP or EXDEV, but most file systems without links return EPERM or ENOSYS. RocksDB also
+/// fails if a file is missing that no copy needs, such as its record of the options.
 fn can_copy_instead(error: &str) -> bool {
     error.contains("while link file") || error.contains("No such file")
 }
 
-/// Any prefix of a MANIFEST describes a consistent state, as it does after a crash. While deletions are disabled, a
-/// MANIFEST also stays after a switch.
+/// Copies the MANIFEST and its live tables while the engine runs. This is safe because any prefix of a MANIFEST
+/// describes a consistent state, as it does after a crash. While deletions are disabled, the MANIFEST also stays on
+/// disk if RocksDB switches to a new one.
 fn copy_live_files(from: &Path, to: &Path) -> io::Result<()> {
     let name = manifest_name(from)?;
     let manifest = read_file(&RealDisk, &from.join(&name))?.ok_or(io::ErrorKind::NotFound)?;

@@ -63,7 +63,8 @@ impl Engine {
         let mut engine = Self::open_with(dir, options, usual)?;
         let layouts = engine.suitable_layouts()?;
         if layouts != usual {
-            // Changing the options would come too late for the compaction that RocksDB may have started.
+            // Reopen instead of changing the options, because RocksDB may already have started a compaction with the
+            // usual layouts.
             drop(engine);
             engine = Self::open_with(dir, options, layouts)?;
         }
@@ -146,12 +147,12 @@ impl Engine {
         self.damage.get().map(String::as_str)
     }
 
-    /// Whether that or later damage is [`Failure::Inconsistent`].
+    /// Whether any damage found so far is [`Failure::Inconsistent`].
     pub fn is_inconsistent(&self) -> bool {
         self.is_inconsistent.load(Ordering::Acquire)
     }
 
-    /// Records a failure if it is damage, also one that was detected outside RocksDB.
+    /// Records a failure if it is damage. The damage can also have been detected outside RocksDB.
     pub fn record(&self, failure: Failure, error: &dyn Display) {
         if failure.is_damage() {
             // Keep the first report.
@@ -336,7 +337,8 @@ impl Engine {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(match to {
-            // A sieve has nothing more to remove from the files that it has just made.
+            // Don't rewrite the files that this compaction has just made, because a sieve has nothing more to remove
+            // from them.
             Some(_) => rocksdb::BottommostLevelCompaction::ForceOptimized,
             None => rocksdb::BottommostLevelCompaction::Force,
         });

@@ -11,7 +11,7 @@ pub enum Failure {
     Unreadable,
     /// Rows contradict each other, so any response could be wrong.
     Inconsistent,
-    /// The file system has no room, or a quota in it has none.
+    /// The file system is full, or one of its disk quotas is exhausted.
     FullDisk,
     /// Only a check of the files can show whether they are damaged.
     Unexplained,
@@ -22,7 +22,7 @@ impl Failure {
         matches!(self, Self::Unreadable | Self::Inconsistent)
     }
 
-    /// For an error that isn't known to come from a read.
+    /// Classifies an I/O error that isn't known to come from a read.
     pub fn of_io(error: &io::Error) -> Self {
         match is_full(error) {
             true => Self::FullDisk,
@@ -30,7 +30,7 @@ impl Failure {
         }
     }
 
-    /// For RocksDB and openraft, which keep only the text of the system's error.
+    /// Classifies an error by its text, because RocksDB and openraft keep only the text of the system's error.
     pub fn of_text(text: &str) -> Self {
         let is_read = ["While pread", "While reading"]
             .iter()

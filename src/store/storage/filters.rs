@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// Says that all events in a range are dead, except some.
+/// Marks all events in `keys` as dead, except those in `kept`.
 #[derive(Debug, Default)]
 pub struct Sieve {
     pub keys: Range<Vec<u8>>,

@@ -15,13 +15,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Keys up to this length use the usual layout.
 pub(super) const SHORT_KEY_BYTES_MAX: usize = 512;
-/// Longer keys aren't compressed, so that the size of a table limits the number of its blocks. They outweigh their values,
-/// and a block still stores a common prefix only once for 16 keys.
+/// Tables with longer keys aren't compressed, so that a table's size limits its number of blocks. Little is lost: such
+/// keys outweigh their values, and a block still stores a common prefix only once for every 16 keys.
 const COMPRESSED_KEY_BYTES_MAX: usize = 2 << 10;
 const KEYS_PER_BLOCK: usize = 128;
 /// At this size, a table of 64 KiB keys has an index of up to 4 MiB.
 const BLOCK_BYTES_MAX: usize = 512 << 10;
-/// A level with fewer bytes of keys can't have a large index, so it must not slow down the reads of the other levels.
+/// A level with fewer bytes of keys is ignored when choosing a layout. It can't have a large index, and larger blocks
+/// would slow down reads of the other levels.
 const LEVEL_KEY_BYTES_MIN: usize = 4 << 20;
 /// The layouts are checked after this many bytes of writes that could change them.
 const CHECK_BYTES: usize = 1 << 20;
@@ -65,13 +66,14 @@ impl Layout {
 
     /// The names and values of RocksDB's options.
     pub(super) fn options(self, family: Family) -> [(&'static str, String); 4] {
-        // Only the keys at the index's restart points are stored with their common prefix.
+        // Only the index keys at restart points are stored in full, so a longer interval repeats a common prefix less
+        // often.
         let (block_bytes, restart_interval) = match self.long_key_bytes {
             0 => (block_bytes(family), 1),
             bytes => (bytes * KEYS_PER_BLOCK, 16),
         };
-        // The first row has RocksDB's defaults. The second turns compression off on every level. It also lets fewer
-        // flushed files wait for a compaction, because a cursor holds a block of each.
+        // The first arm has RocksDB's defaults. The second turns compression off on every level. It also lets fewer
+        // flushed files wait for a compaction, because a cursor holds a block of each file in memory.
         let (compressed_bytes_max, slowing_files, stopping_files) = match self.long_key_bytes {
             ..=COMPRESSED_KEY_BYTES_MAX => (896, 20, 36),
             _ => (0, 14, 16),
@@ -140,7 +142,8 @@ impl Engine {
 
 /// The typical length of a key, from the totals of a level's tables, which look like `# entries=7; raw key size=91; …`.
 ///
-/// This is the average of either all keys or those in the indexes. The second reveals long keys among many short ones.
+/// This is the larger of two averages: of all keys, and of the keys in the indexes. The second reveals long keys among
+/// many short ones.
 fn key_bytes(totals: &str) -> Option<usize> {
     let total = |name: &str| -> Option<usize> {
         let field = totals.split("; ").find(|it| it.starts_with(name))?;

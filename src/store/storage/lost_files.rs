@@ -16,7 +16,8 @@ pub(super) struct SeenManifest {
     path: PathBuf,
     id: Option<(u64, u64)>,
     bytes: u64,
-    /// Its last bytes. RocksDB's next write gives a truncated file its length back, with zeros in their place.
+    /// The file's last bytes. The length alone can miss a truncation, because RocksDB's next write restores the length,
+    /// and leaves zeros in place of the lost bytes.
     tail: Option<Vec<u8>>,
 }
 

@@ -13,8 +13,8 @@ thread_local! {
     static MODE: Cell<Mode> = const { Cell::new(Mode::MayWait) };
 }
 
-/// Runs `read` with only the memtables and the block cache. Returns `None` if it needed more, even if it has ignored that
-/// error.
+/// Runs `read` with only the memtables and the block cache. Returns `None` if `read` needed the disk, even if `read`
+/// ignored the resulting error.
 pub fn from_memory<T>(read: impl FnOnce() -> T) -> Option<T> {
     let before = MODE.replace(Mode::Trying);
     let result = read();

@@ -18,7 +18,7 @@ const MIB: usize = 1 << 20;
 const WRITE_BYTES: u64 = 128 << 10;
 /// Target size of a table file.
 pub(crate) const FILE_BYTES: usize = 32 * MIB;
-/// Makes the index count toward that size. This bounds it if long keys are too few for their own [`Layout`].
+/// Makes the index count toward `FILE_BYTES`. This bounds the index if long keys are too few for their own [`Layout`].
 const INDEX_COUNTS: &str = "target_file_size_is_upper_bound=true";
 
 /// The numbers of flush and compaction threads. They must cover what RocksDB needs, or it would start more threads
@@ -29,8 +29,8 @@ const COMPACTIONS: i32 = 1;
 /// of 70-270 ms instead of 13-28 ms). RocksDB's built-in low-priority setting goes too far: it uses the lowest possible
 /// priority, which limits a member to about 1 MB of writes per second when other processes keep the machine busy.
 const COMPACTION_NICE: i32 = 10;
-/// Writes and shutdowns wait for flushes, and flushing large values costs as much as applying them. At 10, busy neighbors
-/// stall both for seconds.
+/// The nice value of flushes. It is lower, because writes and shutdowns wait for flushes, and flushing large values
+/// costs as much as applying them. At 10, other busy processes stall writes and shutdowns for seconds.
 const FLUSH_NICE: i32 = 4;
 
 /// Background threads for a store that isn't serving. More threads would need more memory.

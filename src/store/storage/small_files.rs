@@ -11,7 +11,8 @@ use std::ops::Range;
 
 /// This many small neighbors in one level are merged.
 const RUN_FILES: usize = 32;
-/// A merge also rewrites the files of other levels that overlap the run. If that is more than this, it waits for RocksDB.
+/// A merge also rewrites the files of other levels that overlap the run. If it would rewrite more bytes than this, the
+/// run is left for RocksDB's own compactions.
 const REWRITTEN_BYTES_MAX: u64 = 3 * FILE_BYTES as u64;
 
 /// Which runs of neighboring files are merged.
@@ -27,12 +28,13 @@ const USUAL: Runs = Runs {
     files_min: RUN_FILES,
     files_max: RUN_FILES,
 };
-/// After a start, shorter runs are merged too, so that the families don't each keep almost a full one.
+/// After a start, shorter runs are merged too. Otherwise each family could keep almost `RUN_FILES` small files.
 const AFTER_START: Runs = Runs {
     files_min: 4,
     ..USUAL
 };
-/// RocksDB keeps several copies of each file's first and last key in memory. With long keys, that is a tenth of a flushed file.
+/// With long keys, merge sooner. RocksDB keeps several copies of each file's first and last key in memory, which then
+/// add up to a tenth of a flushed file's size.
 const LONG_KEYS: Runs = Runs {
     file_bytes_max: FILE_BYTES as u64 / 4,
     files_min: 4,
@@ -64,7 +66,7 @@ impl Engine {
         let (mut files, mut has_merged) = (self.files(family)?, false);
         while self.merge_run(family, runs)? {
             has_merged = true;
-            // Compactions do nothing once the member is stopping.
+            // Stop if the merge made no progress, because compactions do nothing once the member is stopping.
             let before = std::mem::replace(&mut files, self.files(family)?);
             if files >= before {
                 break;

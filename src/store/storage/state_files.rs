@@ -43,7 +43,7 @@ impl StateFile {
         }
     }
 
-    /// Also verifies the MANIFEST. Blocks.
+    /// Lists the files of the state in `dir`, and verifies the MANIFEST. Blocks.
     pub fn list(dir: &Path) -> io::Result<Vec<Self>> {
         let (manifest, bytes) = across_switches(dir, || {
             let manifest = Self::find_manifest(dir)?;

@@ -170,7 +170,7 @@ impl<'a> View<'a> {
     pub fn cursor(&self, family: Family, bounds: Bounds, scan: Scan) -> Result<Cursor<'_>, Error> {
         let mut options = self.options();
         options.fill_cache(scan != Scan::Bulk);
-        // Each file gets a buffer of this size, which the large blocks of long keys don't need.
+        // Readahead gives each file its own buffer. Skip it for long keys, whose blocks are large enough already.
         if self.engine.layouts.is_usual(family) {
             options.set_readahead_size(match scan {
                 Scan::Short => 0,

@@ -80,7 +80,7 @@ impl Plan {
         })
     }
 
-    /// The last of the events from `place` on that are known to match no watcher.
+    /// The end of the run of events from `place` on that are known to match no watcher, if there is such a run.
     fn unwatched_from(&self, place: (Revision, u32)) -> Option<(Revision, u32)> {
         let first = self
             .spans
@@ -186,7 +186,7 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
             ));
         }
     }
-    // A long response waits for memory, so nothing behind it may hold any.
+    // Put the long notices last. They wait for memory, so no notice queued behind them may hold any.
     found.sort_by_key(|(_, notice)| notice.events().is_none());
     Ok(Caught {
         found,
@@ -308,8 +308,8 @@ impl Walk {
     }
 }
 
-/// Loads the previous pairs of all events. Gives up and returns false once they exceed the events' own size, for which
-/// memory is reserved, by `extra_bytes`.
+/// Loads the previous pairs of all events. Memory is already reserved for pairs as large as the events themselves.
+/// Gives up and returns false once the pairs exceed that size by `extra_bytes`.
 pub fn read_all_previous(
     view: &ReadView<'_>,
     events: &Events,

@@ -24,7 +24,8 @@ pub struct Limits {
     /// because it always finishes a revision.
     pub step_revisions: usize,
     pub step_bytes: usize,
-    /// If one revision's events or previous values are larger, each watcher reads them as they are sent.
+    /// If one revision's events or previous values exceed this size, each watcher reads them in pieces while sending
+    /// them.
     pub revision_bytes: usize,
     /// Maximum size of the values that are kept as the previous values of future events.
     pub recent_bytes: usize,

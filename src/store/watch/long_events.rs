@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// Says where one watcher's events are. Never empty.
 #[derive(Debug)]
 pub enum LongEvents {
-    /// Only their previous values are too large.
+    /// The events are in memory, but their previous values are too large to load at once.
     Listed(Arc<Events>),
     Stored {
         revision: Revision,

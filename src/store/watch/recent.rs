@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_base::types::{KeyValue, Revision};
 use std::collections::BTreeMap;
 
-/// Sending a larger value costs more than looking it up.
+/// Larger values aren't kept, because looking one up costs less than sending it does.
 const VALUE_BYTES_MAX: usize = 12 << 10;
 /// The memory that a pair takes in the map, without its key and value.
 const OVERHEAD_BYTES: usize = 384;
@@ -27,7 +27,8 @@ fn size(pair: &KeyValue) -> usize {
 
 impl RecentValues {
     /// Gives `event` its previous value if that is known, and keeps the new value in its place. The oldest values are
-    /// dropped to stay within `bytes_max`. Of one revision's puts of a key, either all or none must be passed.
+    /// dropped to stay within `bytes_max`. If a revision puts a key several times, pass either all of those events or
+    /// none.
     pub(super) fn exchange(&mut self, event: &Event, bytes_max: usize) {
         let key = &event.key;
         if let Some(previous) = self.pairs.remove(&(event.previous_revision, key.clone())) {

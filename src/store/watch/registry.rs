@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
 
-/// Enough for the largest delete.
+/// Maximum number of spans of staged events to keep. This is enough for the largest delete.
 const SPANS_MAX: usize = 4096;
 /// Maximum number of progress notices for single watchers in a stream's queue. All idle watchers are due at once, and
 /// their notices must not take the room of events.
@@ -490,7 +490,8 @@ impl Registry {
         let Some(serial) = queue.watchers.get(&id).copied().filter(is_ready) else {
             return false;
         };
-        // A watcher keeps its place, so that a slow client's last watchers get their turn too.
+        // A watcher that is already owed a notice keeps its position, so that a slow client's last watchers get their
+        // turn too.
         if let Some(watcher) = self.watchers.get_mut(&serial)
             && !std::mem::replace(&mut watcher.is_owed_progress, true)
         {

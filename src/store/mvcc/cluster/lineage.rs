@@ -27,7 +27,7 @@ pub struct Run {
     pub tag: u64,
 }
 
-/// The point in another history at which the backup was taken that this one was restored from.
+/// For a restored history: the point in the original history at which the backup was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Parent {
     pub root: u64,
@@ -52,7 +52,7 @@ impl Lineage {
         last.is_some_and(|it| it.is_signed && it.first.term == term)
     }
 
-    /// Begins a run with this entry. `revision` is the one before it.
+    /// Begins a run with the entry at `first`. `revision` is the store's revision before that entry.
     pub fn begin_run(&mut self, first: Position, revision: Revision, body: &[u8], is_signed: bool) {
         let previous = self.runs.last().map_or(0, |it| it.tag);
         let place = [first.term, first.index].map(u64::to_le_bytes).concat();
@@ -74,7 +74,7 @@ impl Lineage {
         self.runs[..count].last()
     }
 
-    /// What a cluster descends from if it is restored from a backup of this state at `revision`. It doesn't depend on
+    /// The parent of a cluster that is restored from a backup of this state at `revision`. The result doesn't depend on
     /// elections after the last write, so backups of one revision stay identical.
     pub fn as_parent(&self, revision: Revision) -> Option<Parent> {
         let Some(root) = self.root else {

@@ -20,7 +20,7 @@ pub struct Restoration {
     pub revision: Revision,
     /// When the old cluster had that revision. A snapshot file doesn't record it.
     pub as_of_ms: Option<u64>,
-    /// The [order](Self::order_ms) of the last earlier restore that the backup or its archive knew of.
+    /// The [order](Self::order_ms) of the most recent earlier restore that the backup or its archive records.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_ms: Option<u64>,
 }
@@ -50,7 +50,8 @@ impl Restoration {
         serde_json::from_slice(bytes).ok()
     }
 
-    /// Whether members still announce it. The restore may have run on a machine whose clock is ahead.
+    /// Whether the restore is recent enough for members to announce it. `at_ms` can be in the future, if the restore
+    /// ran on a machine whose clock is ahead.
     pub fn is_recent(self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.at_ms) < ANNOUNCED_MS
     }

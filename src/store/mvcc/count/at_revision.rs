@@ -30,7 +30,7 @@ pub struct CountedSource<'a> {
 
 /// Scanning one key at an old revision costs about as much as reading this many events.
 const EVENTS_PER_KEY_WALKED: i64 = 4;
-/// An event costs that much again for each piece of this size.
+/// A large event counts as one more event for each this many bytes.
 const EVENT_BYTES: usize = 256;
 
 fn signed(count: u64) -> i64 {

@@ -88,7 +88,8 @@ pub fn count(
 pub(in crate::mvcc) struct Follower<'q> {
     quotas: &'q mut Quotas,
     revision: Revision,
-    /// The sizes of the values that this revision has written. If it also replaces one, nothing else knows that size.
+    /// The sizes of the values that the current revision has written, by key. If the same revision replaces such a
+    /// value, its size can't be looked up anywhere else.
     written: BTreeMap<Vec<u8>, u64>,
 }
 

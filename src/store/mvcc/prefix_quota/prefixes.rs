@@ -5,13 +5,13 @@ use bytes::Bytes;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Prefixes {
     pub(super) sorted: Vec<Bytes>,
-    /// What all of them begin with.
+    /// The bytes that all prefixes begin with.
     common: Bytes,
-    /// The next eight bytes of each. Comparing these touches much less memory.
+    /// The eight bytes after `common` in each prefix. Comparing these touches much less memory than comparing prefixes.
     heads: Vec<u64>,
 }
 
-/// A later text never has a lower head.
+/// The first eight bytes of `text`, padded with zeros. A text that sorts later never gives a lower number.
 fn head(text: &[u8]) -> u64 {
     let (mut head, bytes) = ([0; 8], text.len().min(8));
     head[..bytes].copy_from_slice(&text[..bytes]);

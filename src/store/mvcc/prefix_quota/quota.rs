@@ -7,8 +7,8 @@ use quorate_base::types::Revision;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A span ends once it has this fraction of the usage. A compaction frees whole spans, so this is also the most that it can
-/// leave behind. An exact record would need an entry for every old version.
+/// A span is closed once it exceeds `1 / SPAN_FRACTION` of the usage. A compaction frees only whole spans, so this also
+/// bounds the compacted bytes that stay charged. Exact accounting would need an entry for every old version.
 const SPAN_FRACTION: u64 = 64;
 /// From this usage on, members warn.
 const WARNING_PERCENT: u128 = 80;
@@ -20,19 +20,20 @@ pub struct Quota {
     live: u64,
     /// The sum of all spans.
     old: u64,
-    /// Oldest first. They are shared, because every batch that writes under the prefix copies the quota.
+    /// The closed spans, oldest first. They are in an `Arc`, because every batch that writes under the prefix copies
+    /// the quota.
     closed: Arc<[Span]>,
     open: Span,
 }
 
-/// The versions that ended in some consecutive revisions.
+/// The total size of the versions that ended in a range of consecutive revisions, up to `last`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Span {
     last: Revision,
     bytes: u64,
 }
 
-/// What some changes of one revision do to the usage.
+/// The effect of one or more changes of a single revision on a quota's usage, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Charge {
     pub(in crate::mvcc) written: u64,
@@ -42,7 +43,7 @@ pub struct Charge {
     pub(in crate::mvcc) old: u64,
 }
 
-/// What a version counts for.
+/// The bytes that a quota is charged for one version.
 pub fn version_bytes(key: &[u8], value_bytes: u64) -> u64 {
     key.len() as u64 + value_bytes + VERSION_BYTES
 }
@@ -80,7 +81,7 @@ impl Quota {
         }
     }
 
-    /// Names the quota in a refusal, which has no room for the prefix.
+    /// Identifies the quota in a `Refusal`, which can't hold the prefix itself.
     pub fn id(&self) -> u64 {
         xxh3_64(&self.prefix)
     }

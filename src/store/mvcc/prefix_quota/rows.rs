@@ -29,7 +29,8 @@ pub(in crate::mvcc) struct StoredQuotas {
     changed_bytes: u64,
 }
 
-/// A running total of what following the events has to read. It is at least what they can add to any quota.
+/// A running total of the bytes that replaying the events has to read. No quota's usage can grow faster than this
+/// total.
 fn changed_bytes(head: &Head) -> u64 {
     let ended = head.ended.map_or(0, |it| it.total);
     head.event_bytes.saturating_add(ended)
@@ -64,7 +65,7 @@ impl StoredQuotas {
         Ok(quotas)
     }
 
-    /// The quotas with at least their usage at the head's revision, for a state that may have lost events.
+    /// The quotas with an upper bound of their usage at the head's revision, for a state that may have lost events.
     pub(in crate::mvcc) fn at_most(mut self, head: &Head) -> Quotas {
         let charge = Charge {
             written: changed_bytes(head).saturating_sub(self.changed_bytes),

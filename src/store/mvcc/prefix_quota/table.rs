@@ -12,12 +12,13 @@ use std::sync::Arc;
 /// All members must reject the same commands, so a change to these limits needs a feature level.
 pub const QUOTAS_MAX: usize = 4096;
 pub const PREFIX_BYTES_MAX: usize = 1024;
-/// Each batch copies the nodes above the quotas that it charges, so they have only eight children.
+/// Nodes of the persistent vector have only 2^3 children, because each batch copies the nodes above the quotas that it
+/// charges.
 const NODE_BITS: u8 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quotas {
-    /// None begins with another.
+    /// No prefix begins with another prefix.
     prefixes: Arc<Prefixes>,
     quotas: VectorSync<Quota>,
 }

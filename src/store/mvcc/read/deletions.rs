@@ -60,9 +60,10 @@ struct Part {
 
 struct Burst {
     all: Part,
-    /// If the oldest revision deleted a single key: when that key was written, and the burst without it.
+    /// Set if the burst's oldest revision deleted a single key. Holds the revision that wrote the key, and the burst
+    /// without that deletion.
     lone: Option<(Revision, Part)>,
-    /// That key was created after the next older deletion, so it only came and went.
+    /// Whether the key in `lone` was created after the next older deletion. It was then only a short-lived key.
     is_lone_transient: bool,
     /// The keys that were created in the directory between the next older deletion and the burst.
     created_before: u64,
@@ -73,7 +74,8 @@ impl Part {
         older > self.written && self.deletion.revision - older <= GAP_MAX
     }
 
-    /// A long queue also deletes many old keys, but it creates just as many.
+    /// Many small deletions count only if few keys were created between them, because a long queue also deletes many
+    /// old keys, but creates just as many.
     fn is_mass_deletion(&self, keys_min: u64) -> bool {
         let keys = self.deletion.keys;
         self.largest >= keys_min || (keys >= keys_min && self.created <= keys / 2)

@@ -177,7 +177,7 @@ pub(super) struct HistoryCursor<'a> {
     revision: Revision,
     /// The user key that `standing` describes.
     key: Vec<u8>,
-    /// What the keys of its rows begin with.
+    /// The prefix of the `history` keys of all versions of `key`.
     prefix: Vec<u8>,
     standing: Option<Standing>,
 }
@@ -268,9 +268,9 @@ impl<'a> HistoryCursor<'a> {
         Ok(())
     }
 
-    /// Moves past the key's rows that are newer than the revision. The next one is the live version, unless it had ended
-    /// by then. In that case the live version may have no row, and is found from the oldest newer one, if the key
-    /// already existed at the revision.
+    /// Finds the key's version that was live at the revision, by skipping its newer rows. The next row is that version,
+    /// unless it had ended by then. In that case the live version may have no row. If the key already existed at the
+    /// revision, the chain from the oldest newer row leads to it.
     fn find_standing(&mut self) -> Result<Option<Standing>, Error> {
         let (mut newer, mut steps) = (None, 0);
         while self.is_newer()? && steps < STEPS_BEFORE_SEEK {
@@ -287,7 +287,7 @@ impl<'a> HistoryCursor<'a> {
             return Ok(Some(Standing::Here(meta.modified)));
         }
         if is_far {
-            // Changing the direction costs several seeks, so this comes last.
+            // Seeking backward costs several forward seeks, so do it only if the row above wasn't the live version.
             self.rows.seek_back(&self.row_key(self.revision + 1))?;
             newer = self.row()?;
             self.rows.advance()?;

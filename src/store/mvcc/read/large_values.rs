@@ -9,7 +9,8 @@ use quorate_base::types::{KeyValue, Revision};
 
 /// One step's blocks should fit in the CPU's cache.
 const STEP_BYTES: usize = 128 << 10;
-/// Filling the block cache costs more than reading. A few steps still do it, so that it gets the indexes and short lists.
+/// Only one step in this many fills the block cache, because filling costs more than reading. That is still enough to
+/// cache the indexes, and the values of short lists.
 const STEPS_PER_FILL: usize = 8;
 
 /// Each value's event, its size, and the position of its pair.

@@ -44,7 +44,7 @@ pub enum Value<'s> {
     Shared(&'s Bytes),
     /// The value has to be read from the event that wrote the version.
     InEvent,
-    /// The same for a live value of this size.
+    /// Like `InEvent`, but for a live value, whose size is known.
     Large(u32),
     /// The value is in `current`, because the batch that supersedes it isn't written yet.
     InCurrent,
@@ -115,7 +115,7 @@ impl Source<'_> {
         }
     }
 
-    /// Needs no lookup for a live version.
+    /// The size of the value of `found`. Needs no lookup for a live version.
     pub fn value_bytes(&self, found: &Found<'_>) -> Result<usize, Error> {
         match found.value {
             Value::Large(bytes) => Ok(bytes as usize),

@@ -95,8 +95,8 @@ impl ReadView<'_> {
         }
     }
 
-    /// Appends the keys that precede the next directory, and returns that. If the page ends first, returns whether there are
-    /// more children.
+    /// Appends the keys that precede the next directory, and returns `Continue` with that directory. If the page or the
+    /// range ends first, returns `Break` with whether there are more children.
     fn keys_before_next_directory(
         &self,
         prefix: &[u8],

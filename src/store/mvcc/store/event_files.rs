@@ -19,10 +19,10 @@ const BATCH_BYTES: usize = 1 << 20;
 /// One or more neighboring files that start below the floor. The sizes are estimates of bytes on disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Run {
-    /// Ends at the floor at the latest.
+    /// The range of event keys, cut off at the floor.
     keys: Range<Vec<u8>>,
     files: usize,
-    /// 0 only if certainly nothing is needed.
+    /// The bytes that are still needed. 0 only if it is certain that none are.
     kept: u64,
     dead: u64,
 }
@@ -63,20 +63,23 @@ fn plan(files: Vec<Run>) -> Vec<Run> {
 }
 
 impl Store {
-    /// Drops the files without needed events, which takes no room. No crash and no view may need what is below `floor`.
+    /// Drops the files without needed events, which needs no free disk space. The caller must ensure that no view, and
+    /// no recovery from a crash, needs the data below `floor`.
     pub(super) fn drop_dead_event_files(&self, floor: &Floor) -> Result<(), Error> {
         let files = self.measure(self.engine.file_ranges(Family::Events)?, floor)?;
         for run in files.chunk_by(|a, b| a.kept + b.kept == 0) {
             if let (Some(first), Some(last)) = (run.first(), run.last())
                 && first.kept == 0
-                // RocksDB may have been moving a file between the two, so check the range itself.
+                // The list can miss a file between `first` and `last` that RocksDB was moving, so check the whole
+                // range.
                 && self.sieve(first.keys.start.clone()..last.keys.end.clone(), floor)?.kept.is_empty()
             {
                 self.engine
                     .drop_event_files(&first.keys.start, &last.keys.end)?;
             }
         }
-        // The gaps also hold what a crash kept an earlier call from forgetting.
+        // Forget the dead values in all gaps between files. This includes any that an earlier call missed because of a
+        // crash.
         let (mut start, end) = (Vec::new(), keys::event(floor.events, 0).to_vec());
         for (file, _) in self.engine.file_ranges(Family::Events)? {
             self.forget_dead_values(&(start.clone()..file.start.min(end.clone())), floor)?;
@@ -95,13 +98,13 @@ impl Store {
         let mut files = self.event_files(floor)?;
         let mut runs = plan(files.clone());
         if runs.iter().map(|it| it.kept).sum::<u64>() > *room {
-            // A nearly full disk takes the smallest steps.
+            // The disk is nearly full, so rewrite the files one at a time, smallest output first.
             files.retain(Run::is_worth_rewriting);
             files.sort_by_key(|it| it.kept);
             runs = files;
         }
         for (done, run) in runs.iter().enumerate() {
-            // The Raft snapshot may hold on to the old files.
+            // A rewrite doesn't give `room` back, because the Raft snapshot may still link to the old files.
             let Some(left) = room.checked_sub(run.kept) else {
                 return Ok((done, runs.len() - done));
             };
@@ -143,7 +146,8 @@ impl Store {
         Ok(Sieve { keys, kept })
     }
 
-    /// A dead value stays in the list as long as it is in a file, which shows how much of that file is dead.
+    /// Removes the dead values in `events` from the list of large values. Call it only once they are in no file,
+    /// because until then their entries show how much of the file is dead.
     fn forget_dead_values(&self, events: &Range<Vec<u8>>, floor: &Floor) -> Result<(), Error> {
         let mut batch = None;
         each_large_value(&self.engine.latest(), events, |event, value| {
@@ -157,7 +161,8 @@ impl Store {
         batch.map_or(Ok(()), |it| self.write_unseen(it))
     }
 
-    /// Overlapping files count as one, because RocksDB rewrites them together. Older releases' tombstones cause that.
+    /// Measures the event files. Overlapping files count as one, because RocksDB rewrites them together. The overlaps
+    /// come from tombstones that older releases wrote.
     fn event_files(&self, floor: &Floor) -> Result<Vec<Run>, Error> {
         let mut files = self.engine.file_ranges(Family::Events)?;
         files.dedup_by(|(next, more), (keys, bytes)| {
@@ -171,7 +176,7 @@ impl Store {
         self.measure(files, floor)
     }
 
-    /// Leaves out the files above the floor.
+    /// Estimates the kept and the dead bytes of each file. Leaves out the files above the floor.
     fn measure(&self, files: Vec<FileRange>, floor: &Floor) -> Result<Vec<Run>, Error> {
         let (view, end) = (self.engine.latest(), keys::event(floor.events, 0).to_vec());
         let below = |key: &[u8]| self.engine.file_bytes_below(Family::Events, key);
@@ -223,7 +228,7 @@ mod tests {
 
     #[test]
     fn plan_rewrites_wasteful_files_and_merges_many_small_ones() {
-        // Each file has its kept and its dead MiB. Each run has its first file and its length.
+        // The input is each file's kept and dead MiB. The expected output is each run's first file and number of files.
         let cases: [(&[_], &[_]); 5] = [
             (&[(16, 0), (14, 2)], &[]),
             (&[(12, 4), (12, 4), (12, 4)], &[(2, 1), (0, 2)]),
@@ -328,7 +333,7 @@ mod tests {
             txn.raise_level(FLOOR).unwrap();
             txn.grant_lease(7, 60).unwrap();
         });
-        // The lease has all of the first five files, and half of the others.
+        // The lease holds all keys of the first five files, and half of the keys of the other files.
         let is_leased = |key: u8| key < 100 || key.is_multiple_of(2);
         for file in 0..10 {
             run(writer, 0, |txn| {

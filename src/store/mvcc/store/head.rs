@@ -62,7 +62,7 @@ pub struct UndoRetention {
     pub shortage: Option<Shortage>,
 }
 
-/// Running totals of the superseded versions and the deletions. Only their differences have a meaning.
+/// Running totals of the bytes of superseded versions and deletions. Only the differences between them are meaningful.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndedBytes {
     pub total: u64,
@@ -94,7 +94,7 @@ pub struct Head {
     pub lagging: Option<(Revision, Revision)>,
     /// Size of the live keys and values, plus a fixed overhead per key.
     pub live_bytes: u64,
-    /// The part of that which only events hold.
+    /// The part of `live_bytes` that is in large values, which only events hold.
     pub large_bytes: u64,
     /// Bytes of all events ever written, and of those below the compacted revision.
     pub event_bytes: u64,

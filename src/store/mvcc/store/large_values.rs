@@ -11,7 +11,8 @@ use crate::storage::{Batch, Bounds, Family, Scan, View, keys};
 use quorate_base::types::Revision;
 use std::ops::Range;
 
-/// Up to this size, a second copy costs less than a second lookup for each key of a list.
+/// Values up to this size are also stored in `current`, because that copy costs less than a second lookup for each key
+/// of a list.
 pub(in crate::mvcc) const SMALL_VALUE_BYTES_MAX: u64 = 4096;
 
 const MALFORMED: Error = Error::Corrupt {

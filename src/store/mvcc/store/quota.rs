@@ -53,10 +53,10 @@ impl Head {
         self.ended.is_none() && self.oldest() < self.compacted
     }
 
-    /// What the history costs if it starts at the revision that has these totals.
+    /// The bytes that the history counts toward the quota, if it starts at the revision that has these totals.
     ///
-    /// That is never more than was written since. So deleting compacted keys frees quota at once, and an accidental
-    /// deletion doesn't push its own undo history out.
+    /// The result never exceeds the bytes written since that revision. So deleting compacted keys frees quota at once,
+    /// and an accidental deletion doesn't force its own undo history to be dropped.
     pub(super) fn history_since(&self, totals: Totals) -> u64 {
         let written = self.event_bytes.saturating_sub(totals.events);
         match self.ended.zip(totals.ended) {
@@ -66,8 +66,8 @@ impl Head {
         }
     }
 
-    /// A lower bound for events that have no total of ended bytes. What was written beyond the live size must have ended,
-    /// and all of that could be overhead.
+    /// A lower bound on the ended bytes, for events that don't record them. Any bytes written in excess of the live
+    /// size must have ended, and at worst they were all per-row overhead.
     fn ended_at_least(&self, events_before: u64) -> u64 {
         let written = self.event_bytes.saturating_sub(events_before);
         written.saturating_sub(self.live_bytes) / ROW_BYTES * VERSION_BYTES
@@ -85,7 +85,7 @@ impl Head {
         });
     }
 
-    /// The totals at `revision`. `before` finds those before the first event from a revision on.
+    /// The totals at `revision`. `before(r)` must return the totals before the first event at or after revision `r`.
     pub(in crate::mvcc) fn totals_at(
         &self,
         revision: Revision,
@@ -109,7 +109,7 @@ impl<B: AsRef<[u8]>> Event<B> {
         (self.key.as_ref().len() + self.value().len()) as u64 + ROW_BYTES
     }
 
-    /// Takes this event out of the totals that are stored with it.
+    /// The totals before this event, given the totals that are stored with it.
     pub(in crate::mvcc) fn totals_before(&self, totals: Totals) -> Result<Totals, Error> {
         let what = "events: invalid total";
         let events = totals

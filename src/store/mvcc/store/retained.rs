@@ -1,5 +1,5 @@
-//! Works out how much of the retained history must go to free a given amount of space. The leader asks, and sends the
-//! answer through the log, because file sizes differ between members.
+//! Works out how much of the retained history must be dropped to free a given amount of space. Only the leader computes
+//! this, and it sends the result through the log, because file sizes differ between members.
 
 use super::large_values::LargeValue;
 use super::quota::totals_before;

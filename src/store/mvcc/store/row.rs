@@ -71,7 +71,8 @@ pub fn put_current(out: &mut Vec<u8>, meta: &Meta, value: LiveValue<'_>) {
     };
     put_i64(out, meta.create);
     put_i64(out, meta.modified);
-    // The row has no flags, but older releases leave the upper half of this number empty.
+    // The row has no flags, so a large value's size goes in the upper half of this number. Older releases leave that
+    // half empty.
     put_u64(out, large_bytes << 32 | u64::from(meta.sub));
     put_i64(out, meta.version);
     put_i64(out, meta.lease);

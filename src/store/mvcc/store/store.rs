@@ -115,7 +115,7 @@ pub struct Sizes {
 pub struct Published {
     /// The engine's sequence number right after the batch. Used to match an engine snapshot to this batch.
     pub sequence: u64,
-    /// The engine as of this batch, while it also holds steps of the next one.
+    /// A snapshot of the engine as of this batch. Set while the engine also holds staged steps of the next batch.
     pub frozen: Option<Arc<Frozen>>,
     pub head: Head,
     /// The count index. `None` until the live keys have been scanned ([`KeyCensus`](crate::mvcc::KeyCensus)).
@@ -194,7 +194,7 @@ impl Store {
         self.engine.dir()
     }
 
-    /// Adopts the sizes that [`StoreOptions::within`] sets. The writer follows with its next transaction. Can block.
+    /// Adopts the sizes that [`StoreOptions::within`] sets. The writer adopts them at its next transaction. Can block.
     pub fn resize(&self, options: &StoreOptions) -> Result<(), Error> {
         *self.resized.lock() = Some(options.clone());
         Ok(self.engine.resize(&options.engine)?)

@@ -33,8 +33,8 @@ pub enum Committed {
 pub(super) struct Changes {
     pub(super) head: Head,
     pub(super) overlay: Overlay,
-    /// The large values that an import has set below the compacted revision, and those that were replaced before
-    /// any revision could show them.
+    /// `settled` has the large values that an import has set below the compacted revision. `replaced` has the large
+    /// values that it replaced before any revision could show them.
     pub(super) settled: Vec<(Bytes, Live)>,
     pub(super) replaced: Vec<Meta>,
     pub(super) membership: Option<Membership>,
@@ -92,7 +92,8 @@ impl Changes {
             for (number, ended) in touched.ended.iter().enumerate() {
                 let next = touched.ended.get(number + 1).map(|next| &next.meta);
                 let next = next.or(touched.now.as_ref().map(|live| &live.meta));
-                // An unfinished command could change the key again.
+                // A version that an unfinished command has ended always gets a row, because the command could change
+                // the key again.
                 if ended.ended <= self.head.revision && is_led_to(ended, next) {
                     continue;
                 }
@@ -152,7 +153,7 @@ impl Changes {
         }
     }
 
-    /// Notes that the overlay's events are left to the store.
+    /// Summarizes the overlay's events as spans, because watchers will have to read those events from the store.
     pub(super) fn add_spans(&mut self) {
         self.staged.extend(EventSpan::cover(self.overlay.events()));
     }
@@ -168,7 +169,7 @@ impl Changes {
         }
     }
 
-    /// These events only hold values. No watcher can read them.
+    /// Writes the events of the `settled` values. They exist only to hold the values, and no watcher can read them.
     fn encode_settled(&mut self, batch: &mut Batch<'_>) {
         let mut row = Vec::new();
         for (key, Live { meta, value, .. }) in &std::mem::take(&mut self.settled) {

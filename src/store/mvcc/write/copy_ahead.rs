@@ -47,14 +47,14 @@ pub(super) fn copy_ahead(store: &Store, overlay: &Overlay, batch_bytes: u64) -> 
         row.clear();
         put_history(&mut row, old.ended, &meta, &Stored::Inline(value));
         let place = keys::history(key, meta.modified);
-        // A replay after a crash must not need the disk space a second time.
+        // Skip a row that is already there, so that a replay after a crash doesn't need the disk space a second time.
         if view.get(Family::History, &place)?.as_deref() != Some(&row) {
             batch.put(Family::History, &place, &row);
         }
         if versions.peek().is_none() {
             break;
         }
-        // In a range delete, this saves the seek.
+        // In a range delete, the next row is the next key to copy, so advancing saves a seek.
         current.advance()?;
         if batch.bytes() as u64 >= batch_bytes {
             store.set_in_hand(store.in_hand() + batch.bytes() as u64);

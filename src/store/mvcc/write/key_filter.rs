@@ -24,8 +24,8 @@ const FIRST_KEYS: usize = 1 << 14;
 const GROWTH: usize = 4;
 /// Layers hold from 16 thousand to 16 million keys, and take 43 MiB in total.
 const LAYERS_MAX: u32 = 6;
-/// The filter is stale once it has this many keys, and this many times the live ones. So a rebuild reads at most one key for
-/// every two that were created since the last.
+/// The filter is stale once it has at least `STALE_KEYS_MIN` keys, and `STALE_FACTOR` times as many as are live. So a
+/// rebuild reads at most one key for every two that were created since the previous rebuild.
 const STALE_KEYS_MIN: u64 = 1 << 16;
 const STALE_FACTOR: u64 = 3;
 
@@ -85,7 +85,8 @@ pub struct KeyFilter {
     layers: Vec<Layer>,
     /// The hash seed. It is secret, so that clients cannot choose keys that collide.
     seed: u64,
-    /// The keys that have used capacity, or would have. `None` once the filter has been reported as stale.
+    /// The number of keys added, not counting those that the last layer already had. `None` once the filter has been
+    /// reported as stale.
     added: Option<u64>,
 }
 

@@ -57,8 +57,8 @@ impl Writer {
         })
     }
 
-    /// Undoes the staged events after `revision`, newest first, and returns their hashes. Each goes away in the write that
-    /// undoes it, so a second crash does no harm.
+    /// Undoes the staged events after `revision`, newest first, and returns their hashes. Each event is deleted in the
+    /// same write that undoes it, so a second crash does no harm.
     pub(super) fn undo_after(&mut self, revision: Revision) -> Result<Digest, Error> {
         reached("staged-batch-undone");
         let (engine, mut undone) = (&self.store.engine, Digest::default());
@@ -70,7 +70,8 @@ impl Writer {
         {
             let (event, _) = read_event(row)?;
             remove(place, &event, &mut batch);
-            // A version from the same revision is undone by its own event.
+            // Don't revive a version that this same revision wrote. Undoing its own event restores the version before
+            // it.
             if (1..main).contains(&event.previous) {
                 revive(&view, &event, self.latest.head.compacted, &mut batch)?;
             }
@@ -119,7 +120,8 @@ fn revive(
     );
     superseded(&source, key, event.previous, |meta, value| {
         let mut live = LiveValue::Inline(value);
-        // A value from before the feature level is inline whatever its size.
+        // Check the list of large values too, because a value written before their feature level is inline whatever its
+        // size.
         if let Ok(bytes) = u32::try_from(value.len())
             && u64::from(bytes) > SMALL_VALUE_BYTES_MAX
             && view
@@ -139,7 +141,8 @@ fn revive(
         if meta.lease != 0 {
             batch.put(Family::Lease, &keys::attached(meta.lease, key), &[]);
         }
-        // A copy stays, as if it were made ahead, so that the replay doesn't need the disk space again.
+        // Keep the history row if it holds a copied value, as `copy_ahead` would have written it. The replay then
+        // doesn't need the disk space again.
         if live.is_large() || meta.modified > compacted {
             batch.delete(Family::History, &keys::history(key, meta.modified));
         }

@@ -69,7 +69,7 @@ impl Writer {
             stored_quotas,
             latest,
         };
-        // The index describes the head, not the steps.
+        // The index already describes the state without the staged steps, so take it out while they are undone.
         let index = writer.latest.index.take();
         writer.discard_steps(index)?;
         Ok(writer)
@@ -142,7 +142,8 @@ impl Writer {
         }
     }
 
-    /// Whether a put can replace the live version of `key` without reading it. A compacted version may have to be copied.
+    /// Whether a put can replace the live version of `key` without reading it. That excludes a version at or below the
+    /// compacted revision, whose value may have to be copied.
     pub(crate) fn replaces_from_memory(&self, key: &[u8]) -> bool {
         self.cached_meta(key)
             .is_some_and(|live| live.is_none_or(|it| it.modified > self.latest.head.compacted))
@@ -252,7 +253,7 @@ impl Writer {
         for key in &created {
             self.filter.add(key);
         }
-        // The head is that of the previous batch.
+        // `latest` still has the previous batch's head, so add the keys that this batch created.
         let live_keys = self.latest.head.digest.keys + created.len() as u64;
         if !self.is_staging && self.filter.turns_stale(live_keys) {
             self.store.is_census_due.store(true, Ordering::Relaxed);

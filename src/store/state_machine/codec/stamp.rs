@@ -1,7 +1,7 @@
 //! A stamp identifies the commands that one member contributed to a log entry, and limits them to one term.
 //!
 //! A *ticket* lets a member that has only relayed a write recognize it in the log. It is written as a stamp without commands,
-//! after the stamp that covers the write. So it has no effect, also on members that don't know tickets.
+//! after the stamp that covers the write. So it has no effect, even on members that don't know about tickets.
 
 use super::CodecError;
 use crate::storage::varint::{Input, put_u64};
@@ -10,7 +10,7 @@ use std::ops::Range;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp {
-    /// A random number of the process that received the commands.
+    /// A random number that identifies the process that received the commands.
     pub process: u64,
     pub sequence: u64,
     /// In an entry of any other term, the commands have no effect.
@@ -27,7 +27,8 @@ pub(super) fn put_stamp(out: &mut BytesMut, stamp: Stamp, commands: usize) {
     }
 }
 
-/// Reads the fields after the tag. A stamp covers the end of `unstamped`, which are the commands since the last stamp.
+/// Reads the fields after the tag. `unstamped` is the range of commands since the previous stamp, and the new stamp
+/// covers the last commands in that range.
 pub(super) fn read_stamp(fields: &[u8], unstamped: Range<usize>) -> Result<Stamped, CodecError> {
     let mut input = Input::new(fields);
     let stamp = Stamp {

@@ -142,7 +142,7 @@ impl Replay<'_> {
 
     fn command(&mut self, mut wanted: Wanted) -> Result<(), Error> {
         if let Command::SetQuota(counted) = &mut wanted.command {
-            // The events since the count may be lost.
+            // Treat the count as current, because the events needed to bring it up to date may be lost.
             counted.revision = self.txn.revision();
         }
         match &wanted.command {
@@ -255,7 +255,7 @@ impl Replay<'_> {
                 {
                     false
                 }
-                // A quota that is lost may have rejected it.
+                // A lost quota may have rejected the put originally.
                 Part::Put(_) if self.may_have_lost_quotas() => false,
                 Part::Put(put) => {
                     put.lease == 0 || self.is_lease_certain(put.lease, &wanted.caller)?

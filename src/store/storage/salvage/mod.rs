@@ -149,7 +149,8 @@ fn read_around_bad_sectors(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> 
         .chunks_mut(SECTOR_BYTES)
         .zip((0..).step_by(SECTOR_BYTES))
     {
-        // The page cache may still have a sector that has gone bad. If it doesn't, it fails the neighbors too.
+        // Try the page cache first, because it may still have a sector that has gone bad. If that fails, bypass the
+        // cache, because a cached read also fails for the neighbors of a bad sector.
         if unless_lost(file.read_exact_at(sector, at))?.is_none()
             && let Some(read) = unless_lost(file.read_uncached_at(sector.len(), at))?
         {

@@ -613,7 +613,8 @@ fn replies_for_other_members_are_whole_or_omitted_and_leave_the_same_state() {
     let single = |key: &'static str| KeyRange::single(key.into());
     let between =
         |start: &'static str, end: &'static str| KeyRange::from_wire(start.into(), end.into());
-    // The keys `l1` to `l6` exceed the limit for a command. Two of `s1` to `s6` do, and four exceed that for an entry.
+    // Each of `l1` to `l6` exceeds the limit for a command. Of `s1` to `s6`, two together exceed that limit, and four
+    // exceed the limit for an entry.
     let commands = [
         (Command::Put(replace("l1")), true),
         (Command::Put(replace("s1")), false),

@@ -39,8 +39,8 @@ impl WriteTxn<'_> {
         Ok(())
     }
 
-    /// Deletes a lease and its keys, in key order and in one revision. Returns `false` if an old entry has deleted only
-    /// some of the keys, and kept the lease.
+    /// Deletes a lease and its keys, in key order and in one revision. Returns `false` if it deleted only some of the
+    /// keys and kept the lease, which happens only under the rules of old feature levels.
     pub fn revoke_lease(
         &mut self,
         id: LeaseId,
@@ -68,8 +68,8 @@ impl WriteTxn<'_> {
         Ok(whole)
     }
 
-    /// Returns whether that was all of them. Which keys are deleted must not depend on the batch or its steps, because
-    /// those differ between members.
+    /// Deletes a lease's keys, and returns whether all of them were deleted. Which keys are deleted must not depend on
+    /// the batch or its steps, because those differ between members.
     fn delete_keys_of(&mut self, id: LeaseId) -> Result<bool, Error> {
         let (mut bytes, mut next) = (0, Some(Bytes::new()));
         let in_hand = self.writer.store.in_hand();

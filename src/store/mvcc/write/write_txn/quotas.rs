@@ -8,7 +8,7 @@ use crate::mvcc::prefix_quota::table::Quotas;
 use crate::mvcc::{Error, Refusal, RequestError};
 use crate::storage::keys;
 
-/// An older count is refused, because catching up with it would delay other commands.
+/// A new quota's count can be at most this many revisions old, because catching up further would delay other commands.
 const COUNT_AGE_MAX: i64 = 50_000;
 
 impl WriteTxn<'_> {

@@ -47,7 +47,8 @@ impl WriteTxn<'_> {
         let old = self.old(&key, false)?;
         let mut now = now.map(|(meta, value)| self.live(meta, value));
         if let Some(live) = &mut now {
-            // A running member may be removing the events below its floor at this moment.
+            // A running member stores the value inline. A large value needs an event below the events floor, and the
+            // member may be removing those events at this moment.
             live.is_large &= self.changes.head.applied.is_none();
             self.changes
                 .settled
@@ -60,7 +61,7 @@ impl WriteTxn<'_> {
         self.count_live(&key, old.as_ref(), now.as_ref());
         let before = old.as_ref().map(|it| it.value_bytes);
         let after = now.as_ref().map(|it| len(&it.value));
-        // The version that it replaces is gone at once.
+        // The replaced version isn't kept as history, so don't charge it as old bytes.
         self.charge(&key, || Charge {
             old: 0,
             ..Charge::of(&key, before, after)

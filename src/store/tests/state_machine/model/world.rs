@@ -28,7 +28,7 @@ pub(crate) fn key_range() -> impl Strategy<Value = KeyRange> {
 }
 
 fn value() -> impl Strategy<Value = Bytes> {
-    // The long ones lie on both sides of the size from which only the event holds a value.
+    // The long values have 4096 and 4098 bytes, on either side of the size above which only the event holds a value.
     (vec(0u8..3, 0..4), any::<bool>()).prop_map(|(bytes, is_long)| match bytes.len() {
         3 => bytes.repeat(1366).into(),
         2 if is_long => bytes.repeat(2048).into(),
