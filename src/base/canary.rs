@@ -93,8 +93,8 @@ pub enum Canary {
     /// A member that stops cleanly doesn't upload its last entries. Seen when the cluster is restored after a clean
     /// stop.
     ArchiveStopSkipsRest,
-    /// The first answer to a listing of objects counts as complete. Seen as a restore that stops too early, if the
-    /// store cuts listings short.
+    /// The first response to an object listing is treated as the whole listing. Seen as a restore that stops too early,
+    /// if the store truncates listings.
     ArchiveTrustsListing,
     /// Timeouts are fixed, heartbeats wait for the disk, and late votes are dropped. Seen when all disks are slow.
     SlowIsDead,
@@ -110,9 +110,9 @@ pub enum Canary {
     RepairEndsEarly,
     /// A diverged member takes its new state from outside the majority. Seen when two of five members diverge.
     RepairFromDiverged,
-    /// A repair that has had to wait for a copy never looks again. Seen when the member with the copy returns.
+    /// A repair that had to wait for a copy never checks for one again. Seen when the member with the copy returns.
     RepairNeverResumes,
-    /// No two histories count as different. Seen when a disk was rolled back, or a clone returns.
+    /// Members never detect that their histories differ. Seen when a disk was rolled back, or a clone returns.
     HistoriesMix,
     /// A held call isn't woken when its member can serve again. Seen by a client without retries, after a partition.
     HeldCallNeverReleased,
@@ -121,7 +121,8 @@ pub enum Canary {
     /// A forwarded write waits for the leader's response, although its own member has applied it. Seen when packets from
     /// the leader are lost for a few seconds.
     ReplyWaitsForLeader,
-    /// `doctor` counts every voter as one that can be lost. Seen when a member is killed on its advice while another is down.
+    /// `doctor` assumes that every voter is up when it counts spare members. Seen when a member is killed on its
+    /// advice while another is down.
     DoctorCountsEveryone,
     /// A Lock or Campaign that gives up deletes its key, even if a retry has adopted it, as in etcd. Seen when the first
     /// attempt ends after the retry has begun.

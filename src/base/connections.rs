@@ -1,8 +1,8 @@
 //! The client connections of all of a member's ports, which share one limit.
 //!
 //! Connections over the limit are accepted too, because a health check would otherwise be stuck behind them in the
-//! kernel's queue. They wait here until another connection closes, and can only run checks until then. If too many are
-//! waiting, the oldest is closed.
+//! kernel's queue. They wait here until another connection closes. Until then they can only run checks, which are
+//! health checks and the calls of `quorate doctor`. If too many are waiting, the oldest is closed.
 
 use parking_lot::Mutex;
 use std::cmp::Reverse;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-/// How long a waiting connection is safe after it was accepted, and after each check.
+/// How long a waiting connection is protected from eviction after it was accepted, and after each check.
 const IDLE_GRACE: Duration = Duration::from_millis(200);
 /// After this long, checks no longer keep a waiting connection open.
 const CHECK_GRACE: Duration = Duration::from_secs(10);
@@ -21,7 +21,7 @@ const ROOM_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The descriptors that stay free for new data files and peer connections.
 const FREE_FILES: usize = 64;
-/// Clients keep this many connections, however many files the rest of the member has open.
+/// A shortage of file descriptors never lowers the connection limit below this.
 const CONNECTIONS_MIN: usize = 16;
 const HOLDERS_MAX: usize = 5;
 
@@ -32,7 +32,7 @@ pub struct Connections(Arc<Mutex<State>>);
 #[derive(Default)]
 struct State {
     limit: Option<usize>,
-    /// The connections that fit beside the process's other files.
+    /// How many connections the open file limit allows, given the process's other files.
     room: Option<usize>,
     files: usize,
     files_max: usize,

@@ -24,13 +24,13 @@ pub fn flow(user: &str, remote: &str) -> Flow {
 pub struct FairQueue<T> {
     /// Only the innermost flows have items, each with its cost.
     items: VecDeque<(usize, T)>,
-    /// Each is in one of the two rounds, and none is empty.
+    /// The inner flows. None is empty, and each is listed in either `fresh` or `busy`.
     flows: BTreeMap<u64, Self>,
     fresh: VecDeque<u64>,
     busy: VecDeque<u64>,
-    /// How much the fresh flows have taken ahead of the busy ones.
+    /// How much more cost the fresh flows have been served than the busy ones.
     fresh_lead: usize,
-    /// What this flow has taken beyond its earlier turns.
+    /// This flow's debt: the cost that it has been served beyond the quanta of its earlier turns.
     spent: usize,
     cost: usize,
     len: usize,
@@ -85,7 +85,8 @@ impl<T> FairQueue<T> {
         match flow.len {
             0 if cost <= QUANTUM => self.fresh.push_back(*id),
             0 => {
-                // It pays in advance, because a flow that runs empty takes its debt with it.
+                // Charge a large item in advance, because a flow is removed when it becomes empty, and its debt is then
+                // forgotten.
                 flow.spent = cost;
                 self.busy.push_back(*id);
             }
@@ -134,7 +135,8 @@ impl<T> FairQueue<T> {
                 round.pop_front();
                 self.flows.remove(&id);
             } else if is_fresh && flow.spent >= QUANTUM {
-                // Otherwise the busy flows would get turns without it, and lose their debts.
+                // Move the flow to the busy round now. Otherwise the busy flows would get turns without it, and those
+                // turns would cancel their debts.
                 round.pop_front();
                 self.busy.push_back(id);
             }

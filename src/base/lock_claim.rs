@@ -101,7 +101,8 @@ impl Claim {
         self.written = Some(after);
         self.withdrawal = match before {
             None => Some(Withdrawal::Delete(after.mod_revision)),
-            // A key on the short lease is one that no call has returned.
+            // Another call may have returned a key that is first, so it must stay. The exception is a key that was on
+            // the short lease, which no call has returned.
             Some(before) if after.is_first && before.lease == self.lease => None,
             Some(_) => Some(Withdrawal::LetExpire(after.mod_revision)),
         };

@@ -17,7 +17,7 @@ mod observed {
 
     static OBSERVER: OnceLock<fn(&'static str)> = OnceLock::new();
 
-    /// Sets the function that hears of each mark. The first one stays.
+    /// Sets the function that is called for each mark. Later calls have no effect.
     pub fn observe(observer: fn(&'static str)) {
         OBSERVER.get_or_init(|| observer);
     }

@@ -65,7 +65,7 @@ pub fn member_update(target: &Target, id: NodeId, peer_urls: &[String]) -> Strin
     command(target, ["member", "update", &HexId(id).to_string(), &urls])
 }
 
-/// zsh expands a word that starts with `=`.
+/// Whether `text` needs no quotes. A leading `=` needs them, because zsh expands such a word.
 fn is_plain(text: &str) -> bool {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:,@=".contains(it);
     !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain)
@@ -87,7 +87,8 @@ pub fn setting(name: &str, value: &str) -> String {
     }
 }
 
-/// The value of a setting. systemd doesn't understand the shell's way to put an apostrophe in single quotes.
+/// Quotes a setting's value. It uses double quotes, because systemd doesn't understand the shell's way of putting an
+/// apostrophe in single quotes.
 pub fn double_quoted(value: &str) -> String {
     let mut escaped = String::new();
     for character in value.chars() {

@@ -44,7 +44,7 @@ mod observed {
 
     static OBSERVER: OnceLock<fn(Fact)> = OnceLock::new();
 
-    /// Sets the function that gets each fact. The first one stays.
+    /// Sets the function that is called for each fact. Later calls have no effect.
     pub fn observe(observer: fn(Fact)) {
         OBSERVER.get_or_init(|| observer);
     }

@@ -101,8 +101,8 @@ fn texts(urls: &[CheckedUrl]) -> Vec<String> {
 
 type Cluster = Vec<(String, Vec<CheckedUrl>)>;
 
-/// `name=URL,name=URL,…`; a name can appear several times. For a member that `joins`, `member add` lists the others that
-/// haven't started yet without a name.
+/// Parses `name=URL,name=URL,…`, where a name can appear several times. If this member `joins`, a name can be empty,
+/// because `member add` prints no name for the other members that haven't started yet.
 fn parse_cluster(text: &str, joins: bool) -> Result<Cluster, ConfigError> {
     let wrong = |reason: String| ConfigError::invalid("initial-cluster", text, reason);
     let mut cluster: Cluster = Vec::new();

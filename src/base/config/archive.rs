@@ -145,7 +145,8 @@ pub(super) fn keep_own_data(given: &Given) -> Vec<String> {
         .collect()
 }
 
-/// Without an archive, `flag` would have no effect, and the operator would rely on protection that isn't there.
+/// Fails unless `--archive` has a URL. Without an archive, `flag` would have no effect, and the operator would rely on
+/// protection that isn't there.
 fn require_url(given: &Given, flag: &str) -> Result<(), ConfigError> {
     match settings(given)? {
         Archive::To(_) => Ok(()),

@@ -54,7 +54,7 @@ pub(super) fn cors(given: &Given) -> Result<Vec<String>, ConfigError> {
     }
 }
 
-/// Browsers show an origin without its default port, so people copy it that way.
+/// Adds the default port to an origin that has none. Browsers show origins without it, so people copy them that way.
 fn with_port(origin: &str) -> String {
     let has_port = |host: &str| !host.ends_with(']') && host.contains(':');
     match origin.split_once("://") {

@@ -29,7 +29,7 @@ const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 const SNAPSHOT_COUNT: u64 = 10_000;
 /// etcd's default quota, 2 GiB.
 const QUOTA_BYTES: u64 = 2 << 30;
-/// A smaller number was probably meant as megabytes.
+/// The smallest memory limit. A smaller number was probably meant as megabytes.
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 /// The shortest auto-compaction retention. The current revision is sampled ten times per retention period, so a shorter
 /// one would sample too often.

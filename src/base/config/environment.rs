@@ -45,7 +45,7 @@ impl Environment {
     /// The variables whose names are almost those of security settings.
     pub(super) fn near_misses(&self) -> Vec<Ignored> {
         let names = self.0.iter().map(|(name, _)| name);
-        // These have their own check.
+        // Skip Bitnami's `ETCD_CFG_` variables, which `reject_security_setting` checks.
         let names = names.filter(|name| bitnami_flag(name).is_none());
         names.filter_map(|name| Ignored::variable(name)).collect()
     }

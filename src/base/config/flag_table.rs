@@ -340,7 +340,8 @@ impl Flag {
             .map_or_else(|| self.etcd_variable(), str::to_owned)
     }
 
-    /// The name that etcd's rule gives. It also works for Quorate's own flags, but their own variables win over it.
+    /// The flag's variable in etcd's naming scheme: `ETCD_A_B` for `--a-b`. It also works for Quorate's own flags, but
+    /// their `QUORATE_` variables take precedence.
     pub(super) fn etcd_variable(&self) -> String {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }

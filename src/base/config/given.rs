@@ -20,7 +20,7 @@ pub(super) struct Given {
     named: BTreeSet<&'static str>,
     /// Warnings for the log.
     pub(super) notes: Vec<String>,
-    /// Security settings that aren't read as they were written.
+    /// Attempts to set a security setting that have no effect, because they are mistyped or overridden.
     pub(super) ignored: Vec<Ignored>,
     /// Whether etcd's settings come from `--config-file`.
     pub(super) is_from_file: bool,

@@ -3,7 +3,7 @@
 use super::settings_file::variables_of_file;
 use std::path::PathBuf;
 
-/// `None` if the settings are in a file that can't be read.
+/// The data directory that the settings name, or `None` if they are in a file that can't be read.
 pub fn intended_data_dir(
     arguments: &[String],
     environment: &[(String, String)],

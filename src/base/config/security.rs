@@ -41,9 +41,10 @@ fn setting_named(name: &str) -> Option<&'static Flag> {
 /// Something that the operator wrote as a security setting, but that isn't read as one.
 pub(super) struct Ignored {
     flag: &'static Flag,
-    /// The error, if the setting ends up without effect. It never has the value, which may be a secret.
+    /// The error to report if the setting isn't also given in a way that works. It omits the value, which may be a
+    /// secret.
     sentence: String,
-    /// Whether the setting's default value counts as no effect.
+    /// Whether the check also fails if the setting is given, but has its default value.
     needs_change: bool,
 }
 

@@ -34,8 +34,8 @@ const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
 /// Adds the file's settings for etcd's flags, and returns those for Quorate's own.
 pub(super) fn add_to(given: &mut Given, file: &str) -> Result<Vec<Fallback>, ConfigError> {
     let Fields { fields, warnings } = read_file(file)?;
-    // A failed template or a full disk leaves such a file, and the defaults would start an empty, open member.
-    // /dev/null is no accident.
+    // Reject a file without settings. A failed template or a full disk leaves such a file, and the defaults would start
+    // an empty, unprotected member. /dev/null is allowed, because it is always deliberate.
     if file != "/dev/null" && !fields.iter().any(|it| matches!(it.1, Field::Known(..))) {
         return Err(ConfigError::new(format!(
             "cannot use {file} for --config-file: it has no settings. To use the defaults, leave out --config-file"
@@ -70,8 +70,8 @@ pub fn variables_of_file(file: &str) -> Result<Vec<(String, String)>, ConfigErro
     let Fields { fields, .. } = read_file(file)?;
     let fields = fields.into_iter().map(|(path, field)| match field {
         Field::Known(flag, value) => (flag.etcd_variable(), value),
-        // An unknown field maps to an unknown variable, so that it is reported as unrecognized. In upper case,
-        // `data_dir` would become a real one.
+        // An unknown field maps to an unknown variable, so that it is reported as unrecognized. Keep its case, or the
+        // unknown field `data_dir` would become the valid `ETCD_DATA_DIR`.
         Field::Unknown => (format!("ETCD_{path}"), "set".to_owned()),
     });
     Ok(fields.collect())
@@ -245,7 +245,7 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 }
 
-/// A section with a mistyped name counts too, so that the security settings in it are noticed.
+/// Whether `path` names a section. Mistyped section names count too, so that the security settings in them are noticed.
 fn is_section(path: &str) -> bool {
     let name = folded(path);
     SECTIONS.iter().any(|(field, _)| {

@@ -131,8 +131,8 @@ pub fn check_peer_urls(peer_urls: &[String]) -> Option<Vec<String>> {
     (!urls.is_empty()).then_some(urls)
 }
 
-/// Whether a URL has only characters that a host name, an IP address or a socket's path can have. Flags aren't checked,
-/// because a member that has always had such a URL must still start.
+/// Whether a URL has only characters that a host name, an IP address or a socket's path can have. This check isn't
+/// applied to a member's own flags, because an existing member with an invalid URL must still start.
 pub fn has_possible_host(url: &str) -> bool {
     let is_path = url.to_ascii_lowercase().starts_with("unix");
     let is_possible = |it: char| match is_path {

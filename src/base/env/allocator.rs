@@ -1,7 +1,7 @@
 //! Makes the allocator return freed memory at once while the process is near its limit.
 //!
-//! jemalloc keeps freed pages for ten seconds, which is faster. But under large messages they can exceed the memory
-//! that is in use.
+//! jemalloc normally keeps freed pages for ten seconds, because reusing them is faster. But with large messages, those
+//! pages can add up to more than the memory that is in use.
 #![allow(
     clippy::disallowed_methods,
     reason = "env is the one home of threads and files"
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-/// The fastest growth that the checks must keep up with.
+/// The fastest growth in memory use that polling must keep up with.
 const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub fn keep_within(limit: usize) -> io::Result<()> {
         let mut was_eager = false;
         loop {
             let spare = (LIMIT.load(Relaxed) / 2).checked_sub(anonymous_bytes().unwrap_or(0));
-            // Repeat it, because new threads can bring new arenas.
+            // Set eager mode again on every pass, because new threads can create new arenas.
             if spare.is_none() || was_eager {
                 set_eager(spare.is_none());
             }

@@ -8,9 +8,11 @@ use std::path::{Component, Path, PathBuf};
 
 /// Version 1 reports a number near 2^63 if there is no limit.
 const UNLIMITED: u64 = 1 << 62;
-/// Other groups' memory counts in whole steps. A shared limit has this many.
+/// A limit that is shared with other cgroups is divided into this many steps. Their usage is rounded down to whole
+/// steps.
 const STEPS: u64 = 16;
-/// Other groups never reduce a limit below this, or below two steps. The member must still be able to work.
+/// Other cgroups' usage never reduces the limit below this, or below two steps, because the member must still be able
+/// to work.
 const FLOOR_BYTES: u64 = 64 << 20;
 const V1_LIMITS: &[&str] = &["memory.limit_in_bytes"];
 /// The entries of `memory.stat` that the kernel can't reclaim without swap. The first two include tmpfs, and omit
@@ -33,7 +35,7 @@ pub fn memory_limit() -> Option<u64> {
 }
 
 /// Like [`memory_limit`], but keeps the `earlier` result if it is still close enough. That stops the limit from
-/// flapping while other groups hover around a step.
+/// flapping while other groups' usage hovers around a step boundary.
 pub fn memory_limit_after(earlier: Option<u64>) -> Option<u64> {
     next_limit(earlier, |path| {
         Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
@@ -56,15 +58,16 @@ fn next_limit(earlier: Option<u64>, read: impl Fn(&Path) -> io::Result<String>) 
     });
     let latest = found.as_ref().map(|range| *range.end());
     if has_failed.get() {
-        // A limit seems higher, or gone, while the process has no file descriptor left.
+        // Never raise the limit after a failed read. If the process is out of file descriptors, for example, the limit
+        // only appears to be higher or gone.
         return earlier.into_iter().chain(latest).min();
     }
     let is_close = |limit: &u64| found.as_ref().is_some_and(|range| range.contains(limit));
     earlier.filter(is_close).or(latest)
 }
 
-/// The limits that are close enough, up to the current one. The range starts at zero if a `memory.stat` is needed but
-/// unreadable, so that the earlier result stays.
+/// Returns a range that ends at the current limit. An earlier limit within this range is close enough to keep. The
+/// range starts at zero if a `memory.stat` is needed but unreadable, so that the earlier limit stays.
 fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u64>> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
@@ -116,7 +119,8 @@ fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u
     (high < UNLIMITED).then_some(low..=high)
 }
 
-/// Rounds `others` down, so that a small neighbor such as a pod's pause container changes nothing.
+/// What is left of `limit` after the other groups' usage. Rounds `others` down, so that a small neighbor such as a
+/// pod's pause container changes nothing.
 fn remainder(limit: u64, others: u64) -> u64 {
     let step = (limit / STEPS).max(1);
     let floor = FLOOR_BYTES.max(2 * step).min(limit);

@@ -18,7 +18,7 @@ pub struct Claim {
 /// `None` if the directory can't be opened, or another process has claimed it. Without support for locks, every claim
 /// succeeds.
 pub fn claim(dir: &Path) -> Option<Claim> {
-    // The dot rejects anything but a directory.
+    // Appending `.` makes the open fail unless this is a directory.
     let dir = File::open(dir.join(".")).ok()?;
     let is_taken = matches!(dir.try_lock(), Err(TryLockError::WouldBlock));
     (!is_taken).then_some(Claim { _dir: dir })

@@ -43,8 +43,8 @@ pub trait Disk: Send + Sync + 'static {
     fn exists(&self, path: &Path) -> io::Result<bool>;
     /// Makes creations, renames and removals in `dir` durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Like [`DiskFile::sync`] for each file, but all at once, so that it takes about as long as one. After an error, none of
-    /// them may be durable.
+    /// Like [`DiskFile::sync`] for each file, but concurrently, so that it takes about as long as one sync. After an
+    /// error, no file is guaranteed to be durable.
     fn sync_together(&self, files: &[Box<dyn DiskFile>]) -> io::Result<()> {
         files.iter().try_for_each(|file| file.sync())
     }
@@ -66,7 +66,8 @@ pub trait Disk: Send + Sync + 'static {
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
     /// Called while space is short. A disk that has to measure its free space does so again.
     fn look_for_more_room(&self) {}
-    /// On a simulated disk, the size to assume for RocksDB's memtables. The real one differs between runs of one seed.
+    /// On a simulated disk, the size to assume for RocksDB's memtables. Their real size differs between runs with the
+    /// same seed.
     fn modeled_memtable_bytes(&self) -> Option<u64> {
         None
     }
@@ -149,7 +150,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Like [`read_file`], but a file with a bad sector counts as missing.
 pub fn read_unless_damaged(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     match read_file(disk, path) {
-        // If the whole disk is failing, so does the lookup.
+        // Check the disk too: if all of it is failing, `exists` also fails, and that error is returned.
         Err(error) if is_damage(&error) => disk.exists(path).map(|_| None),
         read => read,
     }

@@ -1,8 +1,9 @@
 //! The free space under a file system's quota, which `statvfs` doesn't show for users, groups or btrfs subvolumes.
 //!
-//! A member learns of such a quota when a write fails, and leaves a mark in its directory. Its next start measures the
-//! room by growing that file until the kernel refuses. From then on, the free space is that room, minus what the
-//! directory has grown. Measuring takes the last byte for a moment, so it is repeated only while space is short.
+//! A member learns of such a quota when a write fails, and leaves a mark (an empty file) in its directory. At the next
+//! start, it measures the free space by growing that file until the kernel refuses. From then on, it subtracts the
+//! directory's growth from that result. Measuring briefly uses up the quota, so it is repeated only while space is
+//! short.
 
 use super::disk::is_full;
 use super::{Disk, DiskFile};
@@ -16,7 +17,8 @@ use tokio::time::Instant;
 
 pub const MARK: &str = "over-quota";
 const STEP_BYTES: u64 = 4 << 20;
-/// This much room covers the largest reserve and the ballast, so the quota is forgotten until a write meets it again.
+/// This much free space covers the largest reserve and the ballast file. With this much, the quota is ignored until a
+/// write exceeds it again.
 const AMPLE_BYTES: u64 = 2 << 30;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The deepest files are `snapshot/ID/data/FILE`.
@@ -56,7 +58,8 @@ struct Limit {
 }
 
 impl QuotaDisk {
-    /// `known` bytes are already believed to be free. Returns `None` if there is no limit to respect.
+    /// Measures the free space, starting from `known` bytes that are believed to be free. Returns `None` if there is no
+    /// limit to respect.
     fn measure(&self, known: u64) -> Option<Limit> {
         let path = self.dir.join(MARK);
         let file = self.disk.open(&path).ok()?;
@@ -75,12 +78,13 @@ impl QuotaDisk {
                 measured: Instant::now(),
             });
         }
-        // A mark that stays only costs the next start a measurement.
+        // If the mark can't be removed, the only cost is another measurement at the next start.
         self.disk.remove_file(&path).ok();
         None
     }
 
-    /// Hard links have the same name, and count once. Errors are ignored, because files come and go.
+    /// The total size of the directory's files. Hard links to a file have the same file name, and count once. Errors
+    /// are ignored, because files come and go.
     fn used(&self) -> u64 {
         let (mut files, mut left) = (BTreeMap::new(), vec![(self.dir.clone(), DEPTH)]);
         while let Some((path, depth)) = left.pop() {
@@ -95,7 +99,8 @@ impl QuotaDisk {
                 }
             }
         }
-        // RocksDB's files differ by a few bytes between runs of one seed.
+        // Round up to keep the simulation deterministic: RocksDB's files differ by a few bytes between runs with the
+        // same seed.
         files.values().sum::<u64>().next_multiple_of(1 << 20)
     }
 

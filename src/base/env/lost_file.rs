@@ -1,6 +1,6 @@
 //! Detects that another program has deleted, replaced or truncated a file.
 //!
-//! A disk that fails to answer proves nothing, so other errors count as no loss.
+//! Other I/O errors don't count as a loss, because they say nothing about the file.
 
 use super::{Disk, DiskFile};
 use std::io::{self, ErrorKind};
@@ -17,7 +17,7 @@ pub enum LostFile {
 }
 
 impl LostFile {
-    /// Checks the result of an access to `path`. Returns `None` after any other error.
+    /// Fails if `result`, from an access to `path`, shows that the file is missing. Returns `None` for any other error.
     pub fn unless_missing<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Self> {
         match result {
             Err(error)

@@ -25,8 +25,8 @@ pub fn write(disk: &dyn Disk, path: &Path, value: &impl Serialize) -> io::Result
     write_file_durably(disk, &copy_of(path), text.as_bytes())
 }
 
-/// Returns an intact copy, or else what is left of the file, so that the caller can say what is wrong with it. Fails if
-/// that has a wrong checksum.
+/// Returns an intact copy. If there is none, returns the main file's contents, so that the caller can say what is wrong
+/// with them. Fails instead if those contents have a checksum, which must then be wrong.
 pub fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     for path in [path, &copy_of(path)] {
         if let Some(bytes) = read_intact::<T>(disk, path)? {

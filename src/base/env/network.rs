@@ -59,8 +59,8 @@ pub trait Network: Send + Sync + 'static {
     ) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
-    /// Says that the caller will dial `address`, and checks by itself whom it has reached. So a guess at the host's address
-    /// will do while the name is looked up.
+    /// Announces that the caller will dial `address`, and will itself verify the other end's identity. The network can
+    /// then dial a guessed IP address while the name lookup is still running.
     fn allow_guess(&self, _address: &str) {}
     /// Whether [`Self::verify`] can succeed.
     fn can_verify(&self) -> bool {
@@ -165,7 +165,7 @@ pub struct Stream {
     peer: String,
     /// The counters for this stream's bytes, if any.
     traffic: Option<Arc<ConnectionTraffic>>,
-    /// The runtime that waits for the socket, if that changes with the reader's.
+    /// The runtime that the socket is registered with. Only set if the stream moves to whichever runtime reads it.
     runtime: Option<runtime::Id>,
 }
 
@@ -255,7 +255,7 @@ impl Stream {
             && std::mem::replace(runtime, Handle::current().id()) != *runtime
         {
             self.carrier = self.carrier.detach()?.attach()?;
-            // A write that was waiting has lost its waker.
+            // Wake the task, because moving the socket dropped the waker of any pending write.
             context.waker().wake_by_ref();
         }
         Ok(())

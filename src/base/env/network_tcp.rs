@@ -78,7 +78,8 @@ async fn connect_by_name(address: &str) -> io::Result<TcpStream> {
         Dialed::LastKnown(stream) => {
             let (socket, reached) = (SockRef::from(&stream).try_clone()?, stream.peer_addr()?);
             let host = host.to_owned();
-            // Otherwise a connection to the address's new owner could stay open, and never reach the host.
+            // Close the connection if the lookup shows that the host no longer has this address. Otherwise it could
+            // stay connected to the wrong machine.
             spawn(async move {
                 let found = network_dns::addresses_of(&host).await;
                 if found.is_ok_and(|it| !it.contains(&reached.ip())) {

@@ -165,7 +165,8 @@ mod tests {
     async fn stale_socket_is_replaced_but_other_files_are_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("quorate.sock");
-        // Not a closed listener, because a process that another test starts may briefly inherit it and keep it open.
+        // Create the stale socket file directly. If we closed a listener instead, a process that another test starts
+        // could briefly inherit it and keep it open.
         mknodat(CWD, &path, FileType::Socket, Mode::RWXU, 0).unwrap();
         drop(Tcp.listen(&name(&path)).await.unwrap());
         fs::write(&path, "somebody's notes").unwrap();

@@ -1,7 +1,7 @@
 //! Who can read the files that we write: only their owner, whatever the umask.
 //!
-//! That would lock the service out of whatever a command leaves when root runs it. So a [`Handover`] gives root's new
-//! files to the user who owns the directory around them.
+//! If root runs a command, the service's user therefore couldn't read the files that it creates. So a [`Handover`]
+//! gives root's new files to the owner of the enclosing directory.
 #![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
 
 use super::user::User;
@@ -24,8 +24,8 @@ const DEPTH_MAX: u32 = 32;
 /// The umask that this process had before [`restrict_umask`].
 static INHERITED: OnceLock<Mode> = OnceLock::new();
 
-/// Makes the files private that libraries such as RocksDB create. Don't call it in a command that starts the user's
-/// programs, because they would inherit it.
+/// Sets the umask, so that files created by libraries such as RocksDB are private too. Don't call it in a command that
+/// starts the user's programs, because they would inherit the umask.
 pub fn restrict_umask() {
     INHERITED.get_or_init(|| rustix::process::umask(Mode::from_raw_mode(OTHERS)));
 }
@@ -50,9 +50,9 @@ pub fn ensure_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// When it is dropped, it gives everything that root owns at one path to another user.
+/// A guard that, when dropped, transfers all of root's files under one path to another user.
 ///
-/// That user can change the tree meanwhile, so it works through descriptors and follows no links.
+/// That user can change the tree during the transfer, so the guard works through descriptors and follows no links.
 pub struct Handover {
     /// The nearest directory above the path that already existed.
     dir: OwnedFd,

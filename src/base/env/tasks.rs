@@ -28,12 +28,12 @@ pub struct Fuse {
     /// The message of the first panic.
     panic: OnceLock<String>,
     blown: Notify,
-    /// Each thread holds a receiver.
+    /// Each thread holds a receiver, so the channel closes when the last thread ends.
     threads: watch::Sender<()>,
 }
 
 impl Fuse {
-    /// Gives this fuse to the threads that `start` starts, and to theirs.
+    /// Gives this fuse to the threads that `start` spawns, and to any threads that those spawn.
     pub fn cover<T>(self: &Arc<Self>, start: impl FnOnce() -> T) -> T {
         let outer = FUSE.replace(Some(self.clone()));
         let started = start();

@@ -40,11 +40,12 @@ struct Held<S> {
     pause: Option<Arc<Pause>>,
 }
 
-/// Lasts until the runtime has looked at its sockets and timers. A task that merely wakes itself can run 61 times before
-/// that, and send megabytes while a request or a heartbeat waits unnoticed.
+/// A pause in writing, which lasts until the runtime has polled its sockets and timers. A task that merely wakes itself
+/// can run 61 times before that poll, and send megabytes while a request or a heartbeat waits unnoticed.
 #[derive(Debug)]
 struct Pause {
-    /// The task that produces a response wakes the connection too, which must not end the pause.
+    /// Set only by the runtime's wakeup. A task that produces a response also wakes the connection, but must not end
+    /// the pause.
     is_over: AtomicBool,
     task: Waker,
 }
@@ -137,8 +138,9 @@ impl<S: AsyncWrite + Unpin> Held<S> {
 }
 
 impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
-    /// Ends each turn after about this many bytes. tokio interrupts a task only after 128 reads or writes, by which time it
-    /// can have started thousands of calls. Written bytes add up over turns, because a memory limit keeps each turn short.
+    /// Ends each turn after about this many bytes. tokio interrupts a task only after 128 reads or writes, by which
+    /// time it can have started thousands of calls. Written bytes are counted across turns, because under a memory
+    /// limit a single turn writes only a little.
     pub fn limit_turns(&self, read_bytes: usize, written_bytes: usize) {
         let mut held = self.0.lock();
         held.allowed = (read_bytes, written_bytes);
@@ -157,7 +159,8 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         let mut held = self.0.lock();
         held.left.0 = held.allowed.0;
         let _sent = held.poll_send(context);
-        // Only now, because a large message would otherwise grow the buffer again for each of its parts.
+        // Shrink the buffer only at the end of a turn. Otherwise a large message would grow it again for each of its
+        // parts.
         if held.bytes.is_empty() {
             held.bytes.shrink_to(KEPT_BYTES_MAX);
         }

@@ -66,7 +66,8 @@ impl Budget {
         self.limit.map_or(usual, |limit| usual.min(limit / divisor))
     }
 
-    /// Unlike buffers, caches keep growing with the limit. They get half of their share then, to leave room for lists.
+    /// Unlike buffers, caches keep growing with the limit. Beyond the usual size, they get only half of their share, to
+    /// leave room for lists.
     fn cache(self, divisor: usize, usual: usize) -> usize {
         self.share(divisor, usual)
             .max(self.limit.unwrap_or(0) / (2 * divisor))
@@ -129,7 +130,7 @@ impl Budget {
             // A write is copied several times on its way through the log.
             (Some(limit), Pool::Requests) => (limit / 48).min(32 * MIB),
             (Some(limit), Pool::Responses | Pool::Events | Pool::Streams) => limit / 24,
-            // The buffers stop growing, which leaves more for lists.
+            // With a large limit, lists get a larger share, because the buffers have stopped growing.
             (Some(limit), Pool::Lists) => (limit / 4).max(limit.saturating_sub(512 * MIB) / 2),
         })
     }

@@ -33,9 +33,10 @@ pub struct Place {
 }
 
 pub struct Memory {
-    /// `usize::MAX` if there is none.
+    /// The memory limit, or `usize::MAX` if there is none.
     limit: AtomicUsize,
-    /// Without a limit at the start, connections get windows in which a waiting request would block the others.
+    /// Whether the member started with a limit. If not, its connections have HTTP/2 windows that a request waiting for
+    /// memory could use up, which would block the other calls.
     can_requests_wait: bool,
     /// Calls that were ended because their client was too slow while memory was short.
     pub evictions: Counter,
@@ -46,7 +47,7 @@ pub struct Memory {
 #[derive(Default)]
 struct State {
     used: AtomicUsize,
-    /// The part of that in messages which are too small to wait.
+    /// The part of `used` that belongs to small messages, which never wait.
     small: AtomicUsize,
     waiting: Gauge,
     /// The pool's waiting line. The waiter at the front holds this lock.
@@ -150,7 +151,8 @@ impl Memory {
 
     fn is_short(&self, pool: Pool) -> bool {
         let state = self.state(pool);
-        // Small messages never wait, so only this bounds those of many stalled clients.
+        // Small messages never wait, so this check is the only bound on the memory that many stalled clients hold in
+        // them.
         state.waiting.value() > 0
             || state.small.load(SeqCst) > self.capacity(pool) / 4 * 3
             // A watch holds memory from both pools.
@@ -213,14 +215,16 @@ impl Reservation {
         let state = self.memory.state(self.pool_for(bytes));
         let capacity = self.memory.capacity(self.pool_for(bytes));
         match self.has_waited {
-            // The data may have grown during the wait. That mustn't send its reader to the back of the queue forever.
+            // Allow some extra, because the data may have grown during the wait. Otherwise the reader could be sent to
+            // the back of the queue again and again.
             true => self.resize_within(bytes, capacity.saturating_add(capacity / 8)),
             false if bytes > self.bytes && state.waiting.value() > 0 => false,
             false => self.resize_within(bytes, capacity),
         }
     }
 
-    /// Gives up what it holds, so that waiters can't block each other, and waits its turn for `bytes`. Cancel-safe.
+    /// Waits its turn for `bytes`. It first releases what it holds, so that waiters can't block each other.
+    /// Cancel-safe.
     pub async fn wait_for(&mut self, bytes: usize) {
         self.wait_as(Waiter::default(), None, bytes).await;
     }

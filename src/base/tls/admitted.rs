@@ -1,4 +1,5 @@
-//! Who has connected with a certificate, so that an operator can see whom the removal of a CA would lock out.
+//! Records which clients have connected with a certificate, so that an operator can see which ones the removal of a CA
+//! would lock out.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -8,7 +9,7 @@ use tokio::time::Instant;
 
 /// How many holders without a connection are remembered.
 const CLOSED_MAX: usize = 1024;
-/// A nightly job must still be known.
+/// How long a holder is remembered after it disconnects. It is over a day, so that a nightly job stays listed.
 const REMEMBERED: Duration = Duration::from_hours(25);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 
 const DAYS_A_YEAR: u64 = 365;
 
-/// A certificate is replaced this long before it expires. Any earlier would only hurt the clients that trust a copy of it.
+/// A certificate is replaced this long before it expires. Replacing it earlier would only break the clients that trust
+/// a copy of it sooner.
 const RENEWAL_SECONDS: u64 = 86_400;
 
 /// As in etcd, the certificate is kept when the addresses change, because clients might have a copy.
@@ -31,7 +32,7 @@ pub struct OwnCertificate {
 }
 
 impl OwnCertificate {
-    /// Generates one in `dir` for the hosts in `addresses`, unless there is one that stays valid.
+    /// Opens the certificate in `dir`. If it is missing or about to expire, generates one for the hosts in `addresses`.
     pub fn open(
         dir: &Path,
         addresses: &[String],
@@ -55,7 +56,8 @@ impl OwnCertificate {
         Ok(own)
     }
 
-    /// Keeps the key, so that the two files match at every moment. This reads the disk.
+    /// Renews the certificate if it is about to expire. The key is kept, so that the two files always match. This reads
+    /// the disk.
     pub fn renew_if_due(&self) -> anyhow::Result<()> {
         let files = Files::open(&[self.files.cert.clone(), self.files.key.clone()])?;
         let (_, key) = files.pair(&self.files)?;

@@ -1,15 +1,16 @@
 //! Decides whether a client sends its first message, the ClientHello, in one write or in small packets.
 //!
 //! Proxies that route by server name, such as ingress-nginx, read only once, and misroute a hello that comes in pieces.
-//! But it is larger than a packet, so it never passes a link that loses full-size packets. A hello is therefore split
-//! only after a handshake with its address has stalled, and only for as long as that works.
+//! But the hello is larger than one packet, so in one write it never gets through a link that loses full-size packets.
+//! It is therefore split only after a handshake with that address has stalled, and only as long as split hellos
+//! succeed.
 
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A handshake that fails sooner was rejected, so its hello wasn't lost.
+/// A handshake that fails after this long counts as stalled. An earlier failure is a rejection, not a lost hello.
 const STALL_MIN: Duration = Duration::from_millis(250);
 
 /// The addresses that get their next hello in small packets.

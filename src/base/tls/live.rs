@@ -59,7 +59,7 @@ impl<T> Live<T> {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Whatever is registered with the result is woken when the version changes.
+    /// Returns a waker slot. The task that registers with it is woken when the version changes.
     pub(super) fn listen(&self) -> Arc<AtomicWaker> {
         let (waker, mut listeners) = (Arc::default(), self.listeners.lock());
         if listeners.len() == listeners.capacity() {

@@ -117,7 +117,7 @@ impl ServerTls {
         self.0.port.error_on_disk(unix_ms)
     }
 
-    /// The subjects, in DER, of the CAs that are still trusted, beside a newer one.
+    /// The subjects, in DER, of the CAs that are still trusted although there is a newer one.
     pub fn old_authorities(&self) -> Vec<Vec<u8>> {
         self.0
             .port

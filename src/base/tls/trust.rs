@@ -65,7 +65,7 @@ impl Trust {
             if read.is_ca || read.is_version_1 {
                 roots
                     .add(certificate.clone())
-                    // The cause is only the name of a Rust variant.
+                    // Drop the original error, whose text is only the name of a Rust variant.
                     .ok()
                     .context("a CA certificate is malformed or unsupported; issue it again")?;
             }

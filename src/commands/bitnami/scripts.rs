@@ -96,7 +96,8 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     let endpoint = endpoints.into_iter().find(is_healthy);
     let endpoint = endpoint.ok_or("no member is healthy")?;
     ctl::partial_file::remove_abandoned(&*env.disk, &directory, |it| it.starts_with("db-"));
-    // Not under its final name, which a better snapshot from the same minute may have.
+    // Save under a temporary name, because a snapshot from the same minute with a higher revision may already have the
+    // final name.
     let new = directory.join(format!("{name}{NEW}"));
     let shown = new.to_string_lossy();
     let save = ["snapshot", "save", "--format=etcd", &shown];
@@ -117,8 +118,8 @@ fn name_at(unix_ms: u64) -> String {
     time.format("db-%Y-%m-%d_%H-%M").to_string()
 }
 
-/// Gives the new snapshot its name, and removes all but `kept` others. A snapshot with a higher revision always stays,
-/// because the cluster may have lost its data since then.
+/// Renames the new snapshot to its final name, and keeps only `kept` of the others. A snapshot with a higher revision
+/// than the new one is never removed, because the cluster may have lost data since it was taken.
 fn rotate(
     directory: &Path,
     newest: &str,

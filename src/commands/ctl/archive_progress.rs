@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The time before the first line, so that a short restore prints nothing, and between lines.
+/// The time between two lines, and before the first one, so that a short restore prints nothing.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Prints whole lines even without a terminal, because restores often run in a job whose log is all there is to see.

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 /// The sizes of a key and of a value.
 const PERF_BYTES: (usize, usize) = (256, 1024);
 const DATASCALE_BYTES: (usize, usize) = (512, 512);
-/// The name of a run's folder is part of the key's size.
+/// The length of a run's folder name, which counts toward the key size.
 const FOLDER_BYTES: usize = 17;
 const SECONDS: u32 = 60;
 /// The timeout of each cleanup request after the load.

@@ -72,7 +72,7 @@ async fn ask(session: &Session, request: &DeleteRangeRequest, range: &str) -> Re
         Err(_) => ("all keys".to_owned(), None),
     };
     if input::is_shell() {
-        // The next line of pasted text is a command, and not the answer.
+        // Discard pasted text, so that its next command isn't read as the answer.
         input::discard();
     }
     let cluster = session.cluster_name(header.as_ref());

@@ -17,9 +17,10 @@ use quorate_proto::etcdserverpb::{
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// A health check doesn't depend on the member's status, so it waits only this long for it.
+/// How long a health check waits for the member's status. It is short, because the result doesn't depend on the status.
 const STATUS_WAIT: Duration = Duration::from_millis(500);
-/// The write that would exceed the quota is rejected, so a full cluster can be this far below it.
+/// A cluster can be this far below its quota and still be full, because the write that would exceed the quota is
+/// rejected.
 const QUOTA_MARGIN: i64 = 4 << 20;
 
 pub(super) async fn status(session: &Session, options: &Cluster) -> Result<Done, Failure> {

@@ -77,10 +77,11 @@ impl Running {
     }
 
     /// Sends SIGTERM to the command and to the processes that it has started, and SIGKILL to those that remain after
-    /// `grace`. A shell passes on neither. The command has no process group of its own, because it would lose the terminal.
+    /// `grace`. Each process is signaled separately, because a shell forwards neither signal. A separate process group
+    /// isn't an option, because the command would lose the terminal.
     pub(super) async fn stop(mut self, grace: Duration) {
         let command = self.child.id();
-        // These were inherited from a shell that replaced itself with this program.
+        // Spare our other children. They were inherited from a shell that replaced itself with this program.
         let mut others = children().unwrap_or_default();
         others.retain(|&child| Some(child) != command);
         // Without this, a process would drop out of the list when its parent exits.
@@ -89,7 +90,7 @@ impl Running {
             // Without `/proc`, only the command itself is known.
             let own = command.filter(|_| matches!(self.child.try_wait(), Ok(None)));
             let mut all = descendants(&others).unwrap_or_default();
-            // These have lost their parent before the stop.
+            // Find the processes that were orphaned before this call, by the mark in their environment.
             let marked = self.mark.as_deref().and_then(|it| with_variable(it).ok());
             let orphans =
                 Vec::from_iter(marked.into_iter().flatten().filter(|it| !all.contains(it)));
@@ -100,7 +101,7 @@ impl Running {
         for (signal, limit) in [(Signal::TERM, grace), (Signal::KILL, KILL_TIMEOUT)] {
             let deadline = Instant::now() + limit;
             let mut left = running();
-            // A handler of SIGTERM may start processes to clean up, so it is sent only once.
+            // Send SIGTERM only once, because its handler may start cleanup processes, which must be allowed to run.
             let mut is_due = true;
             while !left.is_empty() && Instant::now() < deadline {
                 for process in left.into_iter().filter(|_| is_due) {

@@ -108,12 +108,13 @@ impl Claim<'_> {
     ) -> Result<(), Failure> {
         let failed = |ended: Ended| Failure::new(ended.text, ended.code);
         let stops = !self.options.keep_running && own_name() != "etcdctl";
-        // A closed terminal must not end the renewals while the command can go on.
+        // Catch SIGHUP too, so that closing the terminal doesn't end the renewals while the command is still running.
         let _caught = fatal_signal()?;
         let mut running = Running::start(self.command, &(self.variables)(place)).map_err(failed)?;
         let cause = tokio::select! {
             ended = running.wait() => {
-                // The exit code stays the command's, or a script would repeat a job that is done.
+                // Keep the command's exit code even if the release fails. Otherwise a script would repeat a finished
+                // job.
                 if let Err(error) = place.leave().await {
                     complain(&format!("Could not release the lock, so it may be held until its lease expires: {error}"));
                 }

@@ -73,7 +73,7 @@ pub(super) async fn put(session: &Session, options: &Put) -> Result<Done, Failur
     session.print(&Answer::Put(response?))
 }
 
-/// Whether a put certainly had no effect. Otherwise, revoking its lease could delete the key.
+/// Whether a put certainly had no effect. Only then is it safe to revoke its lease, which would delete a written key.
 fn is_rejection(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied))
 }

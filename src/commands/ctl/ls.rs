@@ -55,7 +55,7 @@ pub(super) async fn run(session: &Session, options: &Ls) -> Result<Done, Failure
     Ok(Done::text(lines))
 }
 
-/// Empty after a [`scan`], which finds only the names.
+/// A child's size or number of keys, as text. It is empty after a [`scan`], which finds only the names.
 fn size(child: &Child) -> String {
     match (child.count, child.mod_revision) {
         (0, 0) => String::new(),

@@ -57,7 +57,7 @@ pub(super) async fn defragment(
     let timeout = match session.global.command_timeout {
         Some(timeout) => timeout,
         None => {
-            // Only a member that responds gets the long timeout.
+            // Check that the member responds before giving it the long timeout.
             session
                 .client_of(endpoint)?
                 .status(StatusRequest {})
@@ -69,7 +69,7 @@ pub(super) async fn defragment(
     Ok(client.defragment_fully().await?)
 }
 
-/// Transfers leadership. The current leader must be one of the endpoints.
+/// Runs etcdctl's `downgrade` commands. They are available only if the program was started under one of etcd's names.
 pub(super) async fn downgrade(
     session: &Session,
     command: Option<DowngradeCommand>,

@@ -107,7 +107,7 @@ fn variables(name: &str, peer_urls: &str, id: u64, members: &[Member]) -> String
             .collect::<Vec<_>>()
     };
     let cluster: Vec<String> = members.iter().flat_map(of).collect();
-    // People filter these lines with grep, and a shell then reads them.
+    // Keep each value on one line and quote it, because people filter these lines with grep and pass them to a shell.
     let quote = |text: &str| shell::double_quoted(&terminal::one_line(text.as_bytes()));
     format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\

@@ -32,7 +32,7 @@ pub(super) async fn run(session: &Session, arguments: &[String]) -> Result<Done,
         session.advise("leadership moves only to a member that responds and has caught up.");
     }
     let response = response?;
-    // etcd has no diagnosis, and no priorities either.
+    // Warn if leadership will move on to a member with a higher priority. etcd has neither priorities nor this call.
     if !has_etcds_name()
         && let Ok(diagnosis) = client.diagnose(DiagnoseRequest::default()).await
         && let Ok(report) = serde_json::from_str(&diagnosis.json)
@@ -46,7 +46,7 @@ pub(super) async fn run(session: &Session, arguments: &[String]) -> Result<Done,
     session.print(&Answer::MoveLeader(response, leader, target_id))
 }
 
-/// As in etcdctl.
+/// Finds the leader as etcdctl does: it must be one of the endpoints.
 async fn leader_among_endpoints(session: &Session) -> Result<(u64, Client), Failure> {
     for endpoint in &session.global.endpoints {
         let client = session.client_of(endpoint)?;

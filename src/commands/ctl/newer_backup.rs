@@ -1,6 +1,6 @@
-//! Keeps `snapshot save` from destroying a backup that has more than the new one.
+//! Keeps `snapshot save` from overwriting a backup that has a higher revision than the new one.
 //!
-//! That happens when a scheduled job meets a cluster that has lost its data. The save still succeeds, because the
+//! That happens when a scheduled job backs up a cluster that has lost its data. The save still succeeds, because the
 //! operator may have started over on purpose, and would otherwise get no more backups.
 
 use super::data::backup_revision;

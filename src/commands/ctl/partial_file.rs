@@ -1,8 +1,8 @@
 //! The temporary file of an unfinished download. Each download gets its own file, because two downloads to the same
 //! destination can run at once, for example from cron.
 //!
-//! A download locks its file, so a file that can be locked was left by a killed one. Only the holder of the lock removes
-//! or renames a file.
+//! A download locks its file, so an unlocked file was left behind by a download that was killed. Only the holder of the
+//! lock removes or renames a file.
 
 use quorate_base::env::{Disk, DiskFile, Env};
 use quorate_node::data_dir::sync_parent;
@@ -58,7 +58,7 @@ fn lock(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<OwnedFd
 
 /// Whether `stem` is `destination`, with or without the random infix of a concurrent download.
 fn is_download_of(destination: &str, stem: &str) -> bool {
-    // A short number, such as a date, is a part of another backup's name.
+    // Require a long number, because a short one, such as a date, belongs to another backup's name.
     let is_random = |it: &str| it.len() > 12 && u64::from_str_radix(it, 16).is_ok();
     stem.strip_prefix(destination)
         .is_some_and(|rest| rest.is_empty() || rest.strip_prefix('.').is_some_and(is_random))
@@ -77,7 +77,7 @@ impl Partial {
                 Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
                 Ok(file) => match lock(&*disk, &path, file.as_ref()) {
-                    // Another download took the new file for an abandoned one.
+                    // Another download mistook the new file for an abandoned one, so try another name.
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                     locked => {
                         let partial = Self {

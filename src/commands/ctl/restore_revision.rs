@@ -63,7 +63,8 @@ impl Asked {
                     "cannot find the archive's highest revision (to choose one, use --continue-at)",
                 )?;
                     let first = used.continue_at(restored, restorer).max(asked);
-                    // The bucket can't tell a latecomer from the first member of the next restore.
+                    // Warn if this backup was restored before. The bucket doesn't show whether this is a late member of
+                    // that restore or the first member of a new one.
                     let earlier = used.last_of(group).filter(|it| *it != first);
                     (first, earlier.map(repeated).unwrap_or_default())
                 }
@@ -94,7 +95,8 @@ fn repeated(earlier: Revision) -> String {
     )
 }
 
-/// Rejects a `--continue-at` that goes back, unless this can be a late member of an earlier restore. Returns a warning.
+/// Rejects a `--continue-at` that would make revisions go backward, unless this could be a late member of an earlier
+/// restore. In that case, returns a warning.
 fn check(
     used: &UsedRevisions,
     first: Revision,

@@ -44,8 +44,8 @@ pub(super) async fn learn_names(session: &Session, client: &Client) {
     }
 }
 
-/// The member that an argument refers to. A hex number is an ID, as in etcdctl, unless it is only a member's name, as `db1`
-/// can be. `invalid` turns Go's parse error into etcdctl's message.
+/// The member that an argument refers to. As in etcdctl, a hex number is an ID. But if no member has that ID and one
+/// has that name, such as `db1`, it is a name. `invalid` turns Go's parse error into etcdctl's message.
 pub(super) async fn find(
     session: &Session,
     typed: &str,

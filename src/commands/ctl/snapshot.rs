@@ -260,7 +260,7 @@ async fn catch_up(client: &Client) -> Result<(), ClientError> {
                 _ => Ok(()),
             }
         }
-        // The backup fails for the same reason, and reports it.
+        // Ignore auth errors here, because the backup request will fail for the same reason and report it.
         Err(error)
             if error.reason() == Reason::PermissionDenied || error.reason().is_about_token() =>
         {

@@ -36,7 +36,8 @@ impl Global {
         if crate::session::are_admin_sockets(endpoints) {
             return target;
         }
-        // A user from the environment is still there, and the flag would hide its password.
+        // Omit a user that comes from the environment. The suggested command inherits it anyway, and `--user` would
+        // override the password in the variable.
         let is_inherited = std::env::var("ETCDCTL_USER").is_ok_and(|it| it == self.user);
         let user = self.user.split(':').next().filter(|_| !is_inherited);
         let values = [
@@ -44,7 +45,7 @@ impl Global {
             ("--cert", self.cert.as_deref()),
             ("--key", self.key.as_deref()),
             ("--user", user),
-            // Certificates are then checked against the domain, and not against the endpoints.
+            // Repeat secure discovery, because it checks certificates against the domain instead of the endpoints.
             (
                 "--discovery-srv",
                 (!self.insecure_discovery).then_some(self.discovery_srv.as_str()),

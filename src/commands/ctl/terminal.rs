@@ -12,7 +12,8 @@ pub(super) fn own_name() -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Under etcd's names the output never changes, because many runbooks parse `kubectl exec -it POD etcdctl …`.
+/// Whether to format this stream for a person. Never under etcd's program names, because many runbooks parse the output
+/// of `kubectl exec -it POD etcdctl …`.
 fn has_reader(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && !has_etcds_name()
 }
@@ -99,7 +100,7 @@ pub(super) fn columns<const COLUMNS: usize>(
     text
 }
 
-/// A longer cell sticks out, instead of widening every row.
+/// The widest that a column is padded. A longer cell overflows its column, instead of widening every row.
 const PADDED_MAX: usize = 64;
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! Finds a member that has a call, during an upgrade.
+//! Finds a member that supports a new call, during an upgrade.
 
 use super::outcome::Failure;
 use super::past::is_unimplemented;
 use super::session::Session;
 use quorate_client::{Client, ClientError, Reason};
 
-/// Makes a call that only upgraded members have. If `client` reaches another one, it tries each endpoint.
+/// Makes a call that only upgraded members support. If `client` reaches an older member, this tries each endpoint.
 pub(super) async fn ask_upgraded<T>(
     session: &Session,
     command: &str,

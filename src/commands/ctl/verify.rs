@@ -89,7 +89,8 @@ pub(super) async fn run(
         // `--line` must work even if another timeline is unreadable.
         Some(_) => left_behind(line, &bucket.timelines().await.unwrap_or_default()),
     };
-    // Members would take a saved success for a proof of their newest writes.
+    // Don't save an unconfirmed success, because members would treat it as proof that the archive has their newest
+    // writes.
     let saved = match is_newest || outcome.is_err() {
         true => save(bucket, line, &outcome, compares, env).await,
         false => Ok(()),
@@ -115,7 +116,8 @@ pub(super) async fn run(
     })
 }
 
-/// Chooses as a restore does, but accepts a timeline that has lost its bases, so that its proof fails.
+/// Chooses a timeline as a restore does, but also accepts one that has lost its bases, so that the proof reports the
+/// damage.
 async fn newest_line(bucket: &Bucket, all: &[Timeline]) -> Result<ArchiveLine, RestoreError> {
     let current = descent::current(all);
     if let [only] = current[..]
@@ -141,7 +143,8 @@ pub(super) async fn lost_successor(
     })
 }
 
-/// Fails if the timeline has no base. Its first base may still be on its way, unless a proof shows that it had one.
+/// Fails if the timeline has no base. That counts as damage only if an earlier proof shows that it had one. Otherwise
+/// the first base may still be uploading.
 async fn check_has_base(bucket: &Bucket, line: ArchiveLine) -> Result<(), RestoreError> {
     if bucket.newest_base(line).await?.is_some() {
         return Ok(());
@@ -216,7 +219,8 @@ async fn save(
     };
     let gaps = Vec::from_iter(gaps.iter().map(|gap| gap.before.index));
     let record = json!({"proven": outcome.is_ok(), "compared": is_compared, "result": text, "gaps_after": gaps});
-    // Read the position first, so that a base that answers the proof also answers the request.
+    // Read the timeline's position before saving the proof. A base that the leader uploads in response to the failed
+    // proof then also satisfies the request below.
     let damaged = match outcome {
         Ok(_) => None,
         Err(_) => bucket.timeline(line).await?,
@@ -281,8 +285,8 @@ async fn prove_cluster(
     };
     let outcome = attempt(likeliest.line, limit).await;
     if outcome.is_err() {
-        // A drill can have the same ID too. Only a match counts here, because a mismatch says nothing about a timeline
-        // that another cluster wrote.
+        // Try the other timelines, because a practice restore can have the same cluster ID too. Only a success counts
+        // here, because a mismatch says nothing about a timeline that another cluster wrote.
         ranked.retain(|it| it.has_data() && it.end.revision <= revision);
         for other in ranked.into_iter().rev() {
             if let Ok(proof) = attempt(other.line, Duration::ZERO).await {
@@ -366,8 +370,8 @@ async fn wait_for(
     }
 }
 
-/// Fails if the timeline has a gap, unless a base has bridged it and the last proof has reported it. So every gap fails
-/// one proof, but not all the proofs until retention passes it. Returns the gaps that remain.
+/// Fails if the timeline has a gap, unless a base has bridged it and the last proof has reported it. So each gap fails
+/// one proof, rather than every proof until retention removes it. Returns the gaps that remain.
 async fn known_gaps(bucket: &Bucket, line: ArchiveLine) -> Result<Vec<Gap>, RestoreError> {
     // The leader can delete old chapters while the bucket is being listed. So report missing objects only if a second
     // listing also has some missing.

@@ -27,7 +27,7 @@ pub(super) async fn is_confirmed(
         return Ok(false);
     };
     let known = bucket.lines().await?;
-    // A busy cluster uploads without being asked, so a failed request decides nothing.
+    // Keep waiting even if the request fails, because a busy cluster uploads without being asked.
     let request = bucket.request_base(&timeline, Reason::Newest, env.randomness.next_u64());
     let (request, deadline) = (request.await.ok(), Instant::now() + limit);
     let is_confirmed = loop {

@@ -112,7 +112,7 @@ impl Live {
     pub(super) async fn run(self, env: Env, storm: impl Fn() -> Option<Value>) {
         let mut polling = Polling::start(env.network, self.members.clone(), self.pace()).await;
         let polled = polling.polled();
-        // A new cluster at the same address has the same ID.
+        // A random ID lets the page detect a new cluster at the same address, which has the same cluster ID.
         let origin = id_text(env.randomness.next_u64());
         tokio::join!(polling.run(), self.publish_frames(&polled, storm, origin));
     }

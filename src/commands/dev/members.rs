@@ -29,7 +29,7 @@ pub(super) struct Members {
     conditions: Arc<NetworkConditions>,
     /// The directed links that are cut, as `(from, to)`.
     cuts: BTreeSet<(usize, usize)>,
-    /// The members that were cut off by name. Their links stay cut when another member is healed.
+    /// The members that were explicitly cut off. Their links stay cut when another member is healed.
     isolated: BTreeSet<usize>,
     _proxies: Vec<Proxy>,
     /// Holds the data directories. `None` for etcd.
@@ -186,7 +186,7 @@ impl Members {
         !self.cuts.is_empty() && others.all(|other| self.is_cut(member, other))
     }
 
-    /// Whether the member was cut off by name, rather than through its peers.
+    /// Whether the member was explicitly cut off, rather than losing its links because its peers were.
     pub(super) fn is_isolated(&self, member: usize) -> bool {
         self.isolated.contains(&member)
     }

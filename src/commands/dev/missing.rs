@@ -1,4 +1,4 @@
-//! Finds out why acknowledged writes are missing. A write that the history has at its own revision wasn't lost: a client
+//! Finds out why acknowledged writes are missing. If a write is visible at its own revision, it wasn't lost: a client
 //! has deleted or overwritten it since.
 
 use quorate_client::{ClientError, Reason};

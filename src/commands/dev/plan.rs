@@ -105,8 +105,8 @@ impl Plan {
         }
         arguments.extend(self.flags.iter().cloned());
         let log = self.home.join(format!("{}.log", name(member)));
-        // The page of `dev` can change things, and a member runs an undo only if its own page can. This is a variable,
-        // because etcd would reject the flag.
+        // Let the members' pages make changes, because the page of `dev` offers undo, and a member runs an undo only
+        // with `--ui write`. Use the variable, because etcd would reject the flag.
         let sets_ui = |flag: &String| flag.trim_start_matches('-').split('=').next() == Some("ui");
         let ui = (!self.flags.iter().any(sets_ui)).then(|| ("QUORATE_UI".into(), "write".into()));
         let process = Process::new(program, arguments, log)

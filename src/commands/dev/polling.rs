@@ -29,7 +29,8 @@ const IDLE_TICK: Duration = Duration::from_secs(1);
 pub(super) struct Pace(pub(super) Arc<dyn Fn() -> bool + Send + Sync>);
 
 impl Pace {
-    /// Waits for the next turn. A new viewer ends an idle wait, so that its first fault is timed too.
+    /// Waits until the next poll is due. A new viewer ends an idle wait early, so that the first fault that the viewer
+    /// injects is timed accurately too.
     pub(super) async fn wait(&self) {
         let idle_until = Instant::now() + IDLE_TICK;
         loop {
@@ -93,7 +94,7 @@ impl Polling {
         }
     }
 
-    /// Without an answer, the previous list stays.
+    /// Updates the member list. If no member answers, the previous list stays.
     async fn refresh(&mut self) {
         let Some(mut roster) = self.ask_for_roster().await else {
             return;
@@ -129,7 +130,7 @@ impl Polling {
             .collect();
         let added = roster.iter().filter(|it| !own.contains(&it.id));
         for address in added.filter_map(|it| it.peer_urls.first()?.strip_prefix("http://")) {
-            // It can have the address of a member that was removed.
+            // An added member can reuse the address of a member that was removed.
             wanted.entry(address.to_owned()).or_default();
         }
         self.polls.retain(|address, (_, task)| {

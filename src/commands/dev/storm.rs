@@ -122,7 +122,7 @@ impl Storm {
         self.load.start_recording();
         self.live
             .announce_storm(format!("Storm started: {seconds} s of random faults"));
-        // The task ends with the runtime at the latest.
+        // The task is detached. If it is still running at shutdown, the runtime drops it.
         drop(tokio::spawn(self.clone().run(seconds)));
         Ok(())
     }

@@ -102,8 +102,8 @@ fn create(dir: String, options: &Options, now: DateTime<Utc>) -> Result<String> 
     ))
 }
 
-/// Writes a member's or a client's folder. It replaces any earlier one of that name, whose certificates are therefore revoked.
-/// Returns the steps for that.
+/// Writes a member's or a client's folder, which must not exist. If the name was used before, this revokes the earlier
+/// certificates, and returns the instructions for that revocation.
 fn add(
     cluster: &mut Cluster,
     owner: &str,
@@ -201,7 +201,7 @@ fn revoke(cluster: &mut Cluster, name: &str) -> Result<String> {
     );
     cluster.ledger.revoke(cluster.now, |it| it.owner == owner)?;
     cluster.publish()?;
-    // The folder can have edited settings, and with serve.sh even data.
+    // Move the folder aside instead of deleting it. It can hold edited settings, and even data if `serve.sh` was used.
     let (path, aside) = (cluster.path(&owner), cluster.path("revoked"));
     if exists(&path) {
         if !exists(&aside) {
@@ -217,7 +217,8 @@ fn revoke(cluster: &mut Cluster, name: &str) -> Result<String> {
     Ok(steps::revoked(cluster, &owner))
 }
 
-/// A folder that is missing may just have been moved to its machine, so its certificates stay valid.
+/// Revokes the certificates whose keys have been replaced. Those of a missing folder stay valid, because it may just
+/// have been moved to its machine.
 fn revoke_replaced(cluster: &mut Cluster) -> Result<String> {
     let (keys, slots) = (cluster.keys()?, cluster.slots()?);
     let owners = cluster.ledger.revoke(cluster.now, |it| {
@@ -243,7 +244,7 @@ fn replace_authorities(cluster: &mut Cluster, step: Option<Step>) -> Result<Stri
     );
     let is_over = step == Step::Finish && cluster.authorities.step().is_none();
     cluster.authorities.take_step(step)?;
-    // If the CAs' keys were stolen, the other keys in the folder probably were too.
+    // Replace the other keys too. If the CAs' keys were stolen, the other keys in the folder probably were as well.
     cluster.renew(&outdated(cluster)?, true)?;
     Ok(steps::replacing(cluster, step, is_over))
 }

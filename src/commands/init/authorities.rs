@@ -107,7 +107,7 @@ impl Authorities {
         })
     }
 
-    /// For a new cluster.
+    /// The contents of the folder `ca` for a new cluster.
     pub(crate) fn folder(&self) -> Folder {
         self.old.folder()
     }

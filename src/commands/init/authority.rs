@@ -95,7 +95,8 @@ pub(crate) fn for_server(member: &Member) -> Result<CertificateParams> {
     with_hosts(wanted, member, &loopback())
 }
 
-/// A peer must connect from a host in its certificate, and connections to 127.0.0.2 come from 127.0.0.1.
+/// The certificate for the peer port. A peer must connect from a host in its certificate, so a loopback member also
+/// gets the loopback hosts: connections to 127.0.0.2 come from 127.0.0.1.
 pub(crate) fn for_peer(member: &Member) -> Result<CertificateParams> {
     let wanted = subject(DnType::CommonName, &member.name);
     match member.host.is_loopback() {
@@ -217,8 +218,8 @@ impl Authority {
         Ok(wanted.signed_by(key, &self.issuer)?.pem())
     }
 
-    /// The revocation list in PEM, after a comment for each certificate, which `install.sh` looks for. It lasts as long as
-    /// the CA, so that no program can take it for outdated.
+    /// The revocation list in PEM, preceded by one comment per revoked certificate, which `install.sh` looks for. The
+    /// list is valid for as long as the CA, so that no program treats it as outdated.
     pub(crate) fn revocation_list(&self, issued: &[Issued]) -> Result<String> {
         let epoch = date_time_ymd(1970, 1, 1);
         let (mut comments, mut revoked_certs) = (String::new(), Vec::new());

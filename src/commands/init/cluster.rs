@@ -1,7 +1,7 @@
 //! The folders of a cluster's members and clients.
 //!
-//! There is no separate list of them. Each folder describes itself, so adding or removing one takes a single rename. What all
-//! folders have in common is derived again by every command, which therefore completes one that was interrupted.
+//! There is no separate list of them. Each folder describes itself, so adding or removing one takes a single rename.
+//! Every command regenerates the files that all folders share, and so also finishes the work of an interrupted command.
 
 use crate::authorities::{Authorities, Role};
 use crate::authority::{self, Issued, fingerprint, new_key, read_key};
@@ -17,7 +17,8 @@ use std::path::{Path, PathBuf};
 
 pub(crate) const ARCHIVE_KEY: &str = "archive.key";
 pub(crate) const LEDGER: &str = "issued";
-/// `install.sh` recognizes its member by the peer key on the machine. This file has the fingerprints of the replaced ones.
+/// The file with the fingerprints of a member's replaced peer keys. `install.sh` needs them, because it recognizes its
+/// member by the peer key on the machine.
 const EARLIER_KEYS: &str = "earlier-keys";
 const DEFAULT_DAYS: u16 = 730;
 
@@ -63,9 +64,9 @@ pub(crate) struct Cluster {
     pub(crate) ledger: Ledger,
     /// From `--days`.
     days: Option<u16>,
-    /// When the first of the certificates that this command has issued expires.
+    /// The earliest expiry among the certificates that this command has issued.
     expires_at: Option<i64>,
-    /// Two commands at once could lose a revocation.
+    /// Excludes other commands, because two at once could lose a revocation.
     _lock: Option<File>,
 }
 
@@ -125,7 +126,7 @@ impl Cluster {
             expires_at: None,
             _lock: Some(lock),
         };
-        // The last release kept no ledger.
+        // Add the certificates that are in the folders, because the last release kept no ledger.
         for slot in cluster.slots()? {
             if let Some(held) = cluster
                 .held(&slot)
@@ -167,7 +168,7 @@ impl Cluster {
         Ok(slots)
     }
 
-    /// Whether its certificate is from the CA that issues them now.
+    /// Whether the slot's certificate is from the CA that currently issues certificates.
     pub(crate) fn is_current(&self, slot: &Slot) -> bool {
         self.held(slot)
             .is_some_and(|it| it.issuer == self.authorities.issuer(slot.role).name)
@@ -230,7 +231,7 @@ impl Cluster {
         ];
         for role in Role::BOTH {
             let lists = self.authorities.revocation_lists(role, &self.ledger.0)?;
-            // The lists come first, because `serve.sh` needs them.
+            // The revocation lists are written first, because the new `serve.sh` needs them.
             files.insert(0, (format!("{}.crl", role.name()), lists));
             files.push((
                 format!("{}-ca.crt", role.name()),
@@ -273,7 +274,8 @@ impl Cluster {
         self.with_pair(folder, &slot)
     }
 
-    /// If this is interrupted between a new key and its certificate, repeating it makes them match again.
+    /// Issues new certificates for `slots`. An interruption can leave a new key with the old certificate, but repeating
+    /// the command makes them match again.
     pub(crate) fn renew(&mut self, slots: &[Slot], has_new_keys: bool) -> Result<()> {
         let mut files = Vec::new();
         for slot in slots {
@@ -298,8 +300,8 @@ impl Cluster {
         folder::replace(&files)
     }
 
-    /// Saves the ledger, and brings every folder's CAs, lists and scripts up to date. It must precede the writing of a
-    /// certificate, which could otherwise never be revoked.
+    /// Saves the ledger, and brings every folder's CAs, revocation lists and scripts up to date. Call this before
+    /// writing a certificate, because one that is missing from the ledger could never be revoked.
     pub(crate) fn publish(&mut self) -> Result<()> {
         self.ledger.0.retain(|it| self.authorities.have_issued(it));
         let mut files = vec![(self.path("ca").join(LEDGER), self.ledger.text()?)];

@@ -146,8 +146,8 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
     rename(path, temporary.path())
 }
 
-/// Replaces each file that differs in one step and in this order, after all the new ones have been written. Only its owner can
-/// read a key.
+/// Replaces the files whose contents differ. It writes all the new versions first, and then renames them into place in
+/// the given order. Key files are readable only by their owner.
 pub(crate) fn replace(files: &[(PathBuf, String)]) -> Result<()> {
     let differs =
         |(path, text): &&(PathBuf, String)| !fs::read(path).is_ok_and(|it| it == text.as_bytes());

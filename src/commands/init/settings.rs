@@ -126,7 +126,7 @@ pub(crate) fn inherited(source: &Member, settings: &str) -> String {
     let metrics = metrics(source);
     let is_shared = |line: &&str| {
         let name = line.split('=').next().unwrap_or_default().trim();
-        // A member that joins must never inherit this one from a recovery.
+        // A joining member must never inherit `ETCD_FORCE_NEW_CLUSTER`, which a recovery can leave behind.
         !OWN.contains(&name)
             && name != "ETCD_FORCE_NEW_CLUSTER"
             && *line != HEADING.trim_end()
@@ -169,7 +169,8 @@ fn endpoints(members: &[Member]) -> String {
     format!("{ENDPOINTS}{}", word(&urls.join(",")))
 }
 
-/// A client's variables for these members. A line that names none of them is the user's own, as for a load balancer.
+/// Updates the endpoints in a client's variables to these members. An endpoints line that names none of them is left
+/// alone, because the user wrote it, for example for a load balancer.
 pub(crate) fn with_endpoints(variables: &str, members: &[Member]) -> String {
     let is_ours = |line: &str| {
         line.starts_with(ENDPOINTS) && members.iter().any(|it| line.contains(&it.client_url()))

@@ -49,8 +49,8 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Checks the prefix against those under which a source has namespaces, as every cluster does. The first source
-    /// corrects a wrong guess, if it holds only one cluster.
+    /// Checks our key prefix against `found`, the prefixes under which a source has namespaces. Every cluster has some.
+    /// If our prefix was a wrong guess and the first source holds only one cluster, that cluster's prefix replaces it.
     pub(super) fn check_prefix(&mut self, found: &BTreeSet<String>) {
         let is_guess = !std::mem::replace(&mut self.is_prefix_known, true);
         let word = |prefix: &String| match prefix.trim_end_matches('/') {

@@ -27,7 +27,8 @@ pub(super) fn add_commands(plan: &mut Plan, manifests: &mut Manifests) {
         (at.clone(), managers::of(&found.object, manifest), manifest)
     });
     let recorded: Vec<_> = recorded.collect();
-    // The API server rewrites the last-applied annotation for the manager `kubectl`.
+    // Don't choose the manager `kubectl` if there is a last-applied annotation, because the API server would rewrite
+    // it.
     let has_annotation = manifests
         .values()
         .any(|it| manifest::last_applied(it).is_some());
@@ -124,9 +125,9 @@ fn add_applies(
 /// The objects that one command sends.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Batch {
-    /// What workloads and operators expect to find, if it can't be in `Main`, and its namespaces.
+    /// Objects that workloads and operators depend on, if they can't be in `Main`, and the namespaces of those objects.
     First,
-    /// What survives a server-side apply.
+    /// Objects that a server-side apply doesn't damage.
     Main,
     /// Workloads and custom resources that can't be in `Main`.
     Late,

@@ -164,7 +164,7 @@ pub(super) fn of(
             let (manager, time) = author
                 .map(|Author { manager, unix_ms }| (manager, unix_ms))
                 .unzip();
-            // The author may well be recorded, in the part that can't be read.
+            // Show the author as unknown rather than absent, because the unreadable version may well record one.
             let is_hidden = matches!(what, What::Unreadable(_)) || matches!(new, Some(Err(_)));
             let manager = manager.or_else(|| is_hidden.then(|| "(unknown)".to_owned()));
             let when = time

@@ -62,8 +62,8 @@ fn list(timeline: &Timeline<'_>, target: &Target, changes: &[(&Location, Change)
     table(["TIME", "REVISION", object, "CHANGE", "BY"], &rows).concat()
 }
 
-/// The command that leads back to before the last change. It is always `restore`, because piping an object into kubectl
-/// would overwrite its last-applied annotation and its field manager.
+/// The command that undoes the last change. It is always `restore`, because piping an object into kubectl would
+/// overwrite its last-applied annotation and its field manager.
 fn way_back(timeline: &Timeline<'_>, location: &Location, last: &Change) -> Option<String> {
     let secrets = if location.folder == "secrets" {
         " --show-secrets"

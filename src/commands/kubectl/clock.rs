@@ -61,8 +61,8 @@ impl Clock {
         self.notes.last().map(|note| note.unix_ms)
     }
 
-    /// Whether a time of day is meant for after the end of the history. It normally means its last occurrence, but for a
-    /// snapshot that covers 08:50 to 08:59, `09:30` is not the previous day.
+    /// Whether the user means a time of day that lies after the end of the history. A time of day normally means its
+    /// most recent occurrence. But for a snapshot that covers 08:50 to 08:59, `09:30` doesn't mean the previous day.
     pub(super) fn means_next(&self, time: Time) -> bool {
         let (Some(first), Some(end)) = (self.notes.first(), self.end()) else {
             return false;

@@ -13,13 +13,13 @@ use std::collections::BTreeSet;
 const OVERWRITTEN: &str = "! Created again since, and will be overwritten: ";
 const IMMUTABLE: &str = "exists with other values in fields that can't be changed";
 
-/// Leaves out the live objects that have changed since, unless the user selected them. They are in the plan only because
-/// of their namespace or owner, and may hold the only copy of a newer password.
+/// Leaves out the live objects that have changed since the restored revision, unless the user selected them. Such
+/// objects are in the plan only because of their namespace or owner, and may hold the only copy of a newer password.
 pub(super) fn spare_contents(plan: &mut Plan, present: &Present<'_>, roots: &Roots) {
     if plan.includes(Include::Contents) {
         return;
     }
-    // What is about to be deleted with its owner has to stay in the output.
+    // Objects that are about to be deleted with their owner must stay in the output.
     let mut doomed: BTreeSet<Location> = plan.detached.keys().cloned().collect();
     let mut changed = Vec::new();
     for (location, found) in plan.objects.iter().filter(|it| it.1.exists) {
@@ -40,7 +40,7 @@ pub(super) fn spare_contents(plan: &mut Plan, present: &Present<'_>, roots: &Roo
     }
 }
 
-/// Leaves out the objects whose return makes a controller delete other pods.
+/// Leaves out the objects that would make a controller delete other pods if they were restored.
 pub(super) fn spare_pods(plan: &mut Plan, present: &Present<'_>) {
     let mut harmful = Vec::new();
     for (location, found) in &plan.objects {
@@ -66,7 +66,8 @@ pub(super) fn spare_pods(plan: &mut Plan, present: &Present<'_>) {
     }
 }
 
-/// Claims and volumes have their own rules, in [`super::volumes`].
+/// Handles the objects that the restore would overwrite. Claims and volumes have their own rules, in
+/// [`super::volumes`].
 pub(super) fn settle(plan: &mut Plan, present: &Present<'_>, roots: &Roots) {
     let locations = plan.objects.keys();
     let locations = locations.filter(|it| ![CLAIMS, VOLUMES].contains(&it.folder.as_str()));
@@ -132,7 +133,7 @@ fn cost(present: &Present<'_>, location: &Location, now: &Object) -> Option<Stri
 
 /// What to do if the apply can't overwrite an object that was created again.
 fn advice(present: &Present<'_>, location: &Location, now: &Object) -> String {
-    // A namespace has no immutable fields, and those of a definition have been compared.
+    // No advice is needed: a namespace has no immutable fields, and a definition's have already been compared.
     if [NAMESPACES, DEFINITIONS].contains(&location.folder.as_str()) {
         return ".".to_owned();
     }

@@ -159,7 +159,7 @@ fn scale_down(plan: &mut Plan, location: &Location, workload: &Object) {
     let object = arguments(location);
     let scale = |replicas: u64, policy: &str| {
         match workload.text("/spec/persistentVolumeClaimRetentionPolicy/whenScaled") {
-            // Scaling such a StatefulSet down would delete all of its claims.
+            // With this policy, scaling the StatefulSet down would delete all of its claims, so patch the policy too.
             "Delete" => {
                 let spec = json!({"replicas": replicas, "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}});
                 format!(
@@ -171,7 +171,7 @@ fn scale_down(plan: &mut Plan, location: &Location, workload: &Object) {
         }
     };
     plan.run(Stage::Stop, scale(0, "Retain"));
-    // The apply starts a workload that is among the manifests.
+    // A workload that is among the manifests needs no start command, because the apply scales it up again.
     if !plan.objects.contains_key(location) {
         plan.run(Stage::Start, scale(replicas, "Delete"));
         let entries = managers::of(workload, &manifest::of(workload.clone()));

@@ -1,4 +1,4 @@
-//! Keeps the present value of each field whose earlier one would destroy something.
+//! Keeps a field's current value if restoring its earlier value would destroy something.
 
 use super::history::History;
 use super::options::Include;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const LABELS: &str = "/metadata/labels";
 const OWNERS: &str = "/metadata/ownerReferences";
 
-/// Fields that stay or go back together.
+/// Fields that are kept or restored together.
 struct Risk {
     pointers: Vec<String>,
     /// The present and the earlier state, as the report names them.
@@ -57,7 +57,8 @@ pub(super) fn keep(plan: &mut Plan, present: &Present<'_>, definitions: Option<&
     }
 }
 
-/// Without the running etcd, none of these checks can see the present.
+/// Warns that the objects may have changed since the snapshot. Without the running etcd, this file's checks can't see
+/// their current state.
 pub(super) fn warn_of_snapshot(plan: &mut Plan) {
     let folders = [
         "controllers",
@@ -98,7 +99,8 @@ fn settle(plan: &mut Plan, location: &Location, now: &Object, risk: &Risk) {
     plan.warn(location, &text);
 }
 
-/// What to compare an object with: its present version, or else one that fits the pods that have outlived it.
+/// The object to compare a restored one with: its current version. If it is gone, this builds a version with enough
+/// replicas for the pods that have outlived it.
 fn baseline(present: &Present<'_>, location: &Location, found: &Found) -> Option<Object> {
     if found.exists {
         return found.now.clone();
@@ -167,8 +169,8 @@ fn of_schema(
     })
 }
 
-/// Users remove an owner reference to save an object from the garbage collector. The owners in `returning` were deleted
-/// and are restored too, so they get their dependents back.
+/// The risk of restoring an owner reference that was removed, as users do to save an object from the garbage collector.
+/// The owners in `returning` are exempt: they were deleted and are being restored, so they get their dependents back.
 fn of_owners(old: &Object, now: &Object, returning: &BTreeSet<String>) -> Option<Risk> {
     let label = |owner: &Value| {
         let [kind, name] = ["kind", "name"].map(|it| owner[it].as_str().unwrap_or_default());
@@ -178,7 +180,8 @@ fn of_owners(old: &Object, now: &Object, returning: &BTreeSet<String>) -> Option
     let removed = old.items(OWNERS).iter().find(|it| {
         !owners.contains(&label(it)) && !returning.contains(it["uid"].as_str().unwrap_or_default())
     })?;
-    // A controller adopts whatever has its labels, and then has a pod too many.
+    // Keep the labels too. Otherwise the controller would adopt the object by its labels, and then have one pod too
+    // many.
     if matches!(old.built_in_kind(), "Pod" | "ReplicaSet")
         && field(old, LABELS) != field(now, LABELS)
     {

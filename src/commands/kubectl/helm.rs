@@ -6,7 +6,7 @@ use super::target::Target;
 use crate::kubernetes::{Location, Object, manifest};
 use quorate_base::types::Revision;
 
-/// When `helm uninstall` began, if the object is a record that it has marked.
+/// When `helm uninstall` began, if `record` is a release record that the uninstall has marked.
 pub(super) fn uninstall(history: &History<'_>, record: &Location) -> Option<Revision> {
     if !record.name.starts_with("sh.helm.release.") {
         return None;

@@ -118,7 +118,8 @@ impl<'a> History<'a> {
     /// Whether the object exists at the end of the span, and is not known to be terminating.
     pub(super) fn is_intact(&self, location: &Location) -> bool {
         let versions = self.versions(location).iter().rev();
-        // A deletion can't be canceled, so the last readable version speaks for the unreadable ones after it.
+        // A deletion can't be canceled, so if the last readable version is terminating, so are the unreadable ones
+        // after it.
         let mut stored = versions.map_while(|version| self.decode(location, version));
         self.exists(location)
             && !stored
@@ -129,10 +130,10 @@ impl<'a> History<'a> {
     /// The revision at which the object's latest deletion began. Later versions are of no use for a restore, because finalizers
     /// and controllers take the object apart.
     ///
-    /// An unreadable version proves no deletion, so this is the first revision that does.
+    /// An unreadable version doesn't prove a deletion, so the result is the first revision that does prove one.
     pub(super) fn deletion(&self, location: &Location) -> Option<Revision> {
-        // Of the versions after the current one: the first that shows the object as deleted or terminating, and the
-        // first that shows it alive.
+        // The loop goes backward. Among the versions already visited, these are the oldest that shows the object as
+        // deleted or terminating, and the oldest that shows it alive.
         let mut ended = None;
         let mut alive: Option<(Revision, String)> = None;
         // Whether unreadable versions come right before `ended`.
@@ -140,7 +141,7 @@ impl<'a> History<'a> {
         for version in self.versions(location).iter().rev() {
             match self.decode(location, version) {
                 Some(Err(_)) => follows_unreadable = ended.is_some(),
-                // The unreadable versions were an object of their own, which was created after this deletion.
+                // The unreadable versions belong to a new object, which was created after this deletion.
                 None if follows_unreadable => return ended,
                 Some(Ok(object)) if !object.is_terminating() => {
                     // If the UID changes, the object was deleted during a gap in the history.

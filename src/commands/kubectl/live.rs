@@ -217,7 +217,7 @@ impl<'s> Live<'s> {
     }
 }
 
-/// The prefixes that have namespaces. Others are looked for only if `expected` has none.
+/// The key prefixes under which there are namespaces. This searches for other prefixes only if `expected` has none.
 async fn prefixes(client: &Client, expected: &str) -> Result<BTreeSet<String>, Failure> {
     let namespaces = |prefix: &str| prefix_range(format!("{prefix}{NAMESPACES}/"));
     if first_key(client, namespaces(expected)).await?.is_some() {
@@ -227,7 +227,8 @@ async fn prefixes(client: &Client, expected: &str) -> Result<BTreeSet<String>, F
     let mut requests = 0;
     // A user whose role covers only part of the keys can't search, and gets the advice to check the prefix.
     while let Ok(Some(key)) = first_key(client, rest.clone()).await {
-        // Try each directory above the key, and then skip the cluster, or else the whole top directory.
+        // Look for namespaces under each parent directory of the key. Then skip past the cluster that was found, or
+        // else past the key's whole top-level directory.
         let text = str::from_utf8(&key).unwrap_or_default();
         let directories: Vec<&str> = text.match_indices('/').map(|it| &text[..=it.0]).collect();
         requests += 1 + directories.len();

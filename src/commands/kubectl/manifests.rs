@@ -90,7 +90,8 @@ async fn prepare(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<Manifests, 
     Ok(objects.map(|(at, it)| (at.clone(), manifest(it))).collect())
 }
 
-/// A custom resource stays in the version in which it was last written, even after its definition stops serving that.
+/// Switches custom resources to an API version that is still served. A resource stays stored in the version in which it
+/// was last written, even after its definition stops serving that version.
 async fn use_served_versions(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(), Failure> {
     let mut custom = BTreeMap::<_, Vec<_>>::new();
     for (location, found) in &plan.objects {

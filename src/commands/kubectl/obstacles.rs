@@ -34,7 +34,7 @@ pub(super) async fn clear(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<()
     Ok(())
 }
 
-/// Applying an object that is still terminating succeeds, but doesn't stop its deletion.
+/// Handles an object that is still terminating. Applying such an object succeeds, but doesn't stop its deletion.
 fn wait_for_deletion(plan: &mut Plan, location: &Location, is_live: bool) {
     let found = plan.objects.get(location).filter(|it| it.is_terminating);
     let Some(found) = found.filter(|_| !plan.is_swept(location)) else {
@@ -76,7 +76,7 @@ fn wait_for_deletion(plan: &mut Plan, location: &Location, is_live: bool) {
     plan.run(Stage::Wait, wait);
 }
 
-/// Kubernetes doesn't shrink a claim.
+/// Keeps the current size of a resized claim, because Kubernetes doesn't shrink claims.
 fn keep_size(plan: &mut Plan, claim: &Location) {
     let size = |it: &Object| it.text("/spec/resources/requests/storage").to_owned();
     if let Some(found) = plan
@@ -134,8 +134,8 @@ fn without_additions(old: &Object, now: &Object) -> Option<Value> {
         let (mut target, mut value) = (&mut patch, &old.0);
         for step in &difference.path {
             match step {
-                // A block that was added goes as a whole, because an empty one is often invalid. Annotations go one by
-                // one, because some are Kubernetes' own.
+                // Remove an added block as a whole, because an empty block is often invalid. Remove annotations one by
+                // one, because some belong to Kubernetes.
                 _ if value.is_null() && difference.name(0) != "metadata" => break,
                 Step::Field(name) if target.is_object() || target.is_null() => {
                     (target, value) = (&mut target[name.as_str()], &value[name.as_str()]);

@@ -29,7 +29,7 @@ Examples:
   kubectl past get deploy/web -n shop --at 14:05 -o yaml
   kubectl past diff cm/pricing -n shop --file last-night.db --live";
 
-/// The flags of the other commands that matter here.
+/// The client's global flags that also apply to this command.
 const CONNECTION_FLAGS: [&str; 6] = [
     "endpoints",
     "cacert",
@@ -39,7 +39,7 @@ const CONNECTION_FLAGS: [&str; 6] = [
     "command_timeout",
 ];
 
-/// `--user` is missing because it can contain a password.
+/// The flags that suggested commands repeat. `--user` is left out, because it can contain a password.
 const ACCESS_FLAGS: [&str; 7] = [
     "--endpoints",
     "--cacert",
@@ -287,7 +287,8 @@ pub(super) fn typo(name: &str, error: &clap::Error) -> Option<String> {
     Some(format!("unknown command {typed:?} for {name:?}. {advice}"))
 }
 
-/// The command's name with the flags that lead to this cluster. A suggested command without them could read another one.
+/// The command's name with the flags that lead to this cluster. Without them, a suggested command could read a
+/// different cluster.
 pub(super) fn name_with_access(name: &str, arguments: &[OsString]) -> String {
     name.to_owned() + &repeated_flags(arguments)
 }

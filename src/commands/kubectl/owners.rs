@@ -31,7 +31,8 @@ pub(super) fn uid_of(location: &Location) -> String {
     format!("\"$(kubectl get {object} -o jsonpath='{{.metadata.uid}}')\"")
 }
 
-/// Saves the objects that the garbage collector has not deleted yet, because their owner waits for a finalizer.
+/// Detaches objects from an owner that is being deleted, so that the garbage collector spares them. They still exist
+/// because that owner is waiting for a finalizer.
 pub(super) fn detach(plan: &mut Plan) {
     let leaving = plan.objects.iter();
     let leaving = leaving.filter(|(_, it)| !it.exists || it.is_replaced());
@@ -58,7 +59,7 @@ pub(super) fn detach(plan: &mut Plan) {
     }
 }
 
-/// Decides which owners each manifest keeps, and adds the commands that give it the others.
+/// Decides which owner references each manifest keeps, and adds commands that restore the remaining references.
 pub(super) async fn link(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(), Failure> {
     let printed = plan.objects.iter().map(|(at, it)| (at, &it.object));
     let owned: BTreeMap<_, _> = (plan.detached.iter().chain(printed))

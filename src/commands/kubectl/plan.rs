@@ -79,10 +79,10 @@ pub(super) struct Plan {
     /// Warnings about disks that can still be saved.
     urgent: BTreeSet<(Location, String)>,
     warnings: BTreeSet<(Location, String)>,
-    /// Lines that name several objects, by the text before and after the names.
+    /// Report lines that list several objects, keyed by the text before and after the list.
     lists: BTreeMap<(String, String), BTreeSet<Location>>,
     commands: Vec<(Stage, String)>,
-    /// The objects that get the same merge patch, by its stage, their namespace and the patch.
+    /// The objects that get the same merge patch, keyed by stage, namespace and patch.
     patches: BTreeMap<(Stage, String, String), Vec<Location>>,
 }
 
@@ -146,7 +146,7 @@ impl Plan {
         self.urgent.insert((location.clone(), text.to_owned()));
     }
 
-    /// Names the object in the line that has this text around its names.
+    /// Adds the object to the report line that has the form `before`, object names, `after`.
     pub(super) fn list(&mut self, before: &str, location: &Location, after: &str) {
         let line = self.lists.entry((before.to_owned(), after.to_owned()));
         line.or_default().insert(location.clone());

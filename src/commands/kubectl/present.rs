@@ -138,13 +138,13 @@ pub(super) fn work_done(
     let is_alive = found.exists && timeline.is_live;
     let mut done = progress::of(&found.object);
     if is_custom && is_alive {
-        // An apply leaves its status, so its operator still knows what it has done.
+        // An apply doesn't change a live resource's status, so its operator won't repeat the work.
         return None;
     }
     if !runs_once && !is_custom {
         return done;
     }
-    // A job keeps running after a snapshot is taken.
+    // If the job exists at the end of a snapshot, its outcome is unknown, because it kept running afterward.
     let mut is_unknown = found.exists;
     let versions = history.versions(location).iter();
     for version in versions.filter(|it| it.revision > found.revision) {

@@ -4,7 +4,8 @@ use crate::kubernetes::{Location, Object, object};
 use quorate_base::types::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Two clocks disagree if a later revision has a time that is earlier by more than this. A slow write explains less.
+/// Two clocks disagree if a later revision has a time that is earlier by more than this. A smaller difference can come
+/// from a slow write.
 const TOLERANCE_MS: u64 = 15_000;
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 
@@ -33,7 +34,8 @@ impl Renewals {
         let Some(renewed) = object::unix_ms(lease.text("/spec/renewTime")) else {
             return;
         };
-        // The API server stamps the write too. Its clock is better than the holder's, but has only whole seconds.
+        // The API server also timestamps the write. Its clock is more reliable than the holder's, but has only whole
+        // seconds, so use it only if the two disagree.
         let entries = lease.items("/metadata/managedFields").iter();
         let stamps = entries.filter_map(|entry| object::unix_ms(entry["time"].as_str()?));
         let stamp = stamps.max();
@@ -63,7 +65,8 @@ impl Renewals {
             let samples = holders.into_iter().flat_map(|it| it.1);
             samples.copied().collect::<Vec<Sample>>()
         });
-        // No later write can contradict the last one, so other leases count only if the control plane's are of no use.
+        // Use other leases only if the control plane's are of no use. A wrong time in the last write would go
+        // unnoticed, because no later write contradicts it.
         let is_renewed = |samples: &[Sample]| samples.iter().any(|it| it.0 > oldest);
         if samples.is_empty() || (is_renewed(&others) && !is_renewed(&samples)) {
             samples.extend(others);
@@ -72,7 +75,7 @@ impl Renewals {
         (samples, names.collect())
     }
 
-    /// Removes the holder that most others contradict, until the rest agree.
+    /// The holders to distrust. It repeatedly removes the holder that the most others contradict, until the rest agree.
     fn outvoted(&self) -> BTreeSet<&Holder> {
         let mut opponents = BTreeMap::<&Holder, BTreeSet<&Holder>>::new();
         for (one, earlier) in &self.0 {
@@ -87,7 +90,7 @@ impl Renewals {
         loop {
             let disputed = opponents.iter().filter(|it| !it.1.is_empty());
             let worst = disputed.max_by_key(|(holder, against)| {
-                // One machine can hold several leases, and still has one clock.
+                // Count machines rather than leases, because the leases of one machine share its clock.
                 let machines: BTreeSet<_> = against.iter().map(|it| &it.machine).collect();
                 (
                     machines.len(),
@@ -117,7 +120,7 @@ fn runs_ahead(one: &[Sample], other: &[Sample]) -> bool {
     })
 }
 
-/// Drops the samples from the future that a clock gave before it was set back.
+/// Drops the samples that a clock produced while it was ahead, before it was set back.
 fn drop_corrected(samples: &mut Vec<Sample>) {
     let mut earliest = u64::MAX;
     samples.reverse();

@@ -39,8 +39,8 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     plan.included.clone_from(&options.include);
     let found = roots::find(timeline, &target, at, &namespaces, &mut plan).await;
     if found.is_err() {
-        // The disks could be gone by the time that the user has corrected the command. If they can't be read either,
-        // the first error is the one to report.
+        // Warn about endangered disks now, because they could be gone by the time the user has corrected the command.
+        // If that fails too, report only the first error.
         let namespace = target.namespace_in_effect();
         volumes::print_endangered(timeline, namespace).await.ok();
     }
@@ -65,7 +65,7 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     }
     respect_present(timeline, &history, &mut plan, &roots).await?;
     drop(history);
-    // Another cluster has a kube-system of its own.
+    // If kube-system was deleted or replaced, the history must continue in a different cluster.
     let is_rebuilt = namespaces.deletion(&Location::new(NAMESPACES, "", "kube-system"));
     volumes::rebind(timeline, &mut plan, is_rebuilt.is_some()).await?;
     let is_needed = |it: &Location| wanted.contains(it) || it.folder == manifest::VOLUMES;
@@ -232,7 +232,7 @@ fn spare<'h>(
     } else {
         Include::Contents
     };
-    // With --missing, the deleted contents are all that the user can have meant.
+    // With --missing, keep the contents, because the user can only have meant the deleted ones among them.
     if !applies || plan.includes(flag) || plan.only_missing && !is_blocked {
         return Vec::new();
     }
@@ -249,8 +249,8 @@ fn spare<'h>(
     changed
 }
 
-/// A namespace, a definition or an owner that is deleted in the foreground outlives its contents. If it was already
-/// terminating, the history may lack any of them.
+/// Reports the namespaces, definitions and owners in foreground deletion that were already terminating at the restored
+/// revision. They are deleted after their contents, so the history may lack any of those contents.
 fn report_half_deleted(
     timeline: &Timeline<'_>,
     plan: &mut Plan,
@@ -384,11 +384,12 @@ fn leave_out(
         let controller = controller.and_then(|it| controllers.get(it.uid));
         let controller =
             controller.filter(|it| plan.objects.contains_key(it) || !is_named(location));
-        // A controller would create these again, but with an empty disk or a new password.
+        // Don't leave objects with data to their controller, which would recreate them with an empty disk or a new
+        // password.
         let controller = controller.filter(|_| !manifest::holds_data(object));
         let is_there = plan.only_missing || is_live && controller.is_some();
         Some(match (object.built_in_kind(), controller) {
-            // The claim's volume is checked first.
+            // Keep claims for now. The decision about a claim depends on its volume, which is checked later.
             _ if location.folder == CLAIMS => return None,
             _ if *exists && is_there => "still there".to_owned(),
             (_, Some(_)) if manifest::is_finished(object) && !is_named(location) => {
@@ -421,7 +422,8 @@ fn leave_out(
     }
 }
 
-/// Naming a job is not enough to run it again, because the user may not know that it has finished.
+/// Leaves out the objects that would repeat work, unless `--include jobs` is given. Naming a job is not enough, because
+/// the user may not know that it has finished.
 fn leave_out_work(plan: &mut Plan, is_live: bool) {
     let objects = plan.objects.iter();
     let done = objects.filter_map(|(at, it)| Some((at.clone(), it.progress?, it.exists)));
@@ -429,7 +431,7 @@ fn leave_out_work(plan: &mut Plan, is_live: bool) {
         match (plan.includes(Include::Jobs), exists && is_live) {
             (true, true) => {}
             (true, false) => plan.warn(&location, &format!("{}.", progress.text())),
-            // Its time to live could end before the apply, which would then create it again.
+            // Leave it out although it exists. Its TTL could expire before the apply, which would then create it again.
             (false, true) => plan.hold_back(&location, "finished", Include::Jobs),
             (false, false) => plan.hold_back(&location, progress.text(), Include::Jobs),
         }

@@ -58,7 +58,8 @@ pub(super) async fn find(
     };
     let mut roots = Roots::new();
     for location in history.locations() {
-        // A snapshot may have been taken before the deletion, and a claim also needs help if only its volume was deleted.
+        // Restore an intact object in two cases: the source is a snapshot, which may predate the deletion, or the
+        // object is a claim whose volume was deleted.
         let is_wanted =
             || !timeline.is_live || has_lost_volume(&history, location, volumes.as_ref());
         let revision = at
@@ -140,7 +141,8 @@ impl Search<'_> {
         }
         let namespace = Location::new(NAMESPACES, "", &location.namespace);
         let is_doomed = own.is_some() || !self.namespaces.is_intact(&namespace);
-        // Controllers and Helm change objects as soon as their namespace or their release begins to go.
+        // Go back to before the namespace's deletion or the release's uninstall, because controllers and Helm change
+        // objects as soon as those begin.
         let causes = [
             self.namespaces.deletion(&namespace).filter(|_| is_doomed),
             self.uninstalled.filter(|_| own.is_some()),

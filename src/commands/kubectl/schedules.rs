@@ -1,6 +1,6 @@
 //! Keeps a restored CronJob from starting a job at once.
 //!
-//! Its controller counts missed runs from the last run, by the schedule that it finds. So a daily job that has already
+//! Its controller counts missed runs from the last run, using the restored schedule. So a daily job that has already
 //! run at its new hour would run again for the old one, and the concurrency policy `Replace` would stop a running job.
 
 use super::options::Include;

@@ -182,7 +182,8 @@ impl Target {
             }
         }
         for (location, why) in undecided {
-            // An object that didn't change would add nothing to a list of changes.
+            // If other objects were found, ignore an unreadable one that didn't change, because it would add nothing to
+            // a list of changes.
             if found.is_empty()
                 || history
                     .versions(location)

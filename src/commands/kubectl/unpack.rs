@@ -121,7 +121,8 @@ fn zip(archive: impl Read + Seek, visit: Visit<'_>) -> Result<()> {
     for index in 0..archive.len() {
         let mut file = archive.by_index(index).map_err(explain)?;
         visit(&mut file)?;
-        // The checksum is compared at the end. Damage to a snapshot's first bytes must not look like another file.
+        // Read to the end, so that the checksum is verified. Otherwise a snapshot with damaged first bytes would be
+        // skipped as an unrelated file.
         io::copy(&mut file, &mut io::sink())?;
     }
     Ok(())

@@ -53,7 +53,7 @@ struct Disks<'a> {
     timeline: &'a Timeline<'a>,
     volumes: &'a History<'a>,
     claims: &'a History<'a>,
-    /// Whether the history ends in another cluster. Objects that it lacks were never deleted.
+    /// Whether the history ends in a different cluster. If so, the objects that are missing there were never deleted.
     is_rebuilt: bool,
 }
 
@@ -216,7 +216,7 @@ impl Disks<'_> {
         }
     }
 
-    /// Returns whether the commands delete the claim that exists now.
+    /// Plans how one claim gets its volume back. Returns whether the commands delete the claim that exists now.
     fn settle(&self, plan: &mut Plan, pair: &Pair) -> bool {
         let name = &pair.volume.name;
         let volume = match self.volumes.last_stored(&pair.volume) {
@@ -349,7 +349,8 @@ impl Disks<'_> {
         }
         let is_held = is_using || !is_restored && pair.state == Claim::Terminating;
         if is_live && is_held && !stays && self.volumes.exists(&pair.volume) {
-            // The deletion would otherwise wait for the claim. A volume can be replaced without disturbing its pods.
+            // Remove the volume's finalizers, or its deletion would wait for the claim. A volume can be replaced
+            // without disturbing its pods.
             plan.warn(&pair.volume, "is being deleted, but its disk is intact. The commands finish the deletion and create the volume again.");
             let finish = patch(&pair.volume, r#"{"metadata":{"finalizers":null}}"#);
             plan.run(Stage::Delete, finish + "    # if it still exists");
@@ -375,7 +376,7 @@ impl Disks<'_> {
             plan.warn(&pair.volume, &text);
         }
         if !is_live || is_using && !(stays && is_bound) {
-            // This sets Retain again, because the UID of the wrong claim would release the volume.
+            // Also set Retain again to protect the disk, because the UID of the wrong claim would release the volume.
             let start = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain","claimRef":{"resourceVersion":null,"uid":""#;
             let start = patch(&pair.volume, start);
             let bind = start + &owners::uid_of(&pair.claim) + &shell_word(r#""}}}"#);

@@ -8,7 +8,8 @@
 //! A failed sync behaves as on Linux: the dirty data stays readable but never reaches the disk unless it is rewritten,
 //! and the next sync succeeds.
 //!
-//! So does a bad block: it fails a direct read with `ENODATA`, and a cached read of any block in its folio with `EIO`.
+//! A bad block also behaves as on Linux: a direct read fails with `ENODATA`, and a cached read of any block in the same
+//! folio fails with `EIO`.
 //!
 //! * [`contents`]: a file's visible and durable data.
 //! * [`names`]: the directory tree and changes to it.
@@ -83,7 +84,8 @@ impl MemoryDisk {
         self.state().quota = bytes;
     }
 
-    /// Makes the block that holds byte `at` unreadable until it is written again. The rest of it is then zeros.
+    /// Makes the block that holds byte `at` unreadable until it is written again. The part that isn't rewritten then
+    /// reads as zeros.
     pub fn spoil_block(&self, path: &Path, at: u64) -> io::Result<()> {
         self.state().file_mut(path)?.spoil(at);
         Ok(())

@@ -58,8 +58,8 @@ pub(in crate::env) async fn connect<T, F: Future<Output = io::Result<T>>>(
     lookups.connect(host, lookup, dial).await
 }
 
-/// If the first name server is slow, takes the others' answer as the host's last known address. A process that has just
-/// started knows none, and would wait for that server's whole timeout.
+/// If the first name server is slow, asks the other servers, and stores their answer as the host's last known address.
+/// A process that has just started has no such address, and would otherwise wait for the first server's whole timeout.
 pub(in crate::env) async fn guess(host: String) -> io::Result<()> {
     let mut conf = resolv_conf().await?;
     if conf.servers.len() > 1 && timeout(HEAD_START, addresses_of(&host)).await.is_err() {

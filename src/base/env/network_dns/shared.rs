@@ -16,14 +16,15 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Addresses are kept this many times as long as their lookup took. So with fast name servers, a changed address applies
-/// almost at once.
+/// A result is cached for this multiple of the time that its lookup took. So with fast name servers, a changed address
+/// takes effect almost at once.
 const LIFETIME_FACTOR: u32 = 10;
 const LIFETIME_MAX: Duration = Duration::from_secs(15);
 
-/// A healthy name server answers within this time, and then no old address is tried.
+/// How long a lookup runs before the last known addresses are dialed too. A healthy name server answers sooner.
 const HEAD_START: Duration = Duration::from_millis(50);
-/// A name with more addresses than one of each family stands for a pool, whose addresses come and go.
+/// A host's addresses are remembered only if it has at most this many, enough for one of each family. A name with more
+/// stands for a pool, whose addresses come and go.
 const REMEMBERED_MAX: usize = 2;
 
 /// The addresses of a host, which are none if there is no such host, or why the lookup failed.
@@ -130,7 +131,7 @@ impl SharedLookups {
     }
 }
 
-/// At least one address.
+/// Converts a lookup's result to a non-empty list of addresses, or an error.
 pub(super) fn addresses(host: &str, found: LookupResult) -> io::Result<Vec<IpAddr>> {
     let reason = match found {
         Ok(found) if !found.is_empty() => return Ok(found),

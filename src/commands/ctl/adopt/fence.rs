@@ -1,7 +1,7 @@
 //! The CORRUPT alarm that makes the old cluster reject writes.
 //!
-//! Each run lists its alarm under a member ID of its own. So a run that fails cannot clear the alarm of a cutover that
-//! succeeded, whether earlier or later.
+//! Each run raises its alarm under its own unique member ID. So a run that fails cannot clear the alarm of another run,
+//! earlier or later, whose cutover succeeded.
 
 use crate::outcome::Failure;
 use crate::session::Session;

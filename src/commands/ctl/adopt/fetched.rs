@@ -1,5 +1,5 @@
-//! A snapshot of the old cluster in a temporary file. The file loses its name once it is complete, so even a killed
-//! process leaves no copy of the data. The next run removes an unfinished one.
+//! A snapshot of the old cluster in a temporary file. The file is unlinked once it is complete, so even a killed
+//! process leaves no copy of the data. If the download is interrupted, the next run removes the file.
 
 use crate::options::SnapshotFormat;
 use crate::outcome::{Failure, complain};
@@ -40,7 +40,8 @@ impl Fetched {
         Ok(Self(file.map_err(|error| failed(&error))?.into()))
     }
 
-    /// Checks the file's checksum. That takes long, so it needs a thread, or the leases and the lock would expire.
+    /// Verifies the file's checksum. That is slow, so it runs on another thread. Otherwise it would block the renewals,
+    /// and the leases and the lock would expire.
     pub(super) async fn verify(&self, env: &Env) -> Result<(), Failure> {
         let file = Arc::clone(&self.0);
         let verify = move || -> Result<(), Failure> {

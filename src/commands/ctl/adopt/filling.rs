@@ -69,7 +69,8 @@ pub(super) async fn acquire_lock<'c>(
     }
 }
 
-/// Clears the alarm for `work` that grants leases. Raises it afterward, even after an error or a signal.
+/// Clears the alarm while `work` runs, so that it can grant leases. Raises the alarm again afterward, even after an
+/// error or a signal.
 async fn without_alarm<T>(
     new: &Client,
     interrupts: &Interrupts,
@@ -86,7 +87,7 @@ async fn without_alarm<T>(
     Box::pin(interrupts.postpone(whole)).await
 }
 
-/// Copies the old cluster's current data into the new one. If that includes the users, it returns their state.
+/// Copies the old cluster's current data into the new one. Returns the auth state if the users were copied too.
 pub(super) async fn fill(run: Run<'_>) -> Result<Option<users::State>, Failure> {
     let new = run.new;
     let fetched = Fetched::from(run.from, "filling the empty new cluster").await?;

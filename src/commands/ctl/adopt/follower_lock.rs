@@ -28,8 +28,8 @@ const WANTED: LeaseId = 0x5175_6f72_6174_6502;
 /// The TTL of the lock's leases.
 const SECONDS: i64 = 10;
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the holder works after its last renewal. The rest of the TTL is longer than a request's timeout, so it has
-/// no request in flight when the lease expires.
+/// How long the holder keeps working after its last renewal. The rest of the TTL is longer than a request's timeout, so
+/// the holder has no request in flight when the lease expires.
 const TRUSTED_FOR: Duration = Duration::from_secs(4);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -37,7 +37,8 @@ pub(super) struct Lock<'c> {
     new: &'c Client,
     env: &'c Env,
     id: LeaseId,
-    /// When the last successful renewal was sent, on both clocks. The monotonic one stops while a laptop sleeps.
+    /// When the last successful renewal was sent, by the monotonic clock and by the wall clock. Both are needed,
+    /// because the monotonic clock stops while a laptop sleeps.
     renewed: Cell<(Instant, u64)>,
 }
 
@@ -48,7 +49,7 @@ impl<'c> Lock<'c> {
         let lock = Self {
             new: &new.client,
             env,
-            // `WANTED` is even.
+            // An odd ID can't collide with `WANTED`, which is even.
             id: RESERVED | random.cast_signed() | 1,
             renewed: Cell::new(now(env)),
         };
@@ -58,7 +59,8 @@ impl<'c> Lock<'c> {
                 revoke(lock.new, lock.id).await?;
                 return Ok(None);
             }
-            // An alarm keeps an expired lease from being revoked, and a new leader would revive it.
+            // Revoke the expired lease ourselves. The cluster doesn't while an alarm is active, and a new leader would
+            // revive it.
             revoke(lock.new, other).await?;
         }
         revoke(lock.new, WANTED).await?;

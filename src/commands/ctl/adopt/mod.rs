@@ -141,7 +141,7 @@ impl<'c> Run<'c> {
             session: self.from,
         };
         let cut_over = async {
-            // The request that clears the alarm must not overtake this one.
+            // Don't let a signal cancel this request, or the request that clears the alarm could overtake it.
             self.interrupts.postpone(fence.raise()).await?;
             adoption.cut_over(&users).await
         };

@@ -136,7 +136,7 @@ pub(super) async fn protect(run: Run<'_>) -> Result<(), Failure> {
     protect_if_enabled(run).await
 }
 
-/// Like [`protect`], but cheap enough to repeat, because it leaves out etcd 3.4.
+/// Like [`protect`], but cheap enough to repeat, because it does nothing if the old cluster is etcd 3.4.
 pub(super) async fn protect_if_enabled(run: Run<'_>) -> Result<(), Failure> {
     if is_open(&run.new.client).await?
         && (State::of(&run.old.client).await?).is_some_and(|state| state.is_enabled)

@@ -62,7 +62,8 @@ fn conflict(a: &View, b: &View) -> Option<Conflict> {
     let is_split = a.cluster != b.cluster
         || lists.is_some_and(|(a, b)| a.is_disjoint(b))
         || match leaders_differ {
-            // A member with a bad link can simply be late to hear of an election.
+            // Different leaders alone don't prove a split, because a member with a bad link can hear of an election
+            // late.
             true => members_differ || both_healthy,
             false => differ(a.leader_started_ms, b.leader_started_ms),
         };

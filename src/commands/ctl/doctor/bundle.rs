@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The bundle is partial if a member is missing from it.
+/// Saves the bundle. The outcome counts as partial if a member's report is missing.
 pub(super) async fn save(
     session: &Session,
     sources: &[Source],
@@ -56,7 +56,7 @@ fn is_complete(member: &Value) -> bool {
     member["report"].is_object()
 }
 
-/// In a partition, each side provides the reports of its own members.
+/// Collects the members' reports through every endpoint, because in a partition each side has only its own.
 async fn collect(sources: &[Source]) -> Result<Vec<Value>, String> {
     let mut members = BTreeMap::<String, Value>::new();
     let mut failure = "no member responded".to_owned();

@@ -25,14 +25,16 @@ const MANY_HELD: u64 = 10_000;
 const MANY_CALLS: f64 = 10_000.0;
 const MANY_BYTES: f64 = 20e6;
 
-/// Adds the names to the findings about space, and returns a note about the load. A call that fails adds nothing.
+/// Adds the largest prefix and its writer to the findings about space, and returns a note about the load. Failed calls
+/// are ignored.
 pub(super) async fn describe(source: &Source, report: &mut Report) -> Option<String> {
     let (client, verdict) = (&source.client, &mut report.verdict);
     let is_about_space = |kind: &str| ABOUT_SPACE.iter().any(|it| it.name() == kind);
     let is_about_quota = |kind: &str| kind == Kind::PrefixQuotaLow.name();
     let has = |is: &dyn Fn(&str) -> bool| verdict.findings.iter().any(|it| is(&it.kind));
     let (lacks_space, has_full_prefix) = (has(&is_about_space), has(&is_about_quota));
-    // `top` would wait for a silent member, and the diagnosis matters more then.
+    // If a member is unhealthy, skip this unless space is short. `top` would wait for an unresponsive member, and delay
+    // the diagnosis.
     if !source.shows_clients || !(lacks_space || has_full_prefix || verdict.unhealthy.is_empty()) {
         return None;
     }

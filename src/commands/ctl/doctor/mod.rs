@@ -38,7 +38,7 @@ pub(super) async fn run(
     has_endpoints_flag: bool,
 ) -> Result<Done, Failure> {
     check_flags(session, options, has_endpoints_flag)?;
-    // The shell is always about its own endpoints.
+    // In `quorate shell`, always diagnose the shell's own endpoints.
     let is_in_shell = session.doctor.get().is_some();
     let has_endpoints = is_in_shell
         || !session.global.has_default_endpoint()
@@ -141,7 +141,8 @@ fn failure_for(health: Health) -> Option<Failure> {
     }
 }
 
-/// Explains why the member in `dir` doesn't answer. The exit code is 1, because that says nothing about its cluster.
+/// Explains why the member in `dir` doesn't answer. The exit code is 1, because one silent member says nothing about
+/// the health of its cluster.
 fn examine_dir(session: &Session, dir: &Path, why: &str) -> Done {
     session.dial_log.forget_outcomes();
     let report = unavailable(offline::examine(dir, &session.env.disk));
@@ -186,19 +187,21 @@ fn several_clusters(sources: &[Source]) -> Failure {
 fn best_informed(sources: &[Source]) -> Option<(&Source, &Report)> {
     reports(sources).min_by_key(|(_, report)| {
         let heard = report.members.iter().filter(|it| it.revision.is_some());
-        // A member that has just started hasn't yet seen the problems that take time to measure.
+        // Break ties by the number of findings, because a member that has just started hasn't yet seen the problems
+        // that take time to measure.
         Reverse((heard.count(), report.verdict.findings.len()))
     })
 }
 
-/// Members see only each other's peer ports, so they can't tell that a client port fails.
+/// A finding for the endpoints that this command couldn't use. The members can't report that themselves, because they
+/// see only each other's peer ports.
 fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
     let has_learner = best.members.iter().any(|it| !it.votes);
     let (mut endpoints, mut evidence) = (Vec::new(), Vec::new());
     for source in sources.iter().filter(|it| it.view.is_none()) {
         let Err(error) = &source.report else { continue };
         let why = reason(error);
-        // A healthy learner of commit 6fea425 rejects logins.
+        // Ignore this error, because a healthy learner of release 0.1.0 (commit 6fea425) rejects logins.
         if !(has_learner && why.contains("not supported for learner")) {
             endpoints.push(source.endpoint.as_str());
             evidence.push(format!("{}: {why}.", source.endpoint));
@@ -214,7 +217,8 @@ fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
     })
 }
 
-/// A member that says why it waits has been reached, so its address and the TLS flags are right.
+/// The advice for failing endpoints. If a member reported why it is waiting, it was reached, so its address and the TLS
+/// flags need no checking.
 fn endpoint_advice(errors: &[String]) -> String {
     let waiting = errors.iter().filter(|it| it.contains(NOT_SERVING)).count();
     let check = "the address and this command's TLS flags, and that clients can reach a running member there.";
@@ -231,7 +235,8 @@ fn endpoint_advice(errors: &[String]) -> String {
     }
 }
 
-/// Only a split ranks above the members' own findings, which usually explain the rest.
+/// Adds one of this command's own findings. Only a split ranks above the members' findings, because those usually
+/// explain any other problem.
 fn add_finding(verdict: &mut Verdict, finding: Finding) {
     let (health, status) = match verdict.health {
         _ if finding.kind == agreement::SPLIT => (Health::Down, "Split"),

@@ -26,7 +26,7 @@ pub(super) struct Source {
     pub(super) endpoint: String,
     pub(super) client: Client,
     pub(super) report: Result<Report, ClientError>,
-    /// A member from before `doctor` has a view, but no report.
+    /// A member whose release predates `doctor` provides a view, but no report.
     pub(super) view: Option<View>,
     pub(super) is_saturated: bool,
     pub(super) shows_clients: bool,
@@ -68,7 +68,7 @@ pub(super) fn views(sources: &[Source]) -> Vec<View> {
     sources.iter().filter_map(|it| it.view.clone()).collect()
 }
 
-/// Asks the endpoints that have answered again, until they agree or it is clear that they won't.
+/// Repeats the query to the endpoints that answered, until they agree or it is clear that they won't.
 pub(super) async fn settle(session: &Session, sources: &mut [Source]) -> Result<(), Failure> {
     let begun = Instant::now();
     while is_unsettled(&views(sources)) && begun.elapsed() < SETTLE_TIMEOUT {
@@ -83,7 +83,8 @@ pub(super) async fn settle(session: &Session, sources: &mut [Source]) -> Result<
     Ok(())
 }
 
-/// `has_endpoints` says whether the user has named any. A member on this machine then counts only if it is one of them.
+/// Asks the endpoints or the members on this machine. If the user has named endpoints (`has_endpoints`), a local member
+/// counts only if one of them leads to it.
 pub(super) async fn consult(
     session: &Session,
     has_endpoints: bool,

@@ -154,7 +154,8 @@ pub fn with_environment(
     arguments: &[OsString],
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Vec<OsString> {
-    // Discovery would replace the endpoints that the command names.
+    // An explicit `--endpoints` also overrides the variable for discovery, which would otherwise replace those
+    // endpoints.
     let is_overridden = |flag: &str| {
         is_explicit(arguments, flag)
             || (flag == "discovery-srv" && is_explicit(arguments, "endpoints"))

@@ -3,11 +3,11 @@
 use clap::Command;
 use std::ffi::OsString;
 
-/// One command line on each line. A group of commands shows the first few of its commands' examples.
+/// Example command lines, one per line. A command group shows the first few examples of its subcommands.
 const EXAMPLES: &str = include_str!("examples.txt");
 const EXAMPLES_MAX: usize = 3;
 
-/// The commands that the client's grammar doesn't have, because they have their own.
+/// The commands that are missing from the client's clap definition, because they have their own parsers.
 pub(crate) const SEPARATE: [&str; 4] = ["archive", "past", "dev", "init"];
 
 /// Words from other tools, and the commands that they can mean. The first one that exists at that level is suggested.
@@ -132,7 +132,7 @@ pub(super) fn suggestions(root: &Command, at: &Position<'_>, typed: &str) -> Vec
         known.extend(SEPARATE.map(str::to_owned));
     }
     let known = Vec::from_iter(known.iter().map(String::as_str));
-    // A separate grammar has a name such as `quorate archive`.
+    // A command with its own parser has a root name such as `quorate archive`, which includes the group.
     let group = Vec::from_iter(root.get_name().split(' ').skip(1));
     let with_group = |name| [&group[..], &at.path, &[name]].concat().join(" ");
     closest(&known, &typed.to_lowercase())

@@ -21,7 +21,7 @@ pub enum Time {
     Ago(u64),
     /// Milliseconds since 1970.
     At(u64),
-    /// What a clock showed in this time zone, or else in the local one.
+    /// A wall-clock time in the given time zone, or in the local one if none is given.
     Shown(Reading, Option<FixedOffset>),
 }
 
@@ -95,7 +95,7 @@ impl Reading {
         Some(match text {
             _ if let Some(time) = text.strip_prefix("yesterday") => Self::Yesterday(of_day(time)?),
             _ if let Some(time) = of_day(text) => Self::OfDay(time),
-            // The spelling in the names of timelines. The length check rejects numbers that lack a digit.
+            // The format used in timeline names. The length check rejects input with a missing digit.
             _ if text
                 .split('.')
                 .next()

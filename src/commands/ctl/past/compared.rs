@@ -118,7 +118,7 @@ fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
 /// The older side of a comparison.
 enum Then<'c> {
     Cluster(Pages<'c>),
-    /// With the number of its next page, and the rest of the last one.
+    /// Also holds the number of the next page, and the remaining pairs of the current page.
     Older(&'c Older, usize, vec::IntoIter<KeyValue>),
 }
 
@@ -147,7 +147,7 @@ pub(super) struct Compared<'c> {
 }
 
 impl<'c> Compared<'c> {
-    /// `older` replaces the revision `request.from`.
+    /// If `older` is given, it is compared instead of the revision `request.from`.
     pub(super) fn new(
         client: &'c Client,
         older: Option<&'c Older>,

@@ -85,7 +85,8 @@ impl<'c> Differences<'c> {
                 if let Some(now) = difference.now.as_mut().filter(|_| self.older.is_some())
                     && Some(now.create_revision) != created
                 {
-                    // The guard for locks compares this with the target, whose revisions may be those of another history.
+                    // Mark the key as created after the target. The check for locks compares this revision with the
+                    // target's, which can be from another history.
                     now.create_revision = Revision::MAX;
                 }
                 return Ok(Some(difference));

@@ -220,8 +220,9 @@ impl Listing<'_> {
         self.lines.len() >= self.options.changes_max()
     }
 
-    /// Whether the mass deletions follow the changes on stdout. The default limit is too low to list a deletion's keys, so
-    /// a script that keeps it is looking for the undo command. With `--limit`, a script gets only one line for each change.
+    /// Whether the mass deletions are printed on stdout, after the changes. The default limit is too low to list a
+    /// deletion's keys, so a script without `--limit` must be looking for the undo command. With `--limit`, a script
+    /// gets only one line for each change.
     fn appends_deletions(&self) -> bool {
         !self.folds_deletions && self.options.limit.is_none()
     }

@@ -76,7 +76,7 @@ async fn load_older(
     range: &(Bytes, Bytes),
 ) -> Result<Option<older::Older>, Failure> {
     if flags.is_set() {
-        // A missing permission shouldn't show only after a long download.
+        // Check the permission now, rather than after a long download.
         let request = RangeRequest {
             key: range.0.clone(),
             range_end: range.1.clone(),
@@ -90,7 +90,7 @@ async fn load_older(
     older::Older::load(flags, moment, range, &session.env).await
 }
 
-/// Names the way back beyond the cluster's own history, if a command has failed for lack of it.
+/// Suggests `--archive` or `--snapshot` if a command failed because the cluster's history doesn't go back far enough.
 fn advise_older(session: &Session, flags: &OldState, failure: &Failure) {
     let is_too_old =
         Reason::parse(&failure.text) == Reason::Compacted || failure.text.starts_with(UNRECORDED);

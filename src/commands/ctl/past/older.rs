@@ -30,7 +30,7 @@ const NO_DIRECTORY: &str = "cannot create a directory in TMPDIR";
 
 pub(super) struct Older {
     pub(super) revision: Revision,
-    /// Where the state comes from, to follow its revision in a sentence.
+    /// Where the state comes from, as text that follows its revision number in a message.
     pub(super) remark: String,
     pub(super) keys: usize,
     file: Box<dyn DiskFile>,
@@ -38,7 +38,8 @@ pub(super) struct Older {
     pages: Vec<(u64, usize)>,
 }
 
-/// Runs a command that may load an [`Older`] state. A signal then drops it, which removes its temporary directory.
+/// Runs a command that may load an [`Older`] state. If it does, a signal drops the command's future, which removes the
+/// temporary directory.
 pub(super) async fn cleaning_up<T>(
     flags: &OldState,
     command: impl Future<Output = Result<T, Failure>>,

@@ -36,7 +36,7 @@ impl Cluster for Remote<'_> {
         request: DeletionsRequest,
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
         if self.1.is_some() {
-            // The cluster's history doesn't reach back before that target.
+            // The target comes from an archive or a snapshot, so the cluster has no history from before it.
             return Box::pin(async { Err(Status::unimplemented("no history").into()) });
         }
         let client = self.0;

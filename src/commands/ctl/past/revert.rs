@@ -85,7 +85,8 @@ async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Fai
     carry_out(session, options, &plan, &cluster, &preview).await
 }
 
-/// Rejects a state that contradicts the cluster's revisions. IDs can't tell, because a restore changes them.
+/// Rejects an older state that contradicts the cluster's revisions. Comparing cluster IDs wouldn't work, because a
+/// restore changes them.
 async fn check_origin(client: &Client, older: &Older, plan: &Plan) -> Result<(), Failure> {
     let foreign = |evidence: String| {
         Err(Failure::error(format!(
@@ -182,7 +183,7 @@ fn keys_of(options: &Revert) -> Result<(Bytes, Bytes), Failure> {
 
 async fn confirm(session: &Session) -> Result<(), Failure> {
     write_out(b"Continue? [y/N] ")?;
-    // On another thread, so that a signal that this command catches can still end it.
+    // Read on another thread, so that a signal that this command catches can still interrupt the prompt.
     let (sender, answer) = oneshot::channel();
     let read = Box::new(move || drop(sender.send(read_word())));
     let spawned = session.env.threads.spawn("prompt", read);

@@ -40,7 +40,8 @@ pub(super) async fn complete(session: &Session, line: &str) -> Option<Completion
     found.retain(|it| !it.is_empty() && it.starts_with(&typed));
     let mut pairs = replacements(&typed, &found);
     if found.len() >= KEYS_MAX {
-        // The editor inserts what all candidates share, but the remaining keys may not share it.
+        // The list is truncated, so add a dummy candidate. Otherwise the editor would insert the candidates' common
+        // prefix, which the unlisted keys may not share.
         pairs.push(Pair {
             display: "...".to_owned(),
             replacement: line[start..].to_owned(),
@@ -100,7 +101,8 @@ fn expected(before: &[OsString], typed: &[u8]) -> Option<Expected> {
     }
 }
 
-/// Quotes all candidates or none, so that they keep their common start. A folder stays open for more typing.
+/// Quotes all candidates or none, so that they keep their common prefix. A folder gets no closing quote or space, so
+/// that the user can keep typing.
 fn replacements(typed: &[u8], found: &[Bytes]) -> Vec<Pair> {
     let needs_quotes = found.iter().any(|it| terminal::word(it).starts_with('"'));
     let pair = |word: &Bytes| {

@@ -66,7 +66,8 @@ impl Editor {
             tokio::select! {
                 read = &mut reading => break read.map_err(unusable)?,
                 Some((line, answer)) = self.questions.recv() => {
-                    // The keyboard is blocked meanwhile, so this gets the shorter of the two timeouts by default.
+                    // Completion blocks the keyboard, so use the dial timeout, which by default is shorter than the
+                    // command timeout.
                     let found = timeout(session.global.dial_timeout, Box::pin(complete(session, &line))).await;
                     answer.send(found.ok().flatten().unwrap_or_default()).unwrap_or_default();
                 }

@@ -72,7 +72,8 @@ fn try_parse(text: &str, global: &Global) -> Result<Line, Failure> {
             "unclosed quote, invalid escape, partly quoted word, or unquoted carriage return or Unicode space",
         )
     })?;
-    // Examples and hints start with the program's name, and people paste them. Hints also have this shell's own flags.
+    // People paste examples and hints, so remove the leading program name, and the connection flags that hints repeat
+    // from this shell.
     if words.first().is_some_and(|it| it == "quorate") {
         words.remove(0);
         let target = global.target(&global.endpoints);

@@ -34,7 +34,7 @@ pub(crate) struct LoggingNetwork {
 #[derive(Clone, Default)]
 pub(crate) struct DialLog(Arc<Mutex<Records>>);
 
-/// Everything is by address.
+/// All collections are keyed by address.
 #[derive(Default)]
 struct Records {
     outcomes: BTreeMap<String, Outcome>,
@@ -176,7 +176,7 @@ impl DialLog {
         }
     }
 
-    /// For a command that has reported the outcomes itself.
+    /// Clears the outcomes, for a command that has already reported them itself.
     pub(crate) fn forget_outcomes(&self) {
         self.0.lock().outcomes.clear();
     }
@@ -209,7 +209,7 @@ impl DialLog {
     }
 
     pub(super) fn record_reason(&self, address: &str, reason: &str) {
-        // A member that runs out of time adds nothing to the client's own timeout.
+        // Don't record a member's timeout, because it explains no more than the client's own timeout.
         if !reason.contains("timed out") && !reason.contains(TIMED_OUT) {
             self.0
                 .lock()
@@ -320,7 +320,8 @@ impl DialLog {
     }
 }
 
-/// Whether this error can stand in for a member's own reason. `status` and `defrag` fail without a text of their own.
+/// Whether this error is generic enough to hide a member's real reason. That includes the empty text with which
+/// `status` and `defrag` fail.
 fn hides_reason(failure: &str) -> bool {
     failure.contains(TIMED_OUT)
         || matches!(

@@ -5,7 +5,8 @@ use quorate_client::{Client, ClientError};
 use quorate_proto::quorate::{ChildUsage, UsageRequest};
 use std::cmp::Reverse;
 
-/// A folder with this share of its parent's bytes is opened too, because `/` or `/registry/` alone would say nothing.
+/// A folder with at least this share of its parent's bytes is expanded too, because listing only `/` or `/registry/`
+/// would tell the user nothing.
 const DOMINANT_PERCENT: u64 = 90;
 const DEPTH_MAX: usize = 4;
 
@@ -35,7 +36,8 @@ pub(crate) async fn measure(
                 (usage.keys, usage.bytes, usage.complete);
         }
         let first = usage.children.first().filter(|it| it.folder || depth == 0);
-        // A folder that holds nothing but keys is named as a whole.
+        // If the folder's largest child is a key, report the folder itself as the largest, and list only its
+        // subfolders.
         let Some(first) = first.cloned() else {
             sizes
                 .rows

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::time::Duration;
 
-/// A new quota is counted first, which reads all of its keys.
+/// The timeout for setting a quota. It is long, because the member first reads all keys under the prefix to count them.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 pub(crate) async fn run(session: &Session, command: &QuotaCommand) -> Result<Done, Failure> {
@@ -77,7 +77,7 @@ fn as_json(quota: &Quota) -> Value {
 }
 
 async fn set(session: &Session, prefix: Bytes, limit_bytes: u64) -> Result<Done, Failure> {
-    // Only a cluster that responds gets the long timeout.
+    // Check that the cluster responds before using the long timeout.
     list(session).await?;
     let timeout = session.global.command_timeout.unwrap_or(COUNT_TIMEOUT);
     let client = session.client_with_timeout(&session.global.endpoints, timeout)?;

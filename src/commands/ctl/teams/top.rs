@@ -18,7 +18,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const REFRESH: Duration = Duration::from_secs(2);
-/// Counting the prefixes reads all of their keys, so a refresh waits at least this many times as long as it took.
+/// The pause after a refresh is at least this multiple of the time that the refresh took, because counting the prefixes
+/// reads all of their keys.
 const PAUSE_PER_WORK: u32 = 10;
 const PREFIXES_MAX: u32 = 1000;
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
@@ -54,7 +55,7 @@ pub(crate) async fn run(session: &Session, options: &Top) -> Result<Done, Failur
         begun = Instant::now();
         match look().await {
             Ok(next) => screen = next,
-            // People watch this during outages.
+            // Keep the last screen instead of exiting, because people watch it during outages.
             Err(failure) => screen.gap = Some(format!("not up to date: {}", failure.text)),
         }
     }
@@ -147,7 +148,7 @@ async fn of_clients(session: &Session) -> Result<Screen, Failure> {
 
 async fn of_prefixes(session: &Session, prefix: &[u8]) -> Result<Screen, Failure> {
     let client = session.client().await?;
-    // This cheap call needs the root role, as the other view does.
+    // Make this cheap call only to check for the root role, which the view of clients requires too.
     ask_upgraded(session, "top", client, async |it| {
         it.writers(WritersRequest {}).await
     })

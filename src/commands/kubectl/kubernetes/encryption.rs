@@ -58,11 +58,11 @@ impl Keys {
             match document {
                 Ok(configuration) => resources.extend(configuration.resources),
                 Err(error) if index == 0 => {
-                    // The snippet could show a key.
+                    // Omit the error's snippet of the file, because it could show a key.
                     let error = error.without_snippet();
                     return Err(error.render_with_formatter(&UserMessageFormatter));
                 }
-                // The API server reads only the first document, so the rest can be anything.
+                // Tolerate errors in later documents, because the API server reads only the first.
                 Err(_) => break,
             }
         }

@@ -11,7 +11,7 @@ const UNLIMITED: u64 = u64::MAX;
 #[derive(Debug, PartialEq)]
 pub struct Hazard {
     pub pointer: String,
-    /// It completes "which could …".
+    /// The harm, as text that completes "which could …".
     pub harm: &'static str,
 }
 
@@ -114,7 +114,7 @@ pub fn between(old: &Object, now: &Object, scale: &str) -> Vec<Hazard> {
     found
 }
 
-/// Whether its controller reports no pods to lose, as after a mistyped node selector.
+/// Whether the workload's controller reports that it has no pods to lose, as after a mistyped node selector.
 fn is_idle(now: &Object) -> bool {
     let number = |pointer: &str| field(now, pointer).as_u64().unwrap_or(0);
     match now.built_in_kind() {
@@ -134,8 +134,8 @@ pub fn keep(old: &mut Object, now: &Object, pointer: &str) {
     keep_last_applied(old, now, pointer);
 }
 
-/// The next client-side apply removes the fields that the annotation has and the new manifest lacks. So the annotation
-/// must go on saying about a kept field what it says now.
+/// Copies a kept field's entry from the current last-applied annotation to the restored one. The next client-side apply
+/// removes the fields that the annotation has and the new manifest lacks, so that entry must not change.
 fn keep_last_applied(old: &mut Object, now: &Object, pointer: &str) {
     let parsed = |it: &Object| -> Option<Object> {
         serde_json::from_str(manifest::last_applied(it)?)
@@ -150,7 +150,7 @@ fn keep_last_applied(old: &mut Object, now: &Object, pointer: &str) {
         return;
     }
     applied.put(pointer, field(&present, pointer).clone());
-    // The apply would remove an empty parent too, and the field with it.
+    // Remove empty parents from the annotation. Otherwise the next apply would delete them, along with the kept field.
     let mut child = pointer;
     while let Some((parent, _)) = child.rsplit_once('/') {
         if field(&applied, parent)
@@ -168,7 +168,7 @@ fn keep_last_applied(old: &mut Object, now: &Object, pointer: &str) {
     );
 }
 
-/// Whether it is a rule that evicts pods, and that is gone now or applies to other devices or tolerations.
+/// Whether `old` is a rule that evicts pods, and has since been deleted or changed to other devices or tolerations.
 pub fn evicts(old: &Object, now: Option<&Object>) -> bool {
     let reach = [
         "/spec/deviceSelector",
@@ -180,7 +180,7 @@ pub fn evicts(old: &Object, now: Option<&Object>) -> bool {
         && now.is_none_or(|now| reach.iter().any(|it| field(old, it) != field(now, it)))
 }
 
-/// The UID of a pod's controller, if that replaces deleted pods under other names and deletes any surplus.
+/// The UID of a pod's controller, if it is one that replaces deleted pods under new names and deletes surplus pods.
 pub fn counted_by(pod: &Object) -> Option<&str> {
     let owners = pod.items("/metadata/ownerReferences");
     let controller = owners.iter().find(|it| it["controller"] == true)?;
@@ -189,8 +189,8 @@ pub fn counted_by(pod: &Object) -> Option<&str> {
     controller["uid"].as_str().filter(|_| counts)
 }
 
-/// Whether a CronJob's controller could find a missed run after going back. It counts from the last run, by the schedule
-/// that it finds. A CronJob that is created again counts from its creation, so it has missed nothing.
+/// Whether a CronJob's controller could find a missed run after the restore. The controller counts from the last run,
+/// using the restored schedule. A recreated CronJob counts from its creation, so it has missed nothing.
 pub fn may_catch_up(old: &Object, now: &Object) -> bool {
     let timing = ["schedule", "timeZone", "suspend", "startingDeadlineSeconds"];
     let (then, present) = (&old.0["spec"], &now.0["spec"]);

@@ -115,7 +115,7 @@ fn is_name(text: &str) -> bool {
     text.len() <= NAME_BYTES_MAX && is_word(text, "-_.")
 }
 
-/// Rejects what no label can be called. Otherwise a typo after `!` would select everything.
+/// Rejects invalid label keys. Otherwise a typo after `!` would select everything.
 fn key(text: &str) -> Result<String, String> {
     let is_domain = |prefix: &str| {
         prefix.len() <= PREFIX_BYTES_MAX

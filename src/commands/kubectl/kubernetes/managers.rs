@@ -138,7 +138,7 @@ fn owns_any(fields: &Value, value: &Value) -> bool {
     })
 }
 
-/// A list counts only if it is owned as a whole.
+/// Whether `fields` owns every field in `value`. A list counts only if it is owned as a whole.
 fn owns_all(fields: &Value, value: &Value) -> bool {
     match value {
         Value::Object(values) if !is_whole(fields) => {

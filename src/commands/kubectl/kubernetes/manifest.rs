@@ -240,11 +240,12 @@ pub fn of(mut object: Object) -> Object {
     if object.is_terminating()
         && let Some(Value::Array(finalizers)) = object.0.pointer_mut("/metadata/finalizers")
     {
-        // The request to delete the object added these.
+        // Remove the finalizers that the delete request added.
         finalizers.retain(|it| it != "orphan" && it != "foregroundDeletion");
     }
     remove_generated(&mut object);
-    // The garbage collector deletes an object that names the UID of a deleted owner. Callers add the living ones.
+    // The garbage collector deletes an object that names the UID of a deleted owner. Callers add back the references to
+    // owners that still exist.
     object.remove("/metadata", &["ownerReferences"]);
     object
 }

@@ -59,8 +59,8 @@ pub fn of(object: &Object) -> Option<Progress> {
     }
 }
 
-/// The same for a version after the restored one. A kubelet gives a final phase to every pod that is deleted, which
-/// says nothing about its work.
+/// Like `of`, for a version after the restored one. It ignores terminating pods, because a kubelet gives every deleted
+/// pod a final phase, whether or not its work was done.
 pub fn of_later(object: &Object) -> Option<Progress> {
     of(object).filter(|_| object.built_in_kind() != "Pod" || !object.is_terminating())
 }

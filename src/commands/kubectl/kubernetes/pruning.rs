@@ -13,7 +13,8 @@ pub fn loses_data(old: &Object, now: &Object, resource: &Object) -> bool {
     let Some(present) = present.map(schema) else {
         return false;
     };
-    // Without a webhook, the next write puts the same fields into the storage version.
+    // Also check the storage version: without a conversion webhook, the next write stores the same fields in that
+    // version.
     let is_converted = old.text("/spec/conversion/strategy") == "Webhook";
     let mut used =
         (versions.iter()).filter(|it| is_stored(it) || !is_converted && it["storage"] == true);
