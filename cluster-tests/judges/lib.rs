@@ -1,4 +1,5 @@
-//! What a run was to do, what happened in it, and whether that is correct. Nothing here starts a process or makes a call.
+//! The plan of a run, the record of what happened, and the checks of that record. This crate starts no processes and
+//! makes no calls.
 //!
 //! | module | contents |
 //! |---|---|

@@ -1,7 +1,9 @@
-//! An operator makes second histories, two or three times in a row, between partitions and power cuts.
+//! Simulates an operator whose mistakes create second histories, two or three times in a row, between partitions and
+//! power cuts.
 //!
-//! Such accidents lose acknowledged writes, so the usual judges don't apply. Two rules remain. No member ends, unless it is a
-//! duplicate or was replaced. And a member that serves has every key that its disk was ever seen to have.
+//! Such accidents lose acknowledged writes, so the usual judges don't apply. Two rules remain. A member must not exit,
+//! unless it is a duplicate or was replaced. And a member that serves must have every key that was ever seen on its
+//! disk.
 
 use super::channels;
 use super::disk::DiskImage;
@@ -30,12 +32,12 @@ use tokio::time::{Instant, sleep};
 /// The name of the judge in a summary.
 const JUDGE: &str = "accidents";
 const MEMBERS: [usize; 3] = [1, 2, 3];
-/// The clone of a member runs on the machine with this much added to its number.
+/// The clone of member `n` runs on machine `n + CLONES`.
 const CLONES: usize = 3;
 /// Long enough for an election, a move or a restore.
 const PATIENCE: Duration = Duration::from_secs(6);
 const CALL_TIMEOUT: Duration = Duration::from_millis(700);
-/// The reasons for which a member may end.
+/// The error messages with which a member is allowed to exit.
 const DISMISSALS: [&str; 4] = [
     "is already running",
     "permanently removed",
@@ -51,10 +53,10 @@ struct Story {
     root: PathBuf,
     /// For each machine, the keys that its disk knows to be committed.
     kept: BTreeMap<usize, Keys>,
-    /// Disks that may come back, and whose they are.
+    /// Images of disks that may be put back, each with its member and its committed keys.
     shelf: Vec<(usize, DiskImage, Keys)>,
     writes: u32,
-    /// Until the first accident is over, a majority is known to agree with itself.
+    /// Whether the first accident is still in progress. Only until it ends is a majority known to share one history.
     is_first: bool,
     lines: Vec<String>,
 }
@@ -98,7 +100,7 @@ impl Story {
         for left in (0..count).rev() {
             let mut roles = MEMBERS;
             roles.shuffle(&mut self.random);
-            // Forcing leaves a single member, so it comes last.
+            // `--force-new-cluster` leaves a single member, so it can only be the last accident.
             match self.random.random_range(0..if left == 0 { 6 } else { 5 }) {
                 0 | 1 => self.roll_back(roles)?,
                 2 => self.clone_machines(roles[0])?,
@@ -143,7 +145,7 @@ impl Story {
         self.idle(PATIENCE)?;
         self.start(&[rebooted])?;
         self.must_write(rebooted)?;
-        // A clone's disk can end up in the original's machine.
+        // Keep the clone's disk, because a later accident can put it into the original's machine.
         self.shelve(rebooted + CLONES)?;
         self.kill(&clones)
     }
@@ -224,7 +226,8 @@ impl Story {
             1 => {
                 self.tell(format!("n{struck} loses power"));
                 self.world.kill(struck, true)?;
-                // It may forget which of its entries are committed. That is a documented limit.
+                // After a power cut, a member may forget which of its entries are committed. That is a documented
+                // limit.
                 self.kept.remove(&struck);
             }
             _ => {}
@@ -326,7 +329,7 @@ impl Story {
         Ok(())
     }
 
-    /// Writes a few keys through a member, and then checks all members. Returns whether it took them.
+    /// Writes a few keys through a member, and then checks all members. Returns whether the writes succeeded.
     fn write(&mut self, node: usize) -> Result<bool> {
         let (first, count) = (
             self.writes,
@@ -368,7 +371,7 @@ impl Story {
         let read = self.world.run(async move {
             let (revision, pairs) = cluster.client(node, CALL_TIMEOUT)?.dump(0).await?;
             let own = cluster.observer(node)?.observe(false, CALL_TIMEOUT).await?;
-            // Its commit mark follows a moment later.
+            // Wait for the member to save its commit mark, which it does a moment later.
             sleep(Duration::from_millis(250)).await;
             anyhow::Ok((
                 own.revision >= revision,

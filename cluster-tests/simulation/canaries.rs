@@ -35,7 +35,8 @@ pub(crate) struct Hunt {
     needs_archive: bool,
     /// The flag for the stories that the hunt plays, if any. They have no workloads or faults to choose.
     pub(crate) story: Option<&'static str>,
-    /// With `--quick`: the first seed, and the seconds to ask for. If that seed stops catching the bug, later ones run.
+    /// With `--quick`: the first seed, and the run's length in seconds. If that seed no longer catches the bug, the
+    /// following seeds are tried.
     pub(crate) quick: (u64, u64),
 }
 

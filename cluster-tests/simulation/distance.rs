@@ -115,7 +115,8 @@ async fn watch_leader(mut cluster: SimulatedCluster, time: Duration) -> Result<u
     bail!("no member is the leader {:x}", first.leader)
 }
 
-/// Starts ten writes per round trip. With one entry in flight, the slowest would take nearly two round trips.
+/// Checks that a write takes about one round trip, by starting ten writes per round trip. If the leader kept only one
+/// entry in flight, the slowest write would take nearly two.
 async fn time_writes(leader: usize, round_trip: Duration) -> Result<()> {
     let kv = KvClient::new(dial::lazily(&Endpoint::from_shared(client_url(leader))?));
     let put = async |number| {
@@ -129,7 +130,7 @@ async fn time_writes(leader: usize, round_trip: Duration) -> Result<()> {
             .await?;
         anyhow::Ok(begun.elapsed())
     };
-    // The first one also connects.
+    // Don't time the first put, because it also opens the connection.
     put(0).await?;
     let slowest = try_join_all((0..WRITES).map(put))
         .await?

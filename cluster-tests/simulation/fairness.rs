@@ -1,6 +1,7 @@
 //! Checks that no client starves during a flood of puts or lists.
 //!
-//! It counts the flood's calls that finish while a quiet client waits. In a FIFO, that would be one for every caller.
+//! It counts the flood's calls that finish while a quiet client waits for one call. With a FIFO queue, the quiet client
+//! would wait for one call of every flooding client.
 
 use super::channels;
 use super::simulated_cluster::SimulatedCluster;
@@ -21,9 +22,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-/// They all connect at once, so they must fit into the simulated listener's queue.
+/// The number of flooding clients. They all connect at once, so they must fit into the simulated listener's queue.
 const CALLERS: usize = 120;
-/// A simulated page is as slow as a list, but is charged far less. So the lists get only about every eighth turn.
+/// The calls per flooding client. In a simulation, the quiet client's page is as slow as a full list, but is charged
+/// far less. So the flood's lists get only about every eighth turn.
 const CALLS_EACH: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(600);
 

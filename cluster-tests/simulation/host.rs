@@ -20,7 +20,8 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Any panic ends a real member. tokio would only drop the task, and the rest of a simulated member would carry on.
+/// Installs a hook that records panics, because any panic ends a real member. tokio would only drop the task, and the
+/// rest of a simulated member would keep running.
 fn notice_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
@@ -101,8 +102,8 @@ impl Host {
 
     /// Runs all tasks that are ready, and counts their polls. tokio's own count is an unstable feature.
     ///
-    /// This runtime polls its main future after every task. It takes the marker, which is last in the global queue,
-    /// only when no other task is ready.
+    /// The runtime polls its main future after every task, so those polls count the tasks. The marker is last in the
+    /// global queue, so it runs only when no other task is ready.
     fn count_work(&mut self) {
         let Some(work) = &mut self.work else { return };
         let (marker, mut turns) = (self.runtime.spawn(async {}), 0);
@@ -120,7 +121,8 @@ impl Host {
 
     /// Runs one tick. Returns whether the software has ended, or an error if any of its tasks panicked.
     pub fn tick(&mut self) -> Result<bool, String> {
-        // A killed member's destructors run between ticks, and a real one wouldn't run them at all.
+        // Ignore panics from between ticks. They come from a killed member's destructors, which a real process wouldn't
+        // run.
         PANIC.take();
         self.ahead += 1000 + self.rate_per_mille;
         while self.ahead >= 1000 && self.software.is_some() {
@@ -144,7 +146,7 @@ impl Host {
 
     /// Skips a tick unless its timers would be more than `slack_ms` late. Returns whether it did.
     pub fn doze(&mut self, slack_ms: u32) -> bool {
-        // Skipped ticks don't drift.
+        // A host with a drifting clock never dozes, because the drift isn't applied to skipped ticks.
         let dozes = self.missed < slack_ms && self.rate_per_mille == 0;
         self.missed += u32::from(dozes);
         dozes

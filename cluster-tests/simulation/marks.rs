@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Ends the running member's disk and network.
+/// Takes away the running member's disk and network.
 pub(super) type Kill = Box<dyn FnOnce() + Send>;
 
 struct State {
@@ -19,7 +19,7 @@ struct State {
     traps: Vec<Trap>,
     kill: Option<Kill>,
     sprung: Option<Trap>,
-    /// The traps that wait for their member's disk steps.
+    /// The traps that will spring after more disk steps: (node, trap, steps left).
     fuses: Vec<(usize, Trap, u32)>,
     /// The traps that have sprung without killing their member.
     others: Vec<(usize, Trap)>,
@@ -104,7 +104,8 @@ pub fn counts() -> BTreeMap<String, u64> {
         .collect()
 }
 
-/// Every run ends with a shutdown, so the marks that it reaches say nothing about the run's faults.
+/// Call this before the shutdown that ends every run. The marks that the shutdown reaches say nothing about the run's
+/// faults.
 pub(super) fn stop_counting() {
     STATE.lock().is_counting = false;
 }

@@ -241,7 +241,8 @@ impl Member {
         self.boots += 1;
         let next = match self.process.as_ref().and_then(|it| it.left.lock().take()) {
             Some(left) => {
-                // It may have listened or dialed in the rest of its last tick.
+                // A trap has already crashed the host, but the process may have listened or dialed in the rest of that
+                // tick.
                 fabric.crash_host(self.node, HostCrash::Process);
                 left
             }

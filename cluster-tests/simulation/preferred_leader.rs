@@ -13,9 +13,9 @@ use tokio::time::{Instant, sleep};
 const NODES: [usize; 3] = [1, 2, 3];
 const PREFERRED: usize = 3;
 const SECOND_CHOICE: usize = 2;
-/// Beyond the wait that the manual states.
+/// The time allowed for a handover, beyond the wait that the manual states.
 const SLACK_SECONDS: u64 = 8;
-/// A failing member runs for longer than the first wait.
+/// How long the failing member runs between failures. It exceeds the initial wait before a handover.
 const UPTIME: Duration = Duration::from_secs(10);
 const FAILURES: usize = 4;
 
@@ -34,7 +34,7 @@ pub fn simulate(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<()> {
     channels::connect_through(Arc::new(world.network()))?;
     world.run(comes_to_lead(PREFERRED, 5))??;
 
-    // Without a priority, only the first of these failures would hit a leader too.
+    // Only the first of these failures should hit a leader, as in a cluster without priorities.
     world.kill(PREFERRED, false)?;
     world.run(comes_to_lead(SECOND_CHOICE, 15))??;
     let term = world.run(inspect(SECOND_CHOICE))??.term;

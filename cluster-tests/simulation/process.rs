@@ -17,7 +17,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A process counts as hung once it has used this many CPU-seconds per simulated second, plus `GRACE`. Wall time is no
 /// guide, because the machine may be busy.
 const SLOWEST: u32 = 4;
-/// A cluster that never recovers is simulated for minutes more, and a debug build is slower than real time then.
+/// The extra CPU time for a cluster that never recovers. Such a run is simulated for several more minutes, during which
+/// a debug build is slower than real time.
 const GRACE: Duration = Duration::from_secs(300);
 /// A process also counts as hung if it uses no CPU for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,4 +1,5 @@
-//! The saved runs that have found a fault. Those of fixed faults must pass. The others are the list of open failures.
+//! The saved runs that have found a bug. Runs whose bug is fixed must pass. The other runs are the list of open
+//! failures.
 
 use super::args::{Run, RunArgs};
 use super::process::{RunOutput, Simulator};
@@ -22,7 +23,7 @@ impl OpenFailure {
 }
 
 impl Regressions {
-    /// A missing directory has none.
+    /// Reads the saved runs in `dir`. A missing directory counts as empty.
     pub fn read(dir: &Path) -> Result<Self> {
         if !dir.exists() {
             return Ok(Self::default());
@@ -40,7 +41,8 @@ impl Regressions {
         Ok(Self(runs))
     }
 
-    /// The name of an open failure that the run has met, if those explain everything that went wrong in it.
+    /// The name of an open failure that this run has hit. `None` unless open failures explain everything that went
+    /// wrong in the run.
     pub fn known(&self, run: &Summary) -> Option<String> {
         let explaining = |failure: &String| {
             let explains = |open: &OpenFailure| open.explains(run, failure);
@@ -75,7 +77,7 @@ impl Regressions {
             let ((summary, _), file) = (ended?, file.display());
             match &saved.open {
                 None if summary.passed => println!("passed: {file}"),
-                // A run repeats exactly only on one build, so this can be luck.
+                // A run repeats exactly only on the same build, so this pass can be luck.
                 Some(_) if summary.passed => println!("open, but passed; is it fixed? {file}"),
                 Some(_) if self.known(&summary).is_some() => {
                     println!("still open: {file}: {}", saved.about);

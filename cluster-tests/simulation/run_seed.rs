@@ -22,7 +22,8 @@ use std::time::Duration;
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// A run counts as hung if it exceeds its schedule by this much, and by [`STEP_OVERTIME_MS`] for each step.
 const OVERTIME_MS: u64 = 400_000;
-/// A step can wait for a recovery. A membership change waits much longer in a cluster that has lost every copy.
+/// The overtime for each step, which can wait for a recovery. A membership change waits much longer in a cluster that
+/// has lost every copy of its state.
 const STEP_OVERTIME_MS: u64 = 15_000;
 
 /// The result of one seed's run.
@@ -114,7 +115,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let (trace, events) = ending.as_ref().map_or(whole, |ending| ending.trace);
     let ending = ending.filter(|_| !had_to_fork(&recording));
     let archive = ending.map(|ending| match lost_copies(&recording) {
-        // An archive can't catch up with a cluster that has stopped for good.
+        // A cluster that has lost every copy has stopped for good, so its archive can't be expected to catch up.
         Some(lost) => archive::last_copy::judge(&world, &lost),
         None => archive::judge(&mut world, &recording, ending),
     });

@@ -23,13 +23,13 @@ pub struct Settings {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct SavedRun {
-    /// What the run has found, in a sentence.
+    /// The bug that the run has found, in a sentence.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub about: String,
-    /// Set while that fault is not fixed.
+    /// Set until that bug is fixed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open: Option<OpenFailure>,
-    /// A recording's `schedule.json` has none, so its seed draws them.
+    /// `None` for a recording's `schedule.json`. The settings are then drawn from its seed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settings: Option<Settings>,
     #[serde(flatten)]

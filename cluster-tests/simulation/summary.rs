@@ -54,7 +54,7 @@ pub struct Summary {
     pub marks: BTreeMap<String, u64>,
     /// The descriptions of a failed run's faults.
     pub fault_texts: BTreeSet<String>,
-    /// The open failure that explains this run's. Such a run doesn't fail a sweep.
+    /// The open failure that explains why this run failed. Such a run doesn't fail a sweep.
     pub known: Option<String>,
     /// Why its cluster could not recover by itself, if the recording proves that.
     pub excuse: Option<String>,

@@ -1,7 +1,8 @@
 //! Draws a different cluster, load and set of faults for each seed ("swarm testing", Groce et al. 2012). Many runs that
 //! each omit most features find more bugs than runs that use a little of everything.
 //!
-//! Each fault and each setting has its own random stream. So any two can meet, and a new one leaves the others as they are.
+//! Each fault and each setting has its own random stream. So any two can occur together, and adding one doesn't change
+//! how the others are drawn.
 //!
 //! | setting | range |
 //! |---|---|
@@ -19,7 +20,7 @@
 //! | flags | each in about one run in four: state comparisons, scrubbing, the smallest memory limit, undo retention, priorities |
 //! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
 //! | quotas | in one run in three, unless the workloads are given, a client sets, fills and removes them |
-//! | segments | in half of the runs, the Raft log's have only 16 to 256 KiB |
+//! | segments | in half of the runs, the Raft log's segments have only 16 to 256 KiB |
 //! | versions | in one run in six, about half of the members start with the feature level of the last release |
 //! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
 //! | archive | one run in four has one; half of those keep only a few seconds |
@@ -54,7 +55,7 @@ const AMIDST_SNAPSHOTS: &str = "snapshot-";
 /// The maximum snapshot rate of the whole cluster. A snapshot takes about 20 ms of CPU, so one every ten entries would
 /// dominate a run's cost.
 const SNAPSHOTS_A_SECOND: u64 = 4;
-/// The entries per second that the probes and the models of applications add to the workloads'.
+/// The entries per second that the probes and the model clients write, in addition to the workloads.
 const OTHER_ENTRIES: u64 = 30;
 
 /// A fifth of the shortest heartbeat interval.
@@ -83,7 +84,8 @@ impl Streams {
         StdRng::seed_from_u64(xxh3_64_with_seed(name.as_bytes(), self.0))
     }
 
-    /// A stream for the details of a feature, if this run is the one in `runs` that has it.
+    /// Enables the feature `name` in one of every `runs` runs. If this run has it, returns a random stream for its
+    /// details.
     fn one_in(self, runs: u32, name: &str) -> Option<StdRng> {
         let mut random = self.of(name);
         random.random_ratio(1, runs).then_some(random)
@@ -115,7 +117,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     let mut setup = setup(streams);
     setup.archive =
         (wishes.archive || streams.has(4, "archive")).then(|| ArchiveSettings::draw(seed));
-    // A run with chosen workloads is aimed at something else.
+    // A run whose workloads were given explicitly is meant to test those, so it gets no quota client.
     setup.has_quota_client = wishes.workloads.is_empty() && streams.has(3, "quotas");
     setup.flags = flags(streams, &nemeses, &workloads);
     let is_steady = wishes.rate.is_some() || streams.has(8, "steady");
@@ -146,11 +148,11 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     Ok((schedule, settings))
 }
 
-/// Changes the settings under which a fault would test little.
+/// Adjusts settings that would keep one of the run's faults from testing much.
 fn suit_faults(setup: &mut Setup, nemeses: &[String], streams: Streams) {
     let has = |prefix: &str| nemeses.iter().any(|name| name.starts_with(prefix));
     if has(DIVERGE) {
-        // Catching up through a snapshot would undo the fault.
+        // Make snapshots rare, because catching up through a snapshot would undo the fault.
         setup.snapshot_count = 500;
     } else if has(AMIDST_SNAPSHOTS)
         || focus(streams, nemeses).is_some_and(|it| it != traps::REPAIRS)
@@ -163,7 +165,7 @@ fn suit_faults(setup: &mut Setup, nemeses: &[String], streams: Streams) {
         setup.snapshot_count = 100 + setup.snapshot_count % 50;
     }
     if has(EVERY_STATE) && !streams.has(4, "whole-log") {
-        // Members that have their whole log just replay it.
+        // Make members purge their logs, because a member that has its whole log just replays it.
         setup.segment_bytes = Some(SEGMENT_BYTES_MIN);
         setup.snapshot_count = setup.snapshot_count.min(40);
         setup.padding_bytes_max = setup
@@ -183,14 +185,14 @@ fn old_levels(streams: Streams, nodes: usize) -> Vec<(usize, u32)> {
     old.map(|node| (node, FLOOR)).collect()
 }
 
-/// The limits that the schedule's faults must be able to reach.
+/// The flags for memory and quota limits that are low enough for the schedule's faults to reach.
 fn limits(streams: Streams, schedule: &Schedule) -> Vec<String> {
     let (mut flags, has) = (Vec::new(), |fault| schedule.faults().any(|it| *it == fault));
     if has(Fault::Greedy) || streams.has(4, "memory") {
         flags.push(format!("--memory-limit-bytes={}", 64 << 20));
     }
     if has(Fault::OverQuota) {
-        // Nobody would make room if another fault exceeded the quota.
+        // Add room for what other faults write, because nothing would free space if one of them exceeded the quota.
         let others = schedule.steps.iter().map(|step| match step.fault {
             Fault::LargeValues { bytes, .. } => bytes * (step.for_ms / 5000 + 2),
             Fault::Greedy => 2 << 20,
@@ -202,19 +204,21 @@ fn limits(streams: Streams, schedule: &Schedule) -> Vec<String> {
     flags
 }
 
-/// One run in this many has the fault. Those that take long are rare.
+/// The fault is drawn in one of this many runs. Faults that take long are rare.
 fn rarity(nemesis: &Nemesis) -> u32 {
     match nemesis.name {
         AT_MARKS => 2,
         OVER_QUOTA => 40,
-        // It has sixteen variants, and each reaches other code.
+        // Drawn often, because it has sixteen variants that each reach different code.
         "damage-running" => 8,
-        // Only a few of a snapshot's files are its own, and another snapshot may replace it before the damage is found.
+        // Drawn often, because it rarely has an effect. Only a few of a snapshot's files are its own, and another
+        // snapshot may replace it before the damage is found.
         RUNNING_SNAPSHOT => 7,
-        // They compete with the other kinds of damage, and nothing else reaches their repairs.
+        // These two compete with the other kinds of damage for a run, and no other fault reaches their repair code.
         EVERY_STATE => 12,
         DIVERGE => 24,
-        // Nothing else makes members raise NOSPACE and clear it themselves.
+        // More frequent than other half-broken faults, because only this one makes members raise NOSPACE and clear it
+        // themselves.
         "low-space-all" => 60,
         _ if nemesis.is_half_broken() => 150,
         _ if nemesis.lasts_ms.as_ref().is_some_and(|it| it.start >= 8000) => 40,
@@ -240,7 +244,7 @@ fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
         }
         _ => {}
     }
-    // Two kinds of damage could destroy the last copy, which no store survives.
+    // Keep only one kind of damage. Two kinds could destroy the last copy, which no store survives.
     let damages: Vec<&str> = drawn
         .extract_if(.., |name| name.starts_with(DAMAGE))
         .collect();

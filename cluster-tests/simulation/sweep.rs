@@ -16,7 +16,8 @@ use tokio::task::JoinSet;
 
 /// Seeds that are a multiple of this get a long run. That is 5% of them.
 const LONG_EVERY: u64 = 20;
-/// In an unrestricted sweep, the seeds at these places between two long runs play a story. Only stories restore clusters.
+/// In an unrestricted sweep, seeds with these remainders modulo `LONG_EVERY` play a story. Only stories restore
+/// clusters.
 const STORIES: [(u64, &str); 2] = [(7, "--accidents"), (13, "--life-story")];
 /// The interval between progress lines when the output is not a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
@@ -47,7 +48,7 @@ pub struct Sweep {
     pub reports: PathBuf,
     /// The report directory for a single seed. It is written even if the run passes.
     pub report: Option<PathBuf>,
-    /// Has the open failures, which a sweep counts without failing.
+    /// The saved runs, which list the open failures. A sweep counts those failures, but doesn't fail because of them.
     pub regressions: Regressions,
 }
 
@@ -226,8 +227,8 @@ impl Sweep {
     }
 }
 
-/// Resolves at SIGINT or SIGTERM. Simulators have their own process groups, so Ctrl-C doesn't reach them. After the first call,
-/// those signals don't end this process, so everything that takes long must wait for them too.
+/// Resolves at SIGINT or SIGTERM. Simulators have their own process groups, so Ctrl-C doesn't reach them. After the
+/// first call, those signals no longer end this process, so any long-running work must also wait on this future.
 pub(super) fn interruption() -> Result<impl Future<Output = ()>> {
     let mut interrupted = signal(SignalKind::interrupt()).context("wait for signals")?;
     let mut terminated = signal(SignalKind::terminate()).context("wait for signals")?;

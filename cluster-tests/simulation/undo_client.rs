@@ -1,4 +1,5 @@
-//! Has accidents and undoes them with the code of `quorate revert`, for the [undo judge](lab_judges::judge::undo).
+//! A client that makes accidental writes and undoes them with the code of `quorate revert`, for the
+//! [undo judge](lab_judges::judge::undo).
 //!
 //! Each round has its own prefix, so a write whose outcome is unknown can't disturb a later one. The other judges treat these
 //! writes as those of an unknown client.
@@ -93,7 +94,8 @@ async fn play(context: &mut ClientContext, round: usize, random: &mut StdRng) ->
     Ok(())
 }
 
-/// A channel's timeout ends with the response's headers. If the member then loses power, the rest never arrives.
+/// Puts a time limit on the whole call. A channel's timeout covers only the response's headers, and if the member loses
+/// power after sending them, the rest never arrives.
 async fn whole<T, E: From<Status>>(call: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     let late = |_| Status::deadline_exceeded("the response broke off");
     timeout(2 * DEADLINE, call).await.map_err(late)?

@@ -1,5 +1,5 @@
-//! Stops three members at an old feature level with different log tails, and restarts them upgraded. They must reach the
-//! same state, stay at the floor for a week, and then rise.
+//! Stops three members at an old feature level with different log tails, and restarts them upgraded. They must reach
+//! the same state, stay at the last release's level (`FLOOR`) for a week, and then rise to the newest level.
 
 use super::channels;
 use super::world::{Setup, World, client_url, peer_url};
@@ -20,7 +20,7 @@ use tonic::transport::Endpoint;
 
 const NODES: [usize; 3] = [1, 2, 3];
 const OLD_LEVEL: u32 = 6;
-/// The old level and the floor store a value of this size differently.
+/// A value of this size is stored differently at `OLD_LEVEL` and at `FLOOR`.
 const VALUE_BYTES: usize = 8 << 10;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -60,7 +60,7 @@ pub fn simulate(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<()> {
     world.check_panics()
 }
 
-/// Leaves one leader after another with an entry that no other member has.
+/// Gives the members different log tails, by isolating each leader in turn with an entry that no other member has.
 fn part_the_logs(world: &mut World) -> Result<()> {
     let (mut links, mut rest) = (LinkStates::clear(), NODES.to_vec());
     while rest.len() > 1 {

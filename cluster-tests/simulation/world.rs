@@ -35,7 +35,7 @@ use tokio::sync::oneshot;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Setup {
-    /// A saved run has this and `nodes` in its schedule.
+    /// A saved run stores `seed` and `nodes` in its schedule instead.
     #[serde(skip)]
     pub seed: u64,
     #[serde(skip)]
@@ -51,7 +51,7 @@ pub struct Setup {
     /// The most bytes that one write to a connection accepts. `None` accepts all that fit.
     pub piece_bytes_max: Option<usize>,
     pub lacks_hard_links: bool,
-    /// The most that the client without retries adds to a value.
+    /// The most bytes of padding that the client without retries adds to a value.
     pub padding_bytes_max: u64,
     /// Whether a client has accidents and undoes them.
     pub has_undo_client: bool,
@@ -129,7 +129,7 @@ pub fn node_of(peer_url: &str) -> Result<usize> {
     node.with_context(|| format!("{peer_url} is nobody's in the simulation"))
 }
 
-/// The copy is durable, as the result of a restore is.
+/// Copies a real directory onto a simulated disk. The copy is durable, like the result of a restore.
 fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
@@ -149,7 +149,8 @@ fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
 impl World {
     /// Creates the world, and starts the cluster's initial members.
     pub fn new(mut setup: Setup, set_clock: fn(u64)) -> Result<Self> {
-        // The bucket fails from the first moment, and a run's faults are timed from the cluster's start.
+        // Don't let members wait for the bucket before they start. It fails from the first moment, and a run's faults
+        // are timed from the cluster's start.
         setup
             .flags
             .extend(setup.archive.map(|_| "--archive-start-empty".to_owned()));
@@ -369,7 +370,8 @@ impl World {
         }
     }
 
-    /// Fails if a member has ever panicked. A fault can excuse an exit, and a restart can hide one, but not this.
+    /// Fails if a member has ever panicked. A fault can excuse an exit and a restart can hide one, but neither applies
+    /// to a panic.
     pub(super) fn check_panics(&self) -> Result<()> {
         match &self.panic {
             Some(panic) => bail!("{panic}"),
@@ -454,7 +456,8 @@ impl World {
         member.with_context(|| format!("there is no node {node}"))
     }
 
-    /// An unconfirmed copy has no vote of its own, so the intact states might be no majority. That needs an operator.
+    /// Makes the member's state diverge, unless another member's state is an unconfirmed copy. Such a copy has no vote
+    /// of its own, so the intact states might not form a majority, and the cluster would need an operator.
     fn diverge(&mut self, node: usize) -> Result<String> {
         let retired = self.roster.lock().retired.clone();
         let copy = self.members.iter().find(|(other, member)| {
@@ -623,7 +626,8 @@ impl World {
             Life::Up => member.set_share(None),
             Life::Slowed(percent) => member.set_share(Some(percent)),
             Life::Paused => member.set_share(Some(0)),
-            // The judges expect such a machine to refuse connections, even if it had lost power before.
+            // Power the machine on if it had lost power, because the judges expect a member that is down to refuse
+            // connections.
             Life::Down => {
                 self.kill(node, false)?;
                 self.fabric.power_on(node);

@@ -3,7 +3,8 @@
 use crate::record::operation::Outcome;
 use crate::record::recording::Recording;
 
-/// Members sample their revision ten times per retention, and their clocks can run a twentieth too fast.
+/// The share of the retention that must pass before a compaction. It is below 100 because members sample their revision
+/// only ten times per retention, and their clocks can run 5% too fast.
 const RETAINED_PERCENT_MIN: u64 = 80;
 
 /// Each revision, with the earliest time at which the cluster may compact to it.
@@ -21,7 +22,7 @@ pub(super) fn allowed(recording: &Recording) -> Vec<(i64, u64)> {
     let last = sampled.chain(writes.last().map(|it| it.0)).max();
     let (mut writes, mut created) = (writes.into_iter().peekable(), 0);
     let earliest = |revision| {
-        // A revision is newer than every write that got a lower one.
+        // A revision can't have been created before any write with a lower revision was sent.
         while let Some((_, invoked)) = writes.next_if(|(written, _)| *written < revision) {
             created = invoked.max(created);
         }

@@ -1,7 +1,9 @@
-//! Excuses what a fork explains, if a rolled-back disk has made one that no member could prevent.
+//! Excuses the violations that follow from a fork: a second history that a rolled-back disk has caused, and that no
+//! member could prevent.
 //!
-//! The two histories contradict each other, also about responses from before the rollback, so the time of a violation doesn't
-//! show its cause. Instead, the run is judged again as if it had ended at the rollback. Whatever fails there stays.
+//! The two histories also disagree about responses from before the rollback, so the time of a violation doesn't show
+//! whether the fork caused it. Instead, the run is judged again as if it had ended at the rollback. Violations in that
+//! shorter run aren't excused.
 
 use super::case::Case;
 use super::cause::Cause;
@@ -14,7 +16,8 @@ const CUT: &str = "the recording ends here";
 /// These judges look at what each member did by itself, so a second history explains none of their findings.
 const UNAFFECTED: [&str; 2] = [synced::JUDGE, journal::JUDGE];
 
-/// `rolled_back` is when that fault began.
+/// Replaces each failed finding with the violations from before the rollback, or marks it as not applicable if there
+/// are none. `rolled_back` is when the rollback began.
 pub(super) fn excuse(recording: &Recording, rolled_back: u64, findings: &mut [Finding]) {
     let earlier = violations_before(recording, rolled_back);
     let is_doubtful = |it: &Finding| it.verdict.fails_run() && !UNAFFECTED.contains(&&*it.judge);
@@ -26,7 +29,8 @@ pub(super) fn excuse(recording: &Recording, rolled_back: u64, findings: &mut [Fi
     }
 }
 
-/// Their indexes refer to the whole recording.
+/// The findings with violations in the part of the run before `end`. Their indexes of operations and watches refer to
+/// the whole recording.
 fn violations_before(recording: &Recording, end: u64) -> Vec<Finding> {
     let part = until(recording, end);
     let case = Case::new(&part);
@@ -86,7 +90,8 @@ mod tests {
     use super::*;
     use crate::judge::model_store::ModelStore;
 
-    /// The violations that stay if a read misses a write at this step of a run, whose disk is rolled back before step 3.
+    /// The failures that aren't excused if the read in step `stale_step` is stale. The disk is rolled back just before
+    /// step 3.
     fn unexplained(stale_step: u32) -> Vec<Finding> {
         let (mut store, mut rolled_back) = (ModelStore::new(), 0);
         for step in 1..=4 {

@@ -1,4 +1,5 @@
-//! Checks the elections and discarded entries in the members' logs and pages against what really happened.
+//! Checks what members report about elections and discarded entries, in their log lines and on their web pages, against
+//! what really happened.
 //!
 //! A member polls the others once a second, so it can miss an event. It must never invent one, or report one twice.
 
@@ -24,7 +25,7 @@ pub fn judge(recording: &Recording) -> Finding {
             .get(&member)
             .map_or(format!("{member:x}"), |it| format!("n{it}"))
     };
-    // By node, and by the reporting node and the node that it reports on.
+    // Counts of entries. `truncated` is keyed by node, and `reported` by (reporting node, node that it reports on).
     let mut truncated = BTreeMap::<usize, u64>::new();
     let mut reported = BTreeMap::<(usize, usize), u64>::new();
     let (mut leaders, mut discards, mut violations) = (0, 0, Vec::new());

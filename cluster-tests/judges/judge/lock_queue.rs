@@ -1,10 +1,11 @@
-//! Checks that Lock and Campaign never give a lock to two callers, and never cut off a caller whose lease lasts.
+//! Checks that Lock and Campaign never give a lock to two callers, and never take it from a caller whose lease is
+//! alive.
 //!
 //! The log shows each *stay* of a key in the queue, from its creation to its deletion. The oldest one holds the lock.
 //!
 //! * A call succeeds only if its key was the oldest at some moment during the call.
 //! * A key that was returned stays until its client deletes it, or its lease ends.
-//! * A call is told that its session has expired only if that is so.
+//! * A call fails with "session expired" only if its session really has expired.
 //! * Only a call puts a key into the queue.
 
 use super::case::Case;
@@ -28,7 +29,8 @@ const NEVER: i64 = i64::MAX;
 #[derive(Clone, Copy)]
 struct Stay {
     created: i64,
-    /// When the last older key was deleted, or `created` if that is later.
+    /// The revision from which the key is first in the queue: the deletion of the last older key, or `created` if that
+    /// is later.
     first_from: i64,
     deleted: i64,
 }
@@ -36,19 +38,20 @@ struct Stay {
 struct Queue<'c, 'a> {
     case: &'c Case<'a>,
     stays: FxHashMap<&'a str, Vec<Stay>>,
-    /// For each operation, the highest revision that any client had seen when it was sent.
+    /// Each operation's floor: the highest revision that any client had seen when the operation was sent.
     floors: Vec<i64>,
-    /// For each key, the floor of the first request that could have deleted it, or created it.
+    /// For each key, the floor of the first request that could have deleted it. `joins` is the same for creating it.
     releases: FxHashMap<&'a str, i64>,
     joins: FxHashMap<String, i64>,
-    /// When each acknowledged write was sent, with the lowest revision of it and all later ones. Sorted.
+    /// For each acknowledged write, the time when it was sent, and the lowest revision among that write and all writes
+    /// sent later. Sorted by time.
     ceilings: Vec<(u64, i64)>,
 }
 
 /// A violation's title and explanation.
 type Judgement = Result<Option<(&'static str, String)>, Gap>;
 
-/// Whether the members write this key on behalf of a call.
+/// Whether the key is in the lock's queue. Members write such keys on behalf of a Lock or Campaign call.
 pub fn is_queued(key: &str) -> bool {
     key.starts_with(QUEUE)
 }

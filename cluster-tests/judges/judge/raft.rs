@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 
 /// The maximum number of violations to report.
 const SHOWN: usize = 5;
-/// After the last fault, each of seven members may still hand over for a repair, and again for its stop.
+/// The most terms that may have a leader after the last fault. Each of seven members may still hand over leadership
+/// once for a repair, and once more when it stops.
 const LAST_TERMS_MAX: usize = 20;
 
 fn finding(
@@ -180,7 +181,7 @@ pub fn order(recording: &Recording) -> Finding {
                 || installs(&recording.samples, at),
             "applied entries that are in neither its log nor its snapshot",
         );
-        // A repair would otherwise hide a bug that loses data in a crash.
+        // Without this check, an automatic repair would hide a bug that loses data in a crash.
         check(
             sample.repairs == 0 || has_damage,
             "had to repair files that no fault had damaged",
@@ -230,7 +231,7 @@ fn installs(samples: &[Sample], at: usize) -> bool {
     let counted = before
         .filter(|before| before.boot == sample.boot)
         .map_or(0, |before| before.snapshots_installed);
-    // The counter changes between the state and the log.
+    // Don't compare `snapshots_installed`, because it rises after the state is replaced but before the log is.
     let is_same = |next: &&Sample| {
         (next.boot, next.last_log, next.snapshot) == (sample.boot, sample.last_log, sample.snapshot)
     };

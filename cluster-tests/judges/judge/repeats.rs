@@ -1,7 +1,7 @@
 //! Checks that no put of the simulation's model clients is applied twice.
 //!
-//! The [oracle](super::oracle) checks that for the workloads. But these clients wait over three times as long, so their members
-//! have time to propose a write again after an election or a snapshot.
+//! The [oracle](super::oracle) checks the same for the workloads. But the model clients' deadline is over three times
+//! as long, which gives a member time to propose a write again after an election or a snapshot.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};

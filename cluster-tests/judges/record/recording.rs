@@ -89,7 +89,8 @@ pub struct About {
     /// The members compact by themselves, and retain this much history.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_compaction_ms: Option<u64>,
-    /// Set if the cluster can have other clients. The recording has only the keys under the prefix, without it.
+    /// Set if the cluster can have other clients. The recording has only the keys under the prefix, with the prefix
+    /// removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Namespace>,
     /// The load of the machine at the end of a run with real processes.

@@ -27,7 +27,7 @@ pub enum Duty {
     Read,
     Renew,
     Watch,
-    /// Its own state reaches a revision that was written during the roll call.
+    /// The member's own state reaches a revision that was written during the roll call.
     Converge,
 }
 

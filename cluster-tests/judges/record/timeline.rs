@@ -90,7 +90,8 @@ pub struct Sample {
     /// Whether it passes its clients' calls on to the leader.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub relays: bool,
-    /// Whether it has lost its leader, and doesn't serve again yet. Its calls can only take a detour.
+    /// Whether it has lost its leader and hasn't caught up since. It must relay calls that need a quorum through a
+    /// peer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cut_off: bool,
     /// How many times the process has been started.
@@ -105,7 +106,7 @@ pub struct Note {
     pub fact: Fact,
 }
 
-/// `leader` and `member` are member IDs.
+/// The event in a `Note`. The fields `leader` and `member` are member IDs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fact {

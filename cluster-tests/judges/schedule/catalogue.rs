@@ -363,7 +363,7 @@ pub const CATALOGUE: &[Nemesis] = &[
             let what = [Store::Log, Store::State, Store::Log, Store::SmallFiles]
                 [random.random_range(0..4)];
             let how = match what {
-                // A majority that loses the ends of its logs has to wait for an operator.
+                // Only flip a bit, because a majority that loses the ends of its logs has to wait for an operator.
                 Store::Log => Corruption::Flip,
                 _ => Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
             };

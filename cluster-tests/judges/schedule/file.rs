@@ -7,9 +7,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::path::Path;
 
-/// Thirty days. Sums of such times can't overflow.
+/// The longest time that a file can specify: thirty days. The limit keeps sums of times from overflowing.
 const TIME_MAX_MS: u64 = 30 * 24 * 3_600_000;
-/// The fields that have a default. A misspelled one would silently get it.
+/// The fields that have a default. Without a check, a misspelled field would silently get its default.
 const OPTIONAL: [&str; 7] = [
     "steps",
     "traps",
@@ -56,7 +56,8 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     Ok(serde_json::from_str(&text)?)
 }
 
-/// Other unknown fields are allowed, because JSON has no comments.
+/// Rejects misspelled optional fields, and times that are too long. Other unknown fields are allowed as notes, because
+/// JSON has no comments.
 fn check(value: &Value) -> Result<()> {
     let letters = |name: &str| name.replace(['-', '_', ' '], "").to_lowercase();
     for (name, field) in value.as_object().into_iter().flatten() {

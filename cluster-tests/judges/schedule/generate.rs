@@ -20,20 +20,20 @@ use std::time::Duration;
 const CALM_MS: u64 = 100;
 /// Before this time, few members have a snapshot or a table that could be damaged.
 const DAMAGE_AFTER_MS: u64 = 4000;
-/// The minimum time after the last fault in a run that lingers.
+/// The minimum time after the last fault, if `Pace::lingers` is set or the run has no last act.
 const RECOVERY_MS: u64 = 6000;
-/// A short run shortens its faults down to this.
+/// The minimum length to which a short run shortens its faults.
 const FAULT_MS_MIN: u64 = 1500;
 /// The shortest fault under which the cluster must serve, in election timeouts. Writes may stall for eight, so a shorter
 /// fault could not fail.
 const JUDGED_TIMEOUTS: u64 = 9;
 const JUDGED_SPREAD_MS: u64 = 1500;
-/// How many election timeouts the last act lasts in a run that lingers, in addition to [`ALONE_START_MS`]. That shows that
-/// the majority keeps making progress.
+/// How many election timeouts the last act lasts if `Pace::lingers` is set, in addition to [`ALONE_START_MS`]. That is
+/// long enough to show that the majority keeps making progress.
 const ALONE_TIMEOUTS: u64 = 11;
 /// Extra time for processes that have to start.
 const ALONE_START_MS: u64 = 3500;
-/// How long the last act and the time after it last, if they end on success.
+/// The length of the last act, and of the time after it, in a run that moves on as soon as its roll calls pass.
 const BRIEF_MS: u64 = 400;
 /// How long `doctor` gets to notice the faults of the last act.
 const DOCTOR_NOTICES_MS: u64 = 6000;
@@ -194,7 +194,7 @@ impl<'a> ScheduleSpec<'a> {
     fn turn(&self, name: &str, at_ms: u64, share: u64, random: &mut StdRng) -> Result<Vec<Step>> {
         let usual = random.random_range(self.pace.fault_ms.clone());
         let usual = usual.min((share * 2 / 3).max(FAULT_MS_MIN));
-        // It varies, because what happens at a fault's end depends on the timers that have fired by then.
+        // Vary the length, because what happens at a fault's end depends on the timers that have fired by then.
         let judged = self.timeouts_ms(JUDGED_TIMEOUTS) + random.random_range(0..JUDGED_SPREAD_MS);
         if name == COMBINED {
             return Ok(self.combination(at_ms, usual.max(judged), random));
@@ -217,7 +217,8 @@ impl<'a> ScheduleSpec<'a> {
         };
         let own = step(name, at_ms, for_ms, (nemesis.make)(random));
         let mut steps = self.with_other_faults(own, random);
-        // Otherwise some member's own snapshot nearly always survives, and the archive is never the last copy.
+        // Usually damage the snapshots too. If only the states are damaged, some member's own snapshot nearly always
+        // survives, and the archive is never the last copy.
         if name == EVERY_STATE && random.random_ratio(2, 3) {
             let (who, what, how) = (Who::All, Store::Snapshot, Corruption::Flip);
             steps.push(step(name, at_ms, for_ms, Fault::Damage { who, what, how }));
@@ -228,7 +229,8 @@ impl<'a> ScheduleSpec<'a> {
         Ok(steps)
     }
 
-    /// Draws the final liveness test. It usually begins just before the last fault ends, so that there is one to leave.
+    /// Draws the final liveness test. It usually begins just before the last fault ends, so that this fault stays
+    /// active outside the healed majority.
     fn draw_last_act(&self, healed_ms: u64, for_ms: u64, random: &mut StdRng) -> LastAct {
         let leaves_fault = random.random_ratio(3, 4);
         let at_ms = if leaves_fault {

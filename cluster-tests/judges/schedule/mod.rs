@@ -17,7 +17,7 @@
 //! | [`catalogue`] | the list of all named faults |
 //! | [`nemesis`] | looks up faults by name and by cluster size |
 //! | [`half_broken`] | the sizes and steps of faults that only slow a cluster down, or half break it |
-//! | [`marks`] | the product's coverage marks, and kills at them |
+//! | [`marks`] `traps` | the product's coverage marks; faults that start at a mark |
 //! | [`generate`] | schedules from a seed |
 //! | `overlap` | several faults at once |
 //! | [`mod@file`] [`written`] | schedules from a file, and from the command line |
@@ -52,7 +52,7 @@ pub struct Schedule {
     pub nodes: usize,
     /// Sorted by start time.
     pub steps: Vec<Step>,
-    /// They are set until the last act.
+    /// The traps stay armed until the last act begins.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub traps: Vec<Trap>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -18,7 +18,7 @@ pub fn find(name: &str) -> Option<&'static Nemesis> {
     all.find(|nemesis| nemesis.name == name)
 }
 
-/// The end of a fault's description, if it also hits a tested program.
+/// The suffix for the description of a fault that also hits a tested program. Empty for other faults.
 pub fn for_program(name: &str) -> &'static str {
     match FOR_PROGRAMS.iter().any(|it| it.name == name) {
         true => "; also for your program",
@@ -46,7 +46,8 @@ pub const TRUST_DOCTOR: &str = "trust-doctor";
 /// Combinations of two to four faults at once.
 pub const COMBINED: &str = "combined";
 
-/// A combination that waits until a membership change has started its newcomer. That member then has the follower's role.
+/// A combination that begins once a membership change has started its new member. Faults aimed at a follower then hit
+/// that member.
 pub const AT_NEWCOMER: &str = "combined-at-newcomer";
 
 /// All nemesis names that a user can request.

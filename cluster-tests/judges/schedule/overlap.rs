@@ -11,7 +11,7 @@ use rand::seq::IndexedRandom;
 
 /// About how long it takes to exceed the quota and to make room again.
 const QUOTA_MS: u64 = 3000;
-/// About how long a newcomer takes from its start to its promotion.
+/// About how long a new member takes from its start to its promotion.
 const JOIN_MS: u64 = 400;
 
 impl ScheduleSpec<'_> {
@@ -33,10 +33,11 @@ impl ScheduleSpec<'_> {
         steps
     }
 
-    /// Combinations leave out some faults, so half of their own turns get a combination.
+    /// Returns the step `own`, and sometimes faults that overlap it. Combinations never draw the exclusive faults, so a
+    /// simulation adds other faults to those half of the time.
     pub(super) fn with_other_faults(&self, mut own: Step, random: &mut StdRng) -> Vec<Step> {
         let (at_ms, for_ms) = (own.at_ms, own.for_ms);
-        // Those repairs have their own interruptions.
+        // The nemeses in `REPAIRS` get their extra faults from `interrupt_repair`.
         let damages_one =
             own.fault.damages() == Some(Who::One) && !REPAIRS.contains(&own.nemesis.as_str());
         let others = match own.fault {
@@ -46,13 +47,14 @@ impl ScheduleSpec<'_> {
                 own.for_ms = for_ms.max(QUOTA_MS);
                 let begins = at_ms + random.random_range(0..QUOTA_MS / 2);
                 let mut others = self.combination(begins, QUOTA_MS, random);
-                // The ballast would fill a thin link, and no store could serve over it.
+                // The writes that fill the quota would saturate a low-bandwidth link, and no store could serve over it.
                 others.retain(|it| !limits_rate(&it.fault));
                 others
             }
             Fault::Damage { .. } if damages_one && random.random() => last_copy(&mut own, random),
             _ if damages_one && random.random() => {
-                // What the member loses matters most if it was needed for a quorum.
+                // Start the other faults first. Losing a member's data matters most if the member was needed for a
+                // quorum.
                 let lead_ms = random.random_range(0..2 * for_ms);
                 own.at_ms += lead_ms;
                 self.combination(at_ms, lead_ms + 2 * for_ms, random)
@@ -64,8 +66,8 @@ impl ScheduleSpec<'_> {
         steps
     }
 
-    /// Faults choose their targets among the members that exist. So they begin either before a membership change, or once its
-    /// newcomer runs.
+    /// Draws faults that overlap a membership change. A fault can target only members that exist when it begins, so the
+    /// faults begin either before the change, or once the new member runs.
     fn around_change(&self, change: &mut Step, random: &mut StdRng) -> Vec<Step> {
         let mut others = self.combination(change.at_ms, change.for_ms, random);
         if random.random() {
@@ -81,8 +83,8 @@ impl ScheduleSpec<'_> {
     }
 }
 
-/// Makes a minority fall behind just before `damage`, and takes the leader away with it. The damaged member then returns among
-/// peers that lack what it has lost.
+/// Makes a minority fall behind just before `damage`, and kills the leader when `damage` begins. The damaged member
+/// then returns among peers that lack the entries that it has lost.
 fn last_copy(damage: &mut Step, random: &mut StdRng) -> Vec<Step> {
     let (at_ms, lead_ms) = (damage.at_ms, random.random_range(600..1200));
     (damage.at_ms, damage.for_ms) = (at_ms + lead_ms, random.random_range(100..600));
@@ -102,7 +104,8 @@ fn last_copy(damage: &mut Step, random: &mut StdRng) -> Vec<Step> {
     ]
 }
 
-/// Two of these at once could lose the majority permanently, or leave nobody to make room.
+/// Whether combinations must leave out this fault. Two such faults at once could lose the majority permanently, or
+/// leave no member that can free space under the quota.
 fn is_exclusive(fault: &Fault) -> bool {
     fault.damages().is_some() || matches!(fault, Fault::Members { .. } | Fault::OverQuota)
 }

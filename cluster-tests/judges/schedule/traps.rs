@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The marks that most runs reach many times, and up to how often a trap lets them pass.
+/// The marks that most runs reach many times, each with the limit on how many passes a trap lets through before it
+/// springs.
 const FREQUENT: &[(&str, u32)] = &[
     (FORWARDS, 150),
     ("log-purged", 20),
@@ -18,7 +19,7 @@ const FREQUENT: &[(&str, u32)] = &[
     ("vote-saved", 20),
 ];
 
-/// What a run can concentrate on. Each is the beginning of some marks.
+/// The prefixes of the marks that a run can focus on. Some are listed several times, to be drawn more often.
 const FOCI: [&str; 12] = [
     FORWARDS,
     FORWARDS,
@@ -37,23 +38,24 @@ pub const FORWARDS: &str = "batch-forwarded";
 pub const TRANSFERS: &str = "snapshot-sending";
 pub const REPAIRS: &str = "repair-fetches-";
 
-/// It springs once. Other faults start on a timer, and so rarely hit a narrow
+/// A fault that starts once, when a member reaches a mark. Other faults start on a timer, so they rarely hit a narrow
 /// window. Only the simulation has traps.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Trap {
     pub mark: String,
-    /// How often the mark is passed unharmed first, by all members together.
+    /// How many times the mark is passed before the trap springs, counted over all members.
     pub spares: u32,
     #[serde(default)]
     pub strikes: Strikes,
-    /// How many more writes and syncs the member may do. So a trap reaches the steps between two marks too.
+    /// How many more writes and syncs the member can do before the trap springs. This lets a trap hit the steps between
+    /// two marks too.
     #[serde(default)]
     pub disk_steps: u32,
     /// Whether the members that are killed also lose their unsynced writes.
     pub cuts_power: bool,
     pub down_ms: u64,
-    /// Whether leadership is handed around meanwhile.
+    /// Whether leadership is transferred repeatedly while the fault lasts.
     #[serde(default)]
     pub changes_term: bool,
 }
@@ -64,7 +66,7 @@ pub enum Strikes {
     /// Kills the member that has reached the mark.
     #[default]
     Member,
-    /// Kills it, and enough others for a majority.
+    /// Kills that member, and enough others to make up a majority.
     Majority,
     All,
     /// Kills the leader, no matter which member has reached the mark.
@@ -73,7 +75,7 @@ pub enum Strikes {
     LeadersDisk,
     /// Cuts the member off.
     Links,
-    /// Drops only what is sent to it, so that its calls take effect without a response.
+    /// Drops only the traffic to the member, so that its calls take effect without a response.
     Responses,
     /// Resets its connections, so that whatever it transfers fails.
     Connections,
@@ -82,7 +84,7 @@ pub enum Strikes {
 }
 
 impl Trap {
-    /// Whether the member gets no further than the mark.
+    /// Whether the trap kills the member that has reached the mark.
     pub fn kills_member(&self) -> bool {
         matches!(
             self.strikes,
@@ -90,7 +92,8 @@ impl Trap {
         )
     }
 
-    /// The fault, for roles in which the member comes first.
+    /// The trap's fault. It must run with `node`, which has reached the mark, in the leader's role. `leader` is the
+    /// real leader.
     pub fn fault(&self, node: usize, leader: Option<usize>) -> Fault {
         let kill = |who| match self.cuts_power {
             true => Fault::PowerCut { who },
@@ -144,7 +147,7 @@ impl fmt::Display for Trap {
     }
 }
 
-/// What the run with this seed concentrates on, if it has traps.
+/// The prefix of the marks that this seed's traps focus on, if any.
 pub fn focus(seed: u64) -> Option<&'static str> {
     let mut random = stream("focus", seed);
     let has_focus = random.random_ratio(2, 3);
@@ -155,8 +158,9 @@ fn stream(name: &str, seed: u64) -> StdRng {
     StdRng::seed_from_u64(xxh3_64_with_seed(name.as_bytes(), seed))
 }
 
-/// Sets a trap at about every third mark, or several at each mark of the run's focus. Traps at one mark spring in turn, so they hit
-/// the retries too. Each mark has its own random stream, so that a new one leaves the other traps as they are.
+/// Sets a trap at about every third mark, or several at each mark of the run's focus. Traps at the same mark spring one
+/// after another, so they also hit the retries. Each mark has its own random stream, so that adding a mark doesn't
+/// change the other traps.
 pub(super) fn traps(seed: u64) -> Vec<Trap> {
     let mut traps = Vec::new();
     for mark in MARKS {
@@ -180,7 +184,8 @@ fn suitable(mark: &str) -> &'static [Strikes] {
     };
     let is = |prefixes: &[&str]| prefixes.iter().any(|it| mark.starts_with(it));
     if is(&[REPAIRS]) {
-        // A repair turns to the next donor, so only a series of failures reaches its last resort.
+        // After a failed transfer, a repair tries the next donor. So only a series of failures makes it use its last
+        // resort.
         &[Connections]
     } else if is(&[TRANSFERS]) {
         &[

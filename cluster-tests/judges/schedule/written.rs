@@ -26,7 +26,8 @@ pub fn duration(text: &str) -> Result<Duration> {
     }
 }
 
-/// The run lasts at least `total_ms`, and ends with a calm time.
+/// Builds a schedule from the `--fault` arguments. The run lasts at least `total_ms`, and ends with a period without
+/// faults.
 pub fn schedule(faults: &[String], seed: u64, nodes: usize, total_ms: u64) -> Result<Schedule> {
     let mut random = StdRng::seed_from_u64(seed);
     let mut schedule = Schedule {

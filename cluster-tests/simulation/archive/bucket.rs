@@ -78,8 +78,8 @@ impl SimBucket {
         }
     }
 
-    /// The same objects and faults for a restore, which leaves no trace. It has no outages, because the simulated time
-    /// stands still during a restore, so an outage would never end.
+    /// A handle for restores, with the same objects and faults. Its requests aren't traced. It has no outages, because
+    /// the simulated time stands still during a restore, so an outage would never end.
     pub(crate) fn for_operator(&self, seed: u64) -> Self {
         let own = Self::new(self.settings, seed, self.now.clone(), Trace::default());
         own.state.lock().outage = u64::MAX..u64::MAX;
@@ -133,8 +133,8 @@ impl SimBucket {
         }
     }
 
-    /// How many of a listing's items arrive. It is at least one, because only the HTTP response could tell a listing
-    /// that was cut to nothing from an empty one.
+    /// How many of a listing's items arrive. A cut listing keeps at least one item, because without the HTTP response a
+    /// client couldn't tell it from an empty listing.
     fn listed_of(&self, items: usize) -> usize {
         let random = &mut self.state.lock().quirks_random;
         match self.settings.quirks.cuts_listings && items > 1 && random.random_ratio(1, 3) {

@@ -164,7 +164,8 @@ impl Audit<'_> {
         ensure!(
             lines.len() <= 1
                 || snapshot_count < ROOMY_SNAPSHOT_COUNT
-                // A member's own count is lost if it is killed before the next sample.
+                // Use the coverage mark, because a member's own count of installed snapshots is lost if it is killed
+                // before the next sample.
                 || marks::counts().contains_key("snapshot-installed")
                 || samples.iter().any(|it| it.repairs > 0),
             "there are {} timelines, although every member had the whole log",
@@ -216,7 +217,8 @@ impl Audit<'_> {
         self.compare(point.revision.min(last), &pairs, read_at > last)
     }
 
-    /// If the pairs `are_later` than the recording, leases have expired since.
+    /// Compares the restored pairs with the log at `revision`. If they `are_later` than the recording, keys with a
+    /// lease may be missing, because leases have expired since.
     fn compare(&mut self, revision: i64, pairs: &[Pair], are_later: bool) -> Result<()> {
         let log = &self.case.log;
         let known = (0..log.keys.len()).map(|key| log.keys.name(key));

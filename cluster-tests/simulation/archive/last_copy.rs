@@ -1,4 +1,5 @@
-//! Members that have no intact state among them can stay damaged only if the archive has none for them either.
+//! Checks that if no member has an intact state, the members stay damaged only if the archive has no usable copy
+//! either.
 
 use super::restore::Restorer;
 use crate::world::World;

@@ -14,7 +14,7 @@ pub struct Quirks {
     pub(super) stalls: bool,
     /// Some downloads end halfway, with or without an error.
     pub(super) cuts_downloads: bool,
-    /// Some listings end early, with no sign that more follows.
+    /// Some listings end early, with no sign that they are incomplete.
     pub(super) cuts_listings: bool,
     pub(super) refuses_overwrites: bool,
     /// A missing object gets 403 instead of 404.

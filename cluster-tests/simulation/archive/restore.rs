@@ -48,9 +48,9 @@ impl Restorer {
         Ok(self.wait(Box::pin(choose))?)
     }
 
-    /// Restores the state and returns all its key-value pairs. If the state is newer than `revision_max`, reads at that
-    /// revision instead, because leases keep expiring after the recording has ended. If that is compacted too, reads at the
-    /// oldest revision that is left. Also returns the revision that it has read.
+    /// Restores the state, and returns all its key-value pairs and the revision at which they were read. That revision
+    /// is at most `revision_max`, because leases keep expiring after the recording has ended. If `revision_max` is
+    /// compacted, it is the oldest revision that is left.
     pub(super) fn read(
         &self,
         line: ArchiveLine,

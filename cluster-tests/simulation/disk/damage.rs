@@ -63,7 +63,7 @@ impl SimDisk {
         pins.is_ok_and(|it| String::from_utf8_lossy(&it).contains("\"copy_of\""))
     }
 
-    /// Changes the digest in a stopped member's state, as if a command had had another effect there.
+    /// Changes the digest in a stopped member's state, as if a command had had a different effect on this member.
     pub fn diverge(&self) -> anyhow::Result<String> {
         let engine = Engine::open(
             &self.state_dir()?,
@@ -98,7 +98,7 @@ impl SimDisk {
             .into_iter()
             .map(|name| dir.join(name));
         let names = Vec::from_iter(names.filter(|it| part.includes(it)));
-        // A segment that is only prepared has no records, and is rarely worth the run.
+        // Prefer log segments with records. Damage to a segment that is only preallocated rarely tests anything.
         let has_records = |name| {
             memory
                 .open(&member.join(name))
@@ -120,7 +120,7 @@ impl SimDisk {
         let (at, bit) = spot(&bytes, random);
         match damage {
             Damage::Flip => memory.flip(&path, at, 1 << bit)?,
-            // Both forms destroy the same bytes.
+            // This form of the fault destroys the same bytes as the one below, and also makes them unreadable.
             Damage::ZeroBlock if part == Part::Log && self.faults().takes_other_form() => {
                 memory.spoil_block(&path, at)?;
                 return Ok(Some(

@@ -20,13 +20,13 @@ pub const ENOSPC: i32 = 28;
 const ENODATA: i32 = 61;
 pub const EDQUOT: i32 = 122;
 
-/// Separates the choices among a fault's forms from all others.
+/// Mixed into the seed, so that the choice among a fault's forms has its own random stream.
 const FORMS: u64 = 0x666f_726d;
 
 /// The first sector of a table is unreadable.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BadSector {
-    /// Tables keep their inode across boots.
+    /// Identifies the table, which keeps its inode across boots.
     pub(super) inode: u64,
     /// Reads fail if they start below this offset, because the page cache reads whole folios.
     pub(super) end: i64,
@@ -172,7 +172,7 @@ impl DiskFaults {
         self.lock().lacks_hard_links
     }
 
-    /// It stays unreadable for as long as the file exists.
+    /// Makes the first sector of the file with this inode unreadable, for as long as the file exists.
     pub(super) fn set_bad_sector(&self, inode: u64) {
         super::syncs::arm();
         let end = if self.takes_other_form() {

@@ -24,7 +24,8 @@ pub(super) enum Side {
 pub(super) struct SimFile {
     disk: SimDisk,
     side: Side,
-    /// RocksDB's files contain IDs that no seed controls. A diverged state is kept in memory, but must stay out of the trace.
+    /// Whether the file belongs to a state. Its contents must stay out of the trace, because RocksDB's files contain
+    /// IDs that no seed controls. This matters for a diverged state, which is kept on the memory side.
     is_of_state: bool,
 }
 

@@ -12,7 +12,7 @@ pub struct DiskImage {
 }
 
 impl SimDisk {
-    /// The image has unsynced writes too. Its real files go into the new directory `dir`.
+    /// Takes an image of the disk, including unsynced writes. The image's real files go into the new directory `dir`.
     pub fn image(&self, dir: &Path) -> io::Result<DiskImage> {
         unseen(|| shadow::copy_tree(self.root(), dir))?;
         Ok(DiskImage {
@@ -21,7 +21,7 @@ impl SimDisk {
         })
     }
 
-    /// Ends this boot like [`Self::kill`], but the next one finds the image.
+    /// Ends this boot like [`Self::kill`], but the next boot starts from `image`.
     pub fn go_back_to(&self, image: &DiskImage, next_root: &Path) -> io::Result<Self> {
         self.crash(next_root, |shadow, _, root| {
             shadow.replace(&image.real, root)?;

@@ -358,7 +358,7 @@ impl Disk for SimDisk {
         self.admit(Operation::Write)?;
         match (self.place(from)?, self.place(to)?) {
             _ if self.inner.faults.lacks_hard_links() => Err(io::ErrorKind::Unsupported.into()),
-            // Members link a file in memory only to see whether they can.
+            // A copy is enough, because members link a file on the memory side only to test whether hard links work.
             (Place::Memory(from), Place::Memory(to)) => {
                 let memory = &self.inner.memory;
                 let bytes = memory.bytes(&from)?;
@@ -369,7 +369,7 @@ impl Disk for SimDisk {
         }
     }
 
-    /// No fault replaces a file in memory, so all of those can share one ID.
+    /// All files on the memory side share one ID, because no fault replaces such a file.
     fn file_id(&self, path: &Path) -> io::Result<Option<(u64, u64)>> {
         self.alive()?;
         match self.place(path)? {
@@ -392,7 +392,7 @@ impl Disk for SimDisk {
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.admit(Operation::Write)?;
         match self.place(path)? {
-            // A running member's directory is not removed.
+            // Refuse to remove the data directory of a running member.
             Place::Memory(path) if Path::new(MEMBER).starts_with(&path) => Err(above()),
             Place::Memory(inner) => {
                 if inner == Path::new(RESTORING) && path.exists() {
@@ -476,7 +476,7 @@ impl Disk for SimDisk {
         }
     }
 
-    /// The memtables fill by 1 MB a second, and each member flushes at another size.
+    /// Models memtables that fill by 1 MB a second, and that are flushed at a size that varies by member.
     fn modeled_memtable_bytes(&self) -> Option<u64> {
         Some(self.inner.now.load(Ordering::Relaxed) % ((2 + self.inner.number % 3) << 20))
     }

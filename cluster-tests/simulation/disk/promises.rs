@@ -1,7 +1,7 @@
 //! Rehearses a power cut at the moment when a member begins to rely on its disk.
 //!
-//! A missing sync loses data only if the power fails soon afterward, and a client notices only if that hits a majority. This
-//! check needs neither.
+//! A missing sync loses data only if the power fails soon afterward, and a client notices only if it fails on a
+//! majority. This check finds the missing sync without a real power cut.
 
 use super::syncs::unseen;
 use super::{MEMBER, SimDisk};
@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The log's unsynced paths at the last rehearsal, for entries and for votes. Reading the whole log takes too long to do it for
-/// every write, so it is repeated only when they differ.
+/// The log's unsynced paths at the last rehearsal, for entries and for votes. Reading the whole log after every write
+/// would take too long, so a rehearsal is repeated only when these paths change.
 #[derive(Default)]
 pub(super) struct Rehearsed([Option<BTreeSet<PathBuf>>; 2]);
 
@@ -33,12 +33,13 @@ impl SimDisk {
         }
         *last = Some(unsynced);
         let is_kept = log_keeps(&memory.durable_part(), promise);
-        // A fault may have broken the log, and the member needn't have noticed yet.
+        // Don't report a log that a fault has damaged, because the member may not have noticed the damage yet.
         let is_broken = !is_kept && self.faults().was_damaged() && !log_keeps(memory, promise);
         (!is_broken).then_some(is_kept)
     }
 
-    /// Call this when the log changes in a way that its files' names don't show.
+    /// Makes sure that the next promise is checked. Call this when the log changes in a way that its files' names don't
+    /// show.
     pub fn rehearse_next_promise(&self) {
         *self.inner.rehearsed.lock() = Rehearsed::default();
     }

@@ -85,7 +85,8 @@ impl Lease<'_> {
     async fn keep_alive(&mut self) -> &'static str {
         const TOO_LATE: &str = "no renewal was answered within the TTL";
         let mut is_repeat = false;
-        // A member that is picked after the TTL has no chance, so it must not be recorded as asked.
+        // Stop at the TTL. A member that is picked later can't renew the lease in time, so it must not be recorded as
+        // asked.
         while self.renewed.elapsed() < TTL {
             let picking = tokio::time::timeout_at(self.renewed + TTL, self.client.balancer.pick());
             let Ok((node, channel)) = picking.await else {
@@ -97,7 +98,7 @@ impl Lease<'_> {
                 Err(_) if self.renewed.elapsed() >= TTL => return TOO_LATE,
                 Err(status) => {
                     self.attempts.fail(&status);
-                    // gRPC repeats such a stream by itself, once.
+                    // If the server never processed the stream, gRPC retries it once, without a pause.
                     is_repeat = !is_repeat && retry::was_never_processed(&status);
                 }
             }

@@ -51,12 +51,12 @@ pub(super) struct State {
     free_at: BTreeMap<(usize, usize), u64>,
     pub(super) pending_connects: Vec<PendingConnect>,
     pub(super) listeners: BTreeMap<String, Listener>,
-    /// The links (from, to) that have lost a packet for its size since they got their limit.
+    /// The links (from, to) that have dropped an oversized packet since their size limit was set.
     choked: BTreeSet<(usize, usize)>,
     first_losses: Vec<u64>,
     /// The number of writes from one member to another, and their bytes.
     sent_among_members: (u64, u64),
-    /// The hosts that something has reached since they last asked.
+    /// The hosts that have received something since their last `take_news`.
     pub(super) reached: BTreeSet<usize>,
     /// The machines that are powered off.
     pub(super) off: BTreeSet<usize>,
@@ -92,7 +92,7 @@ impl Fabric {
         self.lock().piece_bytes_max = bytes.max(1);
     }
 
-    /// From now on, traces only when the test harness gets a response, and neither its bytes nor its length.
+    /// From now on, the trace has only the times of responses to the test harness, not their bytes or lengths.
     pub fn trace_only_times_of_responses(&self) {
         self.lock().traces_responses = false;
     }

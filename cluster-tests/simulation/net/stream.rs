@@ -113,7 +113,7 @@ impl Listener for Listening {
 pub struct HostNetwork {
     fabric: Fabric,
     host: usize,
-    /// A member's own code decides what it dials while the name server is slow.
+    /// The product's own code for name lookups, so that it decides what a member dials while the name server is slow.
     lookups: Arc<OnceLock<SharedLookups>>,
 }
 
@@ -153,7 +153,7 @@ impl Network for HostNetwork {
                 if !delay.is_zero() {
                     sleep(delay).await;
                 }
-                // A host keeps its address, so `dial` needn't know it.
+                // The result is a placeholder. A simulated host never changes its address, so `dial` ignores it.
                 Ok(vec![Ipv4Addr::UNSPECIFIED.into()])
             };
             let lookups = (self.lookups).get_or_init(|| SharedLookups::new(Handle::current()));

@@ -21,11 +21,11 @@ const SETTLING_TIMEOUTS: u64 = 4;
 /// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
 /// reserved for normal latency.
 const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
-/// The syncs in a row until a member has installed a small snapshot: for its directory, its files, their names, the switch to
-/// the new state, and the log's new start. etcd needs as many.
+/// The sequential syncs that installing a small snapshot takes: for its directory, its files, their names, the switch
+/// to the new state, and the log's new start. etcd needs the same number.
 const SNAPSHOT_SYNCS: u64 = 5;
-/// How long a repair from a donor can take while the quorum needs it. The member checks every second whether it is needed, and
-/// a simulated state is small.
+/// How long a repair from a donor can take if the quorum needs the damaged member. That member checks every second
+/// whether it is needed, and a simulated state is quick to copy.
 const REPAIR: u64 = 2 * SECOND;
 /// etcd cancels watches that require a leader once the member has had no leader for this long.
 pub(super) const LEADERLESS_MAX: u64 = 3 * SECOND;
@@ -127,7 +127,8 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     excuses
 }
 
-/// The time that a slow disk takes to install a snapshot, if every majority needs such a member from `at` on.
+/// Excuses the time that a member with a slow disk takes to install a snapshot, if every majority needs such a member
+/// from `at` on.
 fn slow_snapshot(recording: &Recording, repairs: &Repairs, at: u64) -> Option<Excuse> {
     let delay = |node: usize| member_delay(recording, node, at, Space::Ignored);
     let is_slow = |node: usize| delay(node) > Some(0);
@@ -147,7 +148,8 @@ fn slow_snapshot(recording: &Recording, repairs: &Repairs, at: u64) -> Option<Ex
     })
 }
 
-/// When repairs must have restored a majority, if nothing else is missing for one at time `at`.
+/// The time by which repairs must have restored a majority. `None` unless repairs that have a donor are all that a
+/// healthy majority lacks at time `at`.
 fn repair_deadline(recording: &Recording, repairs: &Repairs, at: u64) -> Option<u64> {
     let waiting = repairs.without_donor(recording, at);
     (majority_delay(recording, &waiting, at, Space::Ignored) == Some(0)).then_some(at + REPAIR)
@@ -233,7 +235,8 @@ fn slow_failover(recording: &Recording, repairs: &Repairs, window: &Window) -> O
     (kills_leader && is_slow).then(|| Excuse::total(window.began, settled))
 }
 
-/// Whether a member that is short of its reserve is left out of a majority. It can still write its log.
+/// Whether a member needs its reserve of disk space to count toward a majority. A member that lacks the reserve can
+/// still write its log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Space {
     Needed,
@@ -248,7 +251,8 @@ fn majority_delay(recording: &Recording, repairs: &Repairs, at: u64, space: Spac
     })
 }
 
-/// The smallest `delay` that a connected majority has. A member without one doesn't count.
+/// The delay of the fastest connected majority, which is the `delay` of its slowest member. Members whose `delay` is
+/// `None` are left out.
 fn fastest_majority(
     recording: &Recording,
     repairs: &Repairs,
@@ -304,7 +308,7 @@ fn member_delay(recording: &Recording, node: usize, at: u64, space: Space) -> Op
     matches!(life(recording, node, at), Life::Up | Life::Slowed(_)).then_some(slowest)
 }
 
-/// Whether every other running member had purged the entries that this one lacked.
+/// Whether every other running member had purged the entries that `node` lacked at time `at`.
 pub(in crate::judge) fn needs_snapshot(recording: &Recording, node: usize, at: u64) -> bool {
     let samples = recording.samples.iter().filter(|it| it.at <= at);
     let latest: BTreeMap<usize, &Sample> = samples.map(|it| (it.node, it)).collect();

@@ -1,7 +1,7 @@
 //! Finds the new leaders whose first commit had to wait for a large value on a thin link.
 //!
-//! Such a leader can't renew leases, here or in etcd. Until it has committed, another member's log can still replace its own,
-//! and that log may revoke the lease.
+//! Such a leader can't renew leases, in Quorate or in etcd. Until it has committed, another member's log can still
+//! replace its own, and that log may revoke the lease.
 
 use super::excuses::life;
 use super::links::{BrokenLinks, is_thin};
@@ -11,10 +11,10 @@ use crate::schedule::fault::Fault;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// A lease must outlast a shorter wait, in addition to the failover.
+/// The shortest wait that is excused. A lease must survive a failover plus any shorter wait.
 const WAIT_MIN: u64 = 3_000_000;
 
-/// The periods without a first commit that the large values of this fault explain, in microseconds.
+/// The periods in which a large value of this fault kept a new leader from its first commit, in microseconds.
 pub(super) fn waits(recording: &Recording, window: &Window) -> Vec<Range<u64>> {
     let Fault::LargeValues { quality, bytes, .. } = &window.fault else {
         return Vec::new();
@@ -36,7 +36,7 @@ pub(super) fn waits(recording: &Recording, window: &Window) -> Vec<Range<u64>> {
     terms.filter_map(explained).collect()
 }
 
-/// The first sample of each term's leader, and the time of its last one with the same commit index.
+/// For each term, the leader's first sample, and the time of its last sample that still has the same commit index.
 fn without_commit(recording: &Recording) -> BTreeMap<u64, (&Sample, u64)> {
     let mut terms = BTreeMap::new();
     for sample in recording.samples.iter().filter(|it| it.role == "leader") {

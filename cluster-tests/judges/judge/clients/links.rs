@@ -50,7 +50,8 @@ fn is_severed(way: &LinkState) -> bool {
     way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
 }
 
-/// Whether a link that refuses only new connections has lost its old ones, because of a cut or because an end was away.
+/// Whether a link that refuses only new connections has lost its old ones, because it was cut or one of its two members
+/// wasn't running.
 fn must_redial(
     recording: &Recording,
     changes: &[LinkChange],
@@ -71,7 +72,7 @@ fn must_redial(
         }
         since = change.at;
     }
-    // A dial that a cut has swallowed is only repeated a second later, which can be too late.
+    // A dial that was dropped by a cut is retried only a second later. By then, the link may refuse new connections.
     let was_just_cut = changes.windows(2).any(|pair| {
         let mut ways = pair[0].ways.iter();
         (since.saturating_sub(REJOIN)..=since).contains(&pair[1].at)

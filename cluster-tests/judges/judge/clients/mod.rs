@@ -23,10 +23,10 @@ const JUDGE: &str = "liveness-clients";
 const PROMISE: &str = "While a majority can write, a client that knows all endpoints keeps its leases and watches, and its requests succeed.";
 /// A connection to a machine that lost power stays silent until TCP's next retransmission, even if the machine is back.
 pub(super) const RETRANSMISSION_MAX: u64 = 10_000_000;
-/// A kill at a mark is recorded at the next step of the schedule.
+/// How late a kill by a trap can be recorded. The schedule's runner records it only on its next turn.
 const RECORDING_DELAY: u64 = 30_000;
-/// How long a member can take to find its leader after its links are back, plus an election timeout. TCP repeats a lost
-/// dial after this time.
+/// A member can take this long, plus an election timeout, to find its leader after its links are healed. It is the time
+/// after which TCP retries a lost dial.
 const REJOIN: u64 = 1_000_000;
 
 pub fn judge(recording: &Recording) -> Finding {
@@ -70,7 +70,7 @@ pub fn judge(recording: &Recording) -> Finding {
     Finding::of(JUDGE, PROMISE, judged, summary, violations)
 }
 
-/// Whether the member lacked links to a majority just before this time.
+/// Whether the member lacked links to a majority when the request ended, or shortly before.
 fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
     [0, REJOIN, REJOIN + recording.election_timeout_us()]
         .map(|ago| request.completed.saturating_sub(ago))
@@ -86,8 +86,8 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
         })
 }
 
-/// Whether nobody led while the watch waited for a leader, and the member's links explain that. After a split vote, a leader
-/// is known only after two pre-votes, two votes, a timeout between them, and a first entry.
+/// Whether the watch waited during an election that the member's slow links explain. After a split vote, it takes two
+/// pre-votes, two votes, a timeout between them and a first entry until the member knows a leader.
 fn awaited_distant_election(recording: &Recording, request: &Request, node: usize) -> bool {
     let at = request
         .completed
@@ -122,8 +122,8 @@ fn had_only_dead_dials(recording: &Recording, request: &Request) -> bool {
         && members.all(|node| has_dead_dial(node) || was_isolated(recording, request, node))
 }
 
-/// Whether the request waited for a member that couldn't respond. A watch ends only when a member responds, which an
-/// isolated one does to say that it has no leader.
+/// Whether the request waited for a member that couldn't serve it. A watch doesn't time out, so it is excused only if
+/// its member had a good reason to report that it has no leader.
 fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) -> bool {
     let was = |node: usize, life: Life, before: u64| {
         let from = request.invoked.saturating_sub(before);

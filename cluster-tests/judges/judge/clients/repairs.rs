@@ -1,4 +1,5 @@
-//! When members were busy with damage to their files. A member that hasn't met its damage yet must serve like any other.
+//! Finds the periods in which members were dealing with damage to their files. A member that hasn't noticed its damage
+//! yet must serve like any other.
 
 use super::excuses::{happened, lasting, life};
 use super::links::is_impaired;
@@ -7,7 +8,7 @@ use crate::record::timeline::{Life, Sample, Window};
 use crate::schedule::fault::{DiskFault, Fault, Store};
 use std::ops::{Range, RangeInclusive};
 
-/// The periods, each with its node.
+/// The periods in which members were dealing with damage, each with the member's node.
 pub(super) struct Repairs(Vec<(usize, Range<u64>)>);
 
 impl Repairs {
@@ -23,7 +24,7 @@ impl Repairs {
         Self(all)
     }
 
-    /// Whether the member was busy at any moment of this time.
+    /// Whether the member was dealing with damage at any moment in `time`.
     pub(super) fn occupy(&self, node: usize, time: RangeInclusive<u64>) -> bool {
         let mut own = self.0.iter().filter(|it| it.0 == node);
         own.any(|(_, it)| it.start <= *time.end() && *time.start() < it.end)
@@ -42,7 +43,8 @@ impl Repairs {
     }
 }
 
-/// A member can't tell a failed read from a bad sector. So once it has met one, it needs a repair even if the disk recovers.
+/// Whether the fault left the member in need of a repair. A member can't tell a failed read from a bad sector, so after
+/// a failed read it needs a repair even if the disk recovers.
 fn leaves_damage(recording: &Recording, window: &Window, node: usize) -> bool {
     let Fault::Disk {
         trouble: DiskFault::ReadError,
@@ -56,8 +58,9 @@ fn leaves_damage(recording: &Recording, window: &Window, node: usize) -> bool {
         .is_some_and(|it| it.knows_damage)
 }
 
-/// Whether the member lacks only a state, and a healthy link leads to an intact one that its log can bring up to date. A damaged
-/// log never has a proven donor, because some of its entries may exist only on a member that is away.
+/// Whether only the member's state is damaged, and it has a healthy link to a peer with an intact state that the
+/// member's log can bring up to date. A damaged log never has a proven donor, because some of its entries may exist
+/// only on an unreachable member.
 fn has_donor(recording: &Recording, node: usize, at: u64) -> bool {
     let damages = happened(recording).filter(|it| it.fault.damages().is_some() && it.began <= at);
     let damages = Vec::from_iter(damages);
@@ -90,8 +93,9 @@ fn hits_state(fault: &Fault) -> bool {
     }
 }
 
-/// Each period lies between two samples in which the member is well. In between, it has reported damage, started again, or
-/// lacked entries that its old disk has forgotten. The last period ends with its repair.
+/// The periods in which the member was dealing with this fault's damage. Each lies between two samples in which the
+/// member is healthy. In between, it reported damage, restarted, or lacked entries because its disk was rolled back.
+/// The last period ends with its repair.
 fn periods(recording: &Recording, window: &Window, node: usize) -> Vec<Range<u64>> {
     let own = recording.samples.iter().filter(|it| it.node == node);
     let (earlier, later): (Vec<&Sample>, Vec<&Sample>) = own.partition(|it| it.at <= window.began);
@@ -113,7 +117,7 @@ fn periods(recording: &Recording, window: &Window, node: usize) -> Vec<Range<u64
         }
         (well_at, boot, was_busy) = (sample.at, sample.boot, false);
     }
-    // A member isn't sampled while it is stopped for a repair.
+    // No repair was seen. A member isn't sampled while it is stopped for a repair, so count the rest of the run too.
     periods.extend(Some(well_at..recording.about.stopped).filter(|it| !it.is_empty()));
     periods
 }

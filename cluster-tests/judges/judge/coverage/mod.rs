@@ -169,7 +169,7 @@ fn writes_needed(recording: &Recording, window: &Window) -> usize {
         ) && it.began < window.began
             && window.ended < it.ended
     });
-    // Another nemesis can take the majority away for most of the window, and so can another trap.
+    // An overlapping fault from another nemesis or another trap can leave no majority for most of the window.
     let is_shared = others_struck(recording, window)
         .any(|it| it.nemesis != window.nemesis || it.nemesis == nemesis::AT_MARKS);
     if is_slowed || is_shared {

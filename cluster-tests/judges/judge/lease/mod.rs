@@ -5,7 +5,7 @@
 //!   expire the lease proportionally earlier.
 //! - *Not late*: without a renewal, the key is deleted within the TTL plus [`GRACE`]. As in etcd, a new leader resets
 //!   every lease to its full TTL. So time also counts from the last leader change, and from the end of any fault that
-//!   can block commits. A leader with a slow disk gets five of its syncs more.
+//!   can block commits. A leader with a slow disk gets extra time for five syncs.
 //! - *Not again*: a key that expired or was revoked never reappears.
 //! - *Expires* ([`expiry`]): a weaker "not late" that every store must meet. It applies only while there are no faults,
 //!   elections or stalls.
@@ -165,7 +165,8 @@ fn lifetimes(
     vec![early, late, again]
 }
 
-/// The first renewal that was told that the lease had ended while it still had time left. A client gives up its lock then.
+/// Reports the first renewal that was denied while the lease still had time left. A client gives up its lock after a
+/// denial.
 fn early_denial(case: &Case<'_>, lease: &Lease<'_>) -> Option<Violation> {
     lease.denied.iter().find_map(|&(asked, answered, number)| {
         let earlier = lease.renewed.iter().filter(|it| it.1 <= asked);
@@ -221,7 +222,7 @@ struct Extensions {
     blocking_faults: Vec<(u64, u64)>,
     /// Periods longer than [`STALL`] in which no write was acknowledged.
     stalls: Vec<(u64, u64)>,
-    /// The times of slow disks whose members led meanwhile, and the delay that each causes.
+    /// Disk faults that hit a leader: (start, end, delay that the fault causes).
     slow_leaders: Vec<(u64, u64, u64)>,
     /// The recorded election timeout, or more if the TTLs imply it. etcd's minimum TTL is 1.5 election timeouts.
     election_timeout: u64,
@@ -236,7 +237,8 @@ fn stalls(case: &Case<'_>) -> Vec<(u64, u64)> {
     gaps.filter(|(from, to)| to - from > STALL).collect()
 }
 
-/// A leader waits for its own disk to start its lease clock, to confirm an expiry, and to send the revoke.
+/// Finds the disk faults that hit a leader. They delay expiry, because a leader waits for its own disk before it starts
+/// its lease clock, confirms an expiry or sends the revoke.
 fn slow_leaders(case: &Case<'_>) -> Vec<(u64, u64, u64)> {
     let disks = case
         .windows()

@@ -17,8 +17,11 @@
 //! fails the run. A failing history is minimized before it is reported ([`shrink`]), so a stale read among ten thousand
 //! operations is shown with two or three of them.
 //!
-//! | file | contents | |---|---| | [`register`] | the model: how a call reads and changes its key | | [`search`] | the
-//! search for a valid order, after Wing, Gong and Lowe | | [`shrink`] | minimizes a history that has no valid order |
+//! | file | contents |
+//! |---|---|
+//! | [`register`] | the model: how a call reads and changes its key |
+//! | [`search`] | the search for a valid order, after Wing, Gong and Lowe |
+//! | [`shrink`] | minimizes a history that has no valid order |
 
 pub mod register;
 pub mod search;

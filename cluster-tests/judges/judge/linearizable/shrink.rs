@@ -96,7 +96,8 @@ fn goes_unnoticed(register: &Register<'_>, steps: &[Step], step: usize, rest: &[
         return true;
     };
     one.written().all(|value| {
-        // A read is shown together with the write of its value, although the proof does not need that.
+        // Keep at least one write of each value that is read. The proof doesn't need it, but the report shows it with
+        // the read.
         let mut others = rest.iter().filter_map(|other| steps.get(*other));
         let origin = value == ABSENT || others.any(|other| other.written().any(|one| one == value));
         rest.iter().all(|other| {

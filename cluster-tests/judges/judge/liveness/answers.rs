@@ -14,12 +14,14 @@ use crate::workload::PROBE;
 
 const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
-/// How long a member can take to notice, in microseconds.
+/// How long a member can take to notice that it can answer a held call, in microseconds.
 const NOTICE: u64 = 1_000_000;
-/// A kill by a trap is recorded at the runner's next turn, so a little after the calls that it has ended.
+/// How late a kill by a trap can be recorded. The runner records it on its next turn, a little after the kill has ended
+/// the member's calls.
 const RECORDING_DELAY: u64 = 25_000;
-/// A member ends a hold 100 ms before the client's deadline of 5 s. A later rejection comes from a peer that the put was relayed
-/// to, and leaves no time for another attempt.
+/// A put that fails later than this counts as a timeout. A member stops holding a call 100 ms before the client's
+/// deadline of 5 s. So a later rejection comes from a peer that the put was relayed to, and leaves no time for another
+/// attempt.
 const HOLD_MAX: u64 = 4_940_000;
 
 pub fn answers(case: &Case<'_>) -> Finding {
@@ -90,13 +92,14 @@ fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
     Some(version.revision)
 }
 
-/// A member that is replaced gets killed, which ends its calls before they time out.
+/// Whether the put timed out, or its member was replaced. A replaced member gets killed, which ends its calls before
+/// they time out.
 fn got_no_answer(put: &Request, node: usize) -> bool {
     put.is_timeout() || put.completed - put.invoked > HOLD_MAX || !put.members.contains(&node)
 }
 
-/// A member stops when its disk fails, or to repair damage, which it can find at any later time. That also ends its calls
-/// before they time out.
+/// Whether the put ended before its timeout because the member stopped. A member stops when its disk fails. It also
+/// stops to repair damage, which it can find at any time after the fault.
 fn was_ended_by_disk(recording: &Recording, put: &Request, node: usize) -> bool {
     put.error
         .as_ref()
@@ -122,7 +125,8 @@ fn may_be_lost(recording: &Recording, put: &Request) -> bool {
         || recording.lives.iter().any(|it| recent.contains(&it.at))
 }
 
-/// A member that gets an entry in a snapshot doesn't learn its outcome.
+/// Whether the member had applied `revision` by the time `by`, without installing a snapshot since `from`. A member
+/// that gets an entry in a snapshot doesn't learn the entry's outcome.
 fn has_applied(recording: &Recording, node: usize, revision: i64, from: u64, by: u64) -> bool {
     let own = || recording.samples.iter().filter(|it| it.node == node);
     let (before, then) = (

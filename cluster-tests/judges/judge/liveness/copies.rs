@@ -38,7 +38,7 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .map(|it| it.node)
         .max()
         .unwrap_or(0);
-    // The samples also have members that were removed, and whose machines are gone.
+    // The samples also include members that were removed, and whose machines are gone.
     let has_left = |node: &usize| {
         let members = recording.requests.last().map(|it| &it.members);
         members.is_some_and(|it| !it.contains(node))
@@ -49,7 +49,7 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .partition(|it| damage.struck.contains(&it.node) && !is_repaired(it));
     let newest_intact = intact.iter().map(|it| it.last_log.max(it.applied)).max();
     let repaired = damage.struck.len() - damaged.len();
-    // Members that have come and gone are in the samples too, so this counts only those that were struck.
+    // Count only the members that the fault hit, because the samples also include members that joined and left.
     let is_majority = match damage.fault {
         Fault::Damage { who: Who::All, .. } => damaged.len() > repaired,
         _ => !damaged.is_empty() && repaired == 0,
@@ -61,8 +61,9 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
     })
 }
 
-/// The time in which a connected majority may have no intact state. If all states were damaged and no log was whole, that lasts
-/// until a majority is repaired. The archive can end it, but no time limit applies to a bucket with outages.
+/// The period in which a connected majority may have no intact state. If all states were damaged and no log was
+/// complete, it lasts until a majority is repaired. A repair from the archive can end it, but has no time limit,
+/// because the bucket has outages.
 pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
     if let Some(lost) = lost_copies(recording) {
         return Some(lost.since..u64::MAX);
@@ -91,8 +92,9 @@ pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
     Some(damage.began..*repaired.get(repaired.len() / 2)?).filter(|it| !it.is_empty())
 }
 
-/// Whether the majority that `window` spares includes a member that needs a snapshot, and nobody who can send one. Each member
-/// that is up to date has a state that an earlier fault damaged, and doesn't get it repaired while the window lasts.
+/// Whether the majority that `window` spares includes a member that needs a snapshot, but no member that can send one.
+/// That is the case if every up-to-date member's state was damaged by an earlier fault, and isn't repaired during the
+/// window.
 pub(super) fn spares_no_copy(recording: &Recording, window: &Window) -> bool {
     let samples = recording.samples.iter().filter(|it| {
         (window.began..window.ended).contains(&it.at) && !window.struck.contains(&it.node)
@@ -113,7 +115,8 @@ pub(super) fn spares_no_copy(recording: &Recording, window: &Window) -> bool {
         && current.iter().all(stays_damaged)
 }
 
-/// A member that has only rebuilt its snapshot counts that as a repair too.
+/// Whether the member has completed a repair, and knows of no more damage. `repairs` alone isn't enough, because it
+/// also counts a rebuilt snapshot.
 fn is_repaired(sample: &Sample) -> bool {
     sample.repairs > 0 && !sample.knows_damage
 }

@@ -9,7 +9,8 @@ use crate::schedule::nemesis::TRUST_DOCTOR;
 const JUDGE: &str = "liveness-members";
 const PROMISE: &str =
     "Each member of a healthy majority serves writes, reads, renewals and watches, and catches up.";
-/// A new leader searches for the end of a follower's log, and may then have to offer and send a snapshot.
+/// The round trips that catching up can take. A new leader searches for the end of a follower's log, and may then have
+/// to offer and send a snapshot.
 const CATCH_UP_ROUND_TRIPS: u64 = 12;
 
 pub fn members(recording: &Recording) -> Finding {
@@ -21,7 +22,7 @@ pub fn members(recording: &Recording) -> Finding {
         .iter()
         .partition(|it| is_late(recording, it) && is_excused(recording, it));
     let mut late: Vec<_> = judged.iter().filter(|it| is_late(recording, it)).collect();
-    // The summary shows only the first, so put those first that no link can explain.
+    // The summary shows only the first violation, so start with those that a broken link can't explain.
     late.sort_by_key(|it| lacks_link_to_leader(recording, it));
     let violations = late.iter().map(|it| violation(recording, it)).collect();
     let slowest = judged.iter().map(|it| it.ended - it.asked).max();
@@ -34,7 +35,8 @@ pub fn members(recording: &Recording) -> Finding {
         .with_margin(format!("slowest member {}", seconds(slowest.unwrap_or(0))))
 }
 
-/// Members may have to start, and to wait for syncs and name lookups that began during a fault.
+/// The time limit for a duty. It allows for members to start, and to wait for syncs and name lookups that began during
+/// a fault.
 fn limit(recording: &Recording) -> u64 {
     let aftermath = happened(recording).map(|it| {
         let aftermath = it.fault.aftermath_ms() * 1000;
@@ -50,7 +52,8 @@ fn is_late(recording: &Recording, answer: &RollCallAnswer) -> bool {
     answer.error.is_some() || answer.ended - answer.asked > limit
 }
 
-/// The time that catching up spends on a slow link, which the last act has left between the member and a leader outside the core.
+/// The extra time allowed for catching up, if the last act has left a slow link between the member and a leader outside
+/// the core (the healed majority).
 fn distance(recording: &Recording, answer: &RollCallAnswer) -> u64 {
     let leader = outside_leader(recording, answer).filter(|_| answer.duty == Duty::Converge);
     let at = answer.asked + limit(recording);
@@ -62,8 +65,9 @@ fn distance(recording: &Recording, answer: &RollCallAnswer) -> u64 {
     CATCH_UP_ROUND_TRIPS * own.map(|it| it.2.delay_ms * 1000).sum::<u64>()
 }
 
-/// Raft sends entries only from the leader. So a member can't catch up while a leader outside the core keeps its quorum, but
-/// has no working link with that member. Quorate must still serve there through a peer, which etcd can't.
+/// Whether a late duty is excused because the member has no working link to a leader outside the core. Raft sends
+/// entries only from the leader, so the member can't catch up while that leader keeps its quorum. Quorate must still
+/// serve on that member through a peer. etcd can't, so all its duties are excused.
 fn is_excused(recording: &Recording, answer: &RollCallAnswer) -> bool {
     (answer.duty == Duty::Converge || !recording.about.server.starts_with("quorate"))
         && lacks_link_to_leader(recording, answer)
@@ -75,7 +79,7 @@ fn outside_leader(recording: &Recording, answer: &RollCallAnswer) -> Option<usiz
     let samples = recording.samples.iter().filter(|it| it.at <= at);
     let others = answer.core.iter().filter(|node| **node != answer.node);
     let peers = others.filter_map(|node| samples.clone().rfind(|it| it.node == *node));
-    // Other members of the core can lack a link to the leader too.
+    // Use the best-informed peer, because other members of the core can lack a link to the leader too.
     let peer = peers.max_by_key(|it| (it.term, it.leader != 0, it.at));
     let leader = peer.and_then(|peer| recording.samples.iter().find(|it| it.member == peer.leader));
     leader

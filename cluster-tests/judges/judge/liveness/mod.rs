@@ -120,8 +120,8 @@ fn alone_until(recording: &Recording, window: &Window) -> Option<u64> {
         .filter(|began| window.began < *began)
 }
 
-/// When a member that `window` spares first stops to repair the damage of an earlier fault, which it hadn't noticed before.
-/// That is a second fault, although the first one has long ended.
+/// The first time that a member which `window` spares stops to repair damage. The damage must be from an earlier fault,
+/// and unnoticed when the window began. Such a stop counts as a second fault, even if the earlier fault has long ended.
 fn stop_for_repair(recording: &Recording, window: &Window) -> Option<u64> {
     let damages = happened(recording).filter(|it| it.fault.damages().is_some());
     let damaged = damages
@@ -201,8 +201,9 @@ fn is_still_starting(recording: &Recording, window: &Window) -> bool {
     })
 }
 
-/// Slow links stretch the election timeout to four round trips, and only new responses from the leader shrink it again. So
-/// if they healed just before the fault, a follower's timeout and the next campaign can each take that long.
+/// The extra time allowed if slow links healed just before the fault. Slow links stretch the election timeout to four
+/// round trips, and only new responses from the leader shrink it again. So a follower's timeout and the next campaign
+/// can each still take the stretched time.
 fn stretch_left(recording: &Recording, window: &Window) -> u64 {
     let recent = window.began.saturating_sub(STRETCH_FADES)..=window.began;
     let changes = recording.links.windows(2);
@@ -390,7 +391,7 @@ pub fn deposed(recording: &Recording) -> Finding {
         else {
             continue;
         };
-        // The leader waits one stretched timeout for its disk, and the last act leaves slow links in place.
+        // The last act leaves slow links in place, so the leader may wait one stretched election timeout for its disk.
         let bound = bound + stretch_left(recording, window) / 2;
         if !hangs || window.ended - window.began < bound {
             continue;

@@ -1,4 +1,4 @@
-//! Proves from the recording what a cluster can't help after a member has returned with an old disk.
+//! Proves from the recording which failures were unavoidable after a member returned with an old disk.
 
 use super::{START, bound, happened};
 use crate::judge::clients::life_at;
@@ -11,8 +11,9 @@ use std::ops::Range;
 pub const FORGOTTEN: &str =
     "a disk was rolled back while the other copies of its entries were out of reach";
 
-/// Whether the majority that `window` spares needs a member that has lost entries with an old disk or a damaged log, and hasn't
-/// got them back. That member must not vote. The excuse ends with its time for recovery.
+/// Whether the majority that `window` spares needs a member that has lost entries to a rollback or a damaged log, and
+/// hasn't got them back. That member must not vote. This excuse applies only within the time allowed for recovery from
+/// the loss.
 pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
     let nodes = recording.about.nodes;
     let log_end = |node: usize, during: Range<u64>| {
@@ -39,7 +40,8 @@ pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
         })
 }
 
-/// Such a leader can send no entries, although none of its links is cut.
+/// Whether the fault drops the leader's large packets. Such a leader can't send entries, although none of its links is
+/// cut.
 fn chokes_leader(fault: &Fault) -> bool {
     match fault {
         Fault::Degrade { scope, quality } | Fault::LargeValues { scope, quality, .. } => {
@@ -49,8 +51,9 @@ fn chokes_leader(fault: &Fault) -> bool {
     }
 }
 
-/// Whether a rollback has made a second history that no member could prevent. That takes a majority without the forgotten
-/// entries, and none of the members that have them within reach. Such a cluster has lost writes, and needs an operator.
+/// Whether a rollback has caused a second history that no member could prevent. That happens if a majority lacks the
+/// lost entries, and all members that have them are out of reach. Such a cluster has lost writes, and needs an
+/// operator.
 pub fn had_to_fork(recording: &Recording) -> bool {
     forking_rollback(recording).is_some()
 }
@@ -85,7 +88,8 @@ fn forked(recording: &Recording, loss: &Window, node: usize) -> bool {
             .all(|other| was_out_of_reach(recording, *other, node, &(loss.ended..fork.at)))
 }
 
-/// Whether `from` couldn't have heard `node` at some moment of this time, and had no chance to ask it before.
+/// Whether `node` was unreachable for `from` at some moment in `time`, so early that `from` had no chance to contact it
+/// first.
 fn was_out_of_reach(recording: &Recording, node: usize, from: usize, time: &Range<u64>) -> bool {
     let is_away = |at: &u64| {
         let links = recording.links.iter().rfind(|it| it.at <= *at);

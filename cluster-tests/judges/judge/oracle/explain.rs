@@ -85,7 +85,8 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
         } else if is_end_of_a_lease(case, &leased, revision) {
             expired += 1;
         } else if matches!(changes.as_slice(), [(key, _)] if is_queued(key)) {
-            // A Lock or a Campaign writes several times. The judge `lock-holder` checks what that leads to.
+            // Skip the lock's queue, because a Lock or a Campaign writes several times. The judge `lock-holder` checks
+            // the effect of those writes.
         } else {
             let may = unknown.of(&changes).iter().copied();
             let may = may.filter(|number| fits(case, floors, *number, revision.revision, &changes));

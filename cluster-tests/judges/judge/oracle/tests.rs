@@ -269,7 +269,7 @@ fn flags_an_unrequested_change_unless_it_is_a_lease_expiry() {
     assert_eq!(found.violations[0].watch, Some((0, 3)));
 }
 
-/// `cargo test -p cluster-tests --lib oracle::tests::a_million -- --ignored --nocapture`
+/// `cargo test -p lab-judges --lib oracle::tests::a_million -- --ignored --nocapture`
 #[test]
 #[ignore = "a measurement"]
 fn a_million_operations() {

@@ -43,8 +43,8 @@ impl Skew {
     }
 }
 
-/// Files are damaged while their members are down. A damaged majority then runs on its own, so that the intact members
-/// can't make up for what it has forgotten.
+/// Keeps members down while their files are damaged. If a majority is damaged, it later runs with the intact members
+/// down, so that they can't supply the data that it has lost.
 fn down_for_damage(who: Who, roles: &Roles, is_later: bool, world: &mut World) {
     let (damaged, is_on_its_own) = (roles.who(who), who == Who::Majority && is_later);
     for node in roles.who(Who::All) {
@@ -73,7 +73,7 @@ impl World {
         self
     }
 
-    /// Heals these members, and the links between them.
+    /// Heals the members in `core` and the links between them, and keeps all other faults.
     #[must_use]
     pub fn outside(mut self, core: &[usize]) -> Self {
         let mut links = LinkStates::clear();

@@ -29,7 +29,8 @@ impl Story {
         let (source, revisions) = match self.answers.default.clone() {
             Some(source) if is_automatic => {
                 self.restore_automatically(number, &source)?;
-                // Clients have also seen the revisions of lives that never reached the bucket.
+                // The new revision must be above all that clients have seen, including those of lives that never
+                // reached the bucket.
                 let seen = self.ledger.lives.iter().map(|it| it.last().revision);
                 let revisions = seen.fold(source.revision, i64::max) + 1..=i64::MAX;
                 (Some(source), revisions)
@@ -119,7 +120,8 @@ impl Story {
         self.start(3..=3)
     }
 
-    /// Members must not restore anything that a restore without options refuses, and must not start empty either.
+    /// Checks that members wait if a restore without options is refused. They must neither restore automatically nor
+    /// start empty.
     fn wait_in_doubt(&mut self) -> Result<()> {
         self.tell("the members start with --archive-auto-restore, and must wait");
         self.bucket.heal_after(0);

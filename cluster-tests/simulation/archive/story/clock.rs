@@ -22,7 +22,7 @@ impl Clock {
         self.steps.iter().any(|step| during.contains(&step.0))
     }
 
-    /// Whether the clocks showed `time` during these true times, or jumped forward over it.
+    /// Whether the clocks showed `time`, or jumped forward over it, in the period `during` of true time.
     pub(super) fn has_passed(&self, time: u64, during: &RangeInclusive<u64>) -> bool {
         let mut readings = vec![self.reading(*during.start())];
         for &(at, _) in self.steps.iter().filter(|step| during.contains(&step.0)) {

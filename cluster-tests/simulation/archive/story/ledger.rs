@@ -81,7 +81,8 @@ impl Ledger {
         self.lives.iter().find(|it| it.timelines.contains(&line))
     }
 
-    /// Assigns the timelines that no earlier life wrote to the last one. `ever` has everything that was written.
+    /// Ends the last life, and assigns to it the timelines that no earlier life wrote. `ever` has everything that was
+    /// ever written to the bucket.
     pub(super) fn end_life(&mut self, ever: &Contents, now_ms: u64) {
         let new = ever.iter().filter(|(line, _)| self.owner(**line).is_none());
         let new: Contents = new.map(|(line, stored)| (*line, *stored)).collect();
@@ -95,7 +96,7 @@ impl Ledger {
         life.restorable = life.backup(&new).map(|(_, _, end)| end.revision);
     }
 
-    /// Whether the life goes back to an empty start, and no write since has reached the bucket.
+    /// Whether the life descends from an empty start, and no write since that start has reached the bucket.
     pub(super) fn is_blank(&self, life: &Life) -> bool {
         life.uploaded <= life.first().revision
             && life

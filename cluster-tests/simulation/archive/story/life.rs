@@ -17,7 +17,7 @@ const UPLOAD_MS: u64 = 3000;
 const KEYS: u32 = 6;
 const HOUR_MS: i64 = 3600 * 1000;
 const OFFSETS_MS: [i64; 6] = [0, -1500, HOUR_MS, -HOUR_MS, 1000 * HOUR_MS, -1000 * HOUR_MS];
-/// The last two are longer than it takes a timeline to count as ended, and longer than the default retention.
+/// The lengths of pauses. After 3 days a timeline counts as ended, and 40 days also exceed the default retention.
 const PAUSES_MS: [u64; 4] = [100, 60_000, 3 * DAY_MS, 40 * DAY_MS];
 
 /// The choices that last for a whole life.
@@ -64,7 +64,7 @@ impl Story {
     }
 
     pub(super) fn live(&mut self, fate: Fate) -> Result<()> {
-        // Some clusters stay as they started, like one that nobody noticed was empty.
+        // Some clusters get no writes, like a cluster that started empty without anyone noticing.
         let is_used = self.ledger.lives.len() == 1 || self.random.random_ratio(3, 4);
         let has_base = matches!(fate.end, End::Stopped | End::Lost);
         if is_used && self.random.random_bool(0.5) {

@@ -67,7 +67,7 @@ impl Story {
         Ok(())
     }
 
-    /// Restores a goal of one life, first with the name of its timeline and then without. Returns the second answer.
+    /// Restores `goal` twice, first with the name of the life's timeline and then without. Returns the second result.
     fn ask(&mut self, contents: &Contents, life: usize, goal: Goal) -> Result<Option<Answer>> {
         let of = &self.ledger.lives[life];
         let backup = of.backup(contents).map(|(line, ..)| line);

@@ -48,7 +48,8 @@ impl Rules<'_> {
         Ok(())
     }
 
-    /// Checks that the restored state is the one that it names, and that it answers the goal within its timeline.
+    /// Checks that the restored state matches the ledger at the revision that the restore reports, and that this
+    /// revision meets the goal within its timeline.
     pub(super) fn check_moment(&self, answer: &Answer) -> Result<()> {
         let (life, revision) = (&self.ledger.lives[answer.life], answer.revision);
         let moment = life.at(revision).context("it never had that revision")?;
@@ -97,7 +98,8 @@ impl Rules<'_> {
     fn check_newest(&self, head: &Life, answer: &Answer) -> Result<()> {
         let number = head.number;
         if answer.life != number {
-            // Another timeline is as good if it ends in the only state of the head that the bucket knows.
+            // Another life's timeline is right too, if the head uploaded no writes and that timeline ends in the head's
+            // first state.
             let first = head.first();
             ensure!(
                 head.uploaded == first.revision && first.state == answer.state,
@@ -124,8 +126,8 @@ impl Rules<'_> {
         Ok(())
     }
 
-    /// If several lives can restore the revision, only the head's own history is a right answer. Even that isn't if the
-    /// head started empty, because no operator chose it over the others.
+    /// If several lives have different states at the revision, the answer must come from the head's own history. If the
+    /// head started empty, no answer is right, because no operator chose the head over the other lives.
     fn check_revision(&self, head: &Life, answer: &Answer) -> Result<()> {
         let revision = answer.revision;
         let differs = |life: &&Life| {
@@ -154,7 +156,8 @@ impl Rules<'_> {
         let Some(life) = self.life_at(time) else {
             return Ok(());
         };
-        // An empty start supersedes nothing, so it counts only while its own data for that time is in the bucket.
+        // A life that started empty supersedes nothing, so it counts only while its own data for that time is in the
+        // bucket.
         let has_time =
             (life.backup(self.contents)).is_some_and(|(_, from, _)| from.unix_ms <= time);
         let counts = !self.ledger.is_blank(life) && (life.parent.is_some() || has_time);
@@ -208,7 +211,8 @@ impl Rules<'_> {
                 holders.count() == 1 && lineage.any(|it| it.0 == life.number && revision <= it.1)
             }
             Goal::Time(time) => {
-                // A restore to an earlier moment supersedes the later times of its parent.
+                // Only the head's times are unambiguous, because restoring an earlier moment supersedes the later times
+                // of the parent life.
                 let is_head = head.is_some_and(|head| head.number == life.number);
                 is_head
                     && self
