@@ -9,7 +9,8 @@ use quorate_store::history::{Account, History};
 use quorate_store::state_machine::EntryBody;
 use std::sync::Arc;
 
-/// `known` is committed, and so is the entry `committed`. This reads only the first few entries of each unapplied term.
+/// Extends the committed history `known` with the entries in the log. `committed` is an entry that is known to be
+/// committed. This reads only the first few entries of each unapplied term.
 pub fn account_with_log(
     known: History,
     committed: Option<Position>,
@@ -17,14 +18,15 @@ pub fn account_with_log(
 ) -> Account {
     let read = |at: Position| {
         let entry = log.read(at.index, at.index + 1, 0).ok()?.pop()?;
-        // A new leader may just have replaced it.
+        // Check the term too, because a new leader may just have replaced the entry.
         (entry.position == at).then_some(entry.payload)
     };
     let term = log.state().vote.map_or(0, |it| it.term);
     account(known, committed, term, &log.spans(), read)
 }
 
-/// `term` is that of the member's vote. `spans` are its log, and `read` returns a payload from there.
+/// Like `account_with_log`, for a log given as `spans` and a function that reads a payload. `term` is the term of the
+/// member's vote.
 pub(crate) fn account(
     known: History,
     committed: Option<Position>,
@@ -32,7 +34,7 @@ pub(crate) fn account(
     spans: &[Span],
     read: impl Fn(Position) -> Option<Bytes>,
 ) -> Account {
-    // After a crash, the log can end before that entry, or have a deposed leader's entries instead.
+    // After a crash, the log can end before `committed`, or have a deposed leader's entries in its place.
     let marked = committed.map(|it| (it.term, continued(known.clone(), spans, it.index, &read)));
     let committed = match marked {
         Some((term, marked)) if marked.end.is_some_and(|it| it.term == term) => marked,

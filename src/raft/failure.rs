@@ -1,4 +1,4 @@
-//! Finds the kind of storage failure in an error, and keeps it beside openraft, which keeps only the text.
+//! Classifies storage failures, and records the first one separately, because openraft keeps only an error's text.
 
 use crate::log::LogError;
 use quorate_base::env::disk::is_damage;
@@ -20,7 +20,7 @@ pub struct Stopped {
 /// Returns `None` unless the log or the state has caused `error`.
 pub fn failure_behind(error: &(dyn Error + 'static)) -> Option<Failure> {
     if let Some(error) = error.downcast_ref::<io::Error>() {
-        // Its `source` skips the error that it wraps.
+        // `io::Error::source` skips the wrapped error, so use `get_ref`.
         return failure_behind(error.get_ref()?);
     }
     if let Some(stopped) = error.downcast_ref::<Stopped>() {

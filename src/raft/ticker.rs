@@ -29,14 +29,14 @@ impl Ticker {
         self.round_down(Instant::now(), period) + period
     }
 
-    /// Ticks at once, and then on schedule. It skips the ticks that nobody has waited for.
+    /// Ticks at once, and then on schedule. Missed ticks are skipped.
     pub fn interval(self, period: Duration) -> Interval {
         let mut ticks = interval_at(self.round_down(Instant::now(), period), period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         ticks
     }
 
-    /// Waits for the next tick. That can be very soon, so this is no substitute for a pause.
+    /// Waits for the next tick. It can come almost immediately, so don't use this for a minimum delay.
     pub fn tick(self, period: Duration) -> Sleep {
         sleep_until(self.next(period))
     }

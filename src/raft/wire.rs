@@ -275,7 +275,8 @@ pub(crate) fn answer_to_proto(answer: &AppendResult<TypeConfig>) -> peer::Append
     }
 }
 
-/// A hint only saves time, so one that no log can have is ignored. To openraft, an empty one would mean an empty log.
+/// Decodes a conflict hint. A hint is only an optimization, so an invalid one is ignored. So is an empty one, which
+/// openraft would read as an empty log.
 fn hint_from_proto(positions: &[peer::Position]) -> Option<ConflictHint<TypeConfig>> {
     let is_valid = positions.last()?.index < u64::MAX
         && positions.is_sorted_by(|a, b| a.index < b.index && a.term <= b.term);

@@ -196,7 +196,7 @@ impl Applier {
             // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
             for (at, (responder, mut replies)) in responders.into_iter().zip(replies).enumerate() {
                 for (stamp, part) in own[at].iter().rev() {
-                    // The proposer gets all replies, so it doesn't ask the receipt.
+                    // If this member proposed the entry, its responder gets all replies, so the receipt needs none.
                     let fate = match proposed[at] {
                         Some(_) => Fate::Unknown,
                         None => {
@@ -206,7 +206,7 @@ impl Applier {
                     proposals.report(*stamp, fate);
                 }
                 if let Some(responder) = responder {
-                    // If the proposer has left, nothing reads these.
+                    // If the proposer has given up, the replies are dropped.
                     responder.send(replies);
                 }
             }
@@ -269,7 +269,7 @@ impl Applier {
     }
 }
 
-/// Also records damage that a write has met, or RocksDB's background work before it.
+/// Converts a state machine error. If a write or RocksDB's background work has found damage, records that too.
 fn failed(machine: &StateMachine, error: impl Into<state_machine::Error>) -> io::Error {
     let error = error.into();
     if let state_machine::Error::State(error) = &error {
@@ -461,7 +461,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let built = self.snapshots.build(self.store.clone()).await;
-        // Any error stops openraft, but a member must keep voting until its state is repaired.
+        // Returning an error would stop openraft, but a damaged member must keep voting until it is repaired. So return
+        // the existing snapshot instead.
         if let Err(error) = &built
             && failure_behind(error) == Some(Failure::Unreadable)
             && let Some(current) = self.snapshots.current()

@@ -40,8 +40,8 @@ impl Audience {
 #[derive(Default)]
 pub(crate) struct Audiences(Mutex<Vec<(Bytes, Arc<Audience>)>>);
 
-/// The replies of a proposal are built only while this exists. So an entry that commits after an outage costs no memory
-/// for clients that have given up.
+/// A guard for one proposal. Its replies get their key-value pairs only while the guard exists, so an entry that
+/// commits after an outage uses no memory for clients that have given up.
 #[must_use = "without it, the replies lack their pairs"]
 pub struct Awaiting {
     audiences: Arc<Audiences>,
@@ -58,7 +58,8 @@ impl Audiences {
         }
     }
 
-    /// Only batches without stamps can be equal. If two in flight are, both count as having the one with more own commands.
+    /// Finds an entry's audience by comparing batch bytes. Two batches in flight can be identical only if they have no
+    /// stamps. Both then get the audience with the larger `own_commands`.
     pub(super) fn of(&self, entry: &Entry) -> Option<Arc<Audience>> {
         let EntryBody::Commands(batch) = &entry.body else {
             return None;

@@ -21,7 +21,8 @@ pub(crate) struct Backlog<'l> {
     chunk: std::vec::IntoIter<LogEntry>,
 }
 
-/// What openraft gets for these entries. Memberships are real, because it returns them to the caller of a change.
+/// Returns placeholders for these entries. Membership entries are read in full, because openraft returns them to the
+/// caller that requested the change.
 pub(crate) fn placeholders(
     log: &SegmentedLog,
     indexes: Range<u64>,

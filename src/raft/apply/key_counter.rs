@@ -33,7 +33,7 @@ impl KeyCounter {
         }
     }
 
-    /// Starts counting the keys of the current state, unless that was already started and the store hasn't asked again. The
+    /// Starts counting the keys of the current state. Each store is counted once, unless it requests a recount. The
     /// state machine adopts the result if its state hasn't been replaced by then.
     pub(crate) fn start(&self) {
         let store = self.store.load();

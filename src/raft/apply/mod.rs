@@ -3,8 +3,8 @@
 //! Start with [`applier`], which implements openraft's state machine trait. [`state_dir`] tracks
 //! which directory holds the current state, [`key_counter`] counts its keys in the background, and
 //! [`slow_apply`] logs slow steps. [`backlog`] reads the entries from the log, and [`proposals`]
-//! reports what became of this member's batches. [`audience`] says whose replies a leader builds.
-//! [`phase`] stops applying at damage, and waits for the last entry when the member closes.
+//! reports the outcome of this member's batches. [`audience`] decides which replies a leader builds. [`phase`] stops
+//! applying when the state is damaged, and waits for the last entry at shutdown.
 
 pub(super) mod applier;
 pub(super) mod audience;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// A longer step is a huge delete, which the next start applies again.
+/// How long a shutdown waits for the running step. Only a huge delete takes longer, and the next start repeats it.
 const LAST_STEP_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// openraft doesn't start before these entries are applied, so the applier can't wait.
+    /// Replaying the log at startup. openraft can't start until that ends, so the applier must not wait for a repair.
     Replaying,
     Running,
     Stuck,
@@ -38,7 +38,7 @@ impl Applying {
         }
     }
 
-    /// Waits until consensus has stopped, unless it isn't running.
+    /// Marks the applier as stuck, and waits until consensus shuts down. Returns at once unless the phase is `Running`.
     pub(super) async fn stay_stuck(&self) {
         let stick = |phase: &mut Phase| {
             let was_running = *phase == Phase::Running;
@@ -66,7 +66,7 @@ impl ApplyPhase {
         *self.0.borrow() == Phase::Stuck
     }
 
-    /// Waits for the entries that openraft has handed over. Its own shutdown doesn't.
+    /// Waits until the entries that openraft has handed over are applied, because openraft's shutdown doesn't wait.
     pub(crate) async fn close(&self) {
         self.0.send_replace(Phase::Closing);
         if timeout(LAST_STEP_TIMEOUT, self.0.closed()).await.is_err() {

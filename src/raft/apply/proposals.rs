@@ -1,7 +1,8 @@
 //! Tells a member what became of the batches that it stamped, even if their leader never answers.
 //!
-//! A stamped batch is valid in one term only, and terms never decrease along the log. So once this member has applied an
-//! entry of a later term, it has either applied the batch too, or nobody ever will. Only a snapshot hides which.
+//! A stamped batch is valid in one term only, and terms never decrease along the log. So once this member has applied
+//! an entry of a later term, it has either applied the batch too, or no member ever will. The outcome is unknown only
+//! if the member has skipped entries by installing a snapshot.
 
 use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
@@ -33,7 +34,7 @@ pub(crate) struct Proposals {
 pub struct Receipt {
     stamp: Stamp,
     proposals: Arc<Proposals>,
-    /// `None` once its report is in `fate`.
+    /// Receives the outcome. `None` once the outcome is stored in `fate`.
     reported: Option<oneshot::Receiver<Fate>>,
     fate: Fate,
 }
@@ -48,7 +49,8 @@ impl Proposals {
         })
     }
 
-    /// Follows the write that a peer proposes with this ticket. The peer may try in several terms, so it never counts as lost.
+    /// Tracks the write that a peer proposes with this ticket. The write is never reported as lost, because the peer
+    /// can retry it in later terms.
     pub(crate) fn follow(self: &Arc<Self>, ticket: u64) -> Receipt {
         self.receipt(key_of(ticket))
     }
@@ -64,7 +66,7 @@ impl Proposals {
         }
     }
 
-    /// The parts of an entry that have a [`Receipt`], and take effect, in their order.
+    /// Returns the parts of an entry that will take effect and that a [`Receipt`] is waiting for, in command order.
     pub(super) fn awaited_in(&self, entry: &Entry) -> Vec<Stamped> {
         let waiting = self.waiting.lock();
         let mut parts = match &entry.body {

@@ -128,8 +128,8 @@ impl StateDir {
         LostFile::check_length(self.disk.as_ref(), &path, bytes as u64).map(drop)
     }
 
-    /// Makes sure that a restart finds `store`, by copying it if it has lost files. Returns the last entry that the
-    /// restart won't have to apply. Nothing may be writing to the store. Blocks.
+    /// Makes sure that a restart finds `store`, by copying it if it has lost files. Returns the last durably applied
+    /// entry. The store must not be written to during this call. Blocks.
     pub fn save(&self, store: &Store) -> io::Result<Option<Position>> {
         let open = store
             .dir()
@@ -197,7 +197,8 @@ impl StateDir {
 
     /// Writes `state.current` again if it is damaged, and returns whether it was.
     pub fn mend(&self) -> io::Result<bool> {
-        // In this order, a snapshot that is installed meanwhile can't look like damage.
+        // Read the file before and after listing the directories, so that a concurrent install doesn't look like
+        // damage.
         let (named, current) = (self.named()?, self.current()?);
         match current.filter(|it| Some(it) != named.as_ref()) {
             Some(current) if self.named()? == named => self.set_current(&current).map(|()| true),
@@ -205,7 +206,8 @@ impl StateDir {
         }
     }
 
-    /// A directory gets its name only once it is complete. So if the file names none, the newest one is right.
+    /// The name of the current state directory. If `state.current` names no existing directory, this is the newest one.
+    /// That is safe, because a directory gets its name only once it is complete.
     fn current(&self) -> io::Result<Option<String>> {
         let named = self.named()?;
         if !self.disk.exists(&self.member_dir)? {

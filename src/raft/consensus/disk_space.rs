@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A member may always miss this much. Otherwise one without room would stay behind after every change of leader.
+/// A member can always catch up on this many bytes, even if it is short of space. Otherwise it would stay behind after
+/// every change of leader.
 const SMALL_BACKLOG_BYTES: u64 = 2 << 20;
-/// The leader offers refused entries again well within this time.
+/// How long a refusal of entries is remembered. The leader resends refused entries well within this time.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +25,7 @@ pub enum DiskSpace {
 }
 
 impl DiskSpace {
-    /// The rule for the space that a leader's snapshot needs.
+    /// Selects the rule for how much free space is needed to receive a leader's snapshot.
     pub(crate) fn for_snapshot(self) -> Purpose {
         match self {
             Self::LowButNeeded => Purpose::SnapshotForQuorum,

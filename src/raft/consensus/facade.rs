@@ -310,13 +310,14 @@ impl Consensus {
         }
     }
 
-    /// Says who waits for the pairs in the replies of a batch that is about to be proposed.
+    /// Registers which clients need key-value pairs in the replies to a batch. Call this before proposing the batch.
     pub fn await_replies(&self, batch: Bytes, audience: Audience) -> Awaiting {
         self.inner.audiences.add(batch, audience)
     }
 
     /// Proposes a batch as one log entry. `done` runs on Raft's runtime, so it must do nothing but forward the result.
-    /// If consensus stops, `done` is dropped without being called. The replies have no pairs without [`Self::await_replies`].
+    /// If consensus stops, `done` is dropped without being called. The replies include key-value pairs only if
+    /// [`Self::await_replies`] was called first.
     pub async fn propose(&self, batch: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
         if self.leads_alone() || self.is_stuck() {
             return done(Err(ProposeFailure::NotLeader));
@@ -348,7 +349,7 @@ impl Consensus {
         self.inner.proposals.begin(process, term)
     }
 
-    /// Follows a write that this member relays with this ticket.
+    /// Tracks the outcome of a write that this member relays with this ticket.
     pub fn follow(&self, ticket: u64) -> Receipt {
         self.inner.proposals.follow(ticket)
     }
@@ -388,7 +389,8 @@ impl Consensus {
             let metrics = metrics.borrow_watched();
             (metrics.state == ServerState::Leader).then_some(metrics.vote)
         };
-        // openraft can't take a transfer back, so this member must not stand in the way of an election if `to` fails.
+        // openraft can't cancel a transfer, so give up the lease now. Otherwise this member would block an election if
+        // `to` fails.
         if let Some(vote) = leading {
             self.election().release(&vote, to);
         }
@@ -455,8 +457,8 @@ impl Consensus {
         self.inner.raft.metrics().borrow_watched().current_term
     }
 
-    /// Whether this member was elected in `term`, knows of no later term, and hasn't restarted since. The vote alone doesn't
-    /// show that, and a restart can lose entries that the leader has already sent.
+    /// Whether this member was elected in `term`, knows of no later term, and hasn't restarted since. The saved vote
+    /// alone can't rule out a restart, which can lose entries that the leader has already sent.
     pub fn leads(&self, term: u64) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -22,7 +22,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(5);
 type Append = AppendEntriesRequest<TypeConfig>;
 
 impl Consensus {
-    /// Up to the last applied entry.
+    /// This member's history, up to the last applied entry.
     pub fn history(&self) -> History {
         History::of(&self.store().load())
     }
@@ -43,8 +43,8 @@ impl Consensus {
         }
     }
 
-    /// Proposes a batch that has nothing but a stamp, unless a client's write has already signed the term. Returns false if
-    /// that has failed.
+    /// Signs the current term by proposing a batch that has only a stamp, unless a client's write has already signed
+    /// it. Returns false if the proposal fails.
     pub async fn sign_term(&self) -> bool {
         let (leader, term) = self.leader_watch().hint_and_term();
         let is_recorded = self.store().load().level() >= feature_level::FLOOR;
@@ -70,7 +70,7 @@ impl Consensus {
         committed.as_ref().map(position_of)
     }
 
-    /// Whether a log that has this entry can also have all that this member has committed.
+    /// Whether a log that contains `entry` can also contain every entry that this member has committed.
     pub(crate) fn fits(&self, entry: Position) -> bool {
         self.committed().is_none_or(|it| self.fits_after(it, entry))
     }
@@ -81,8 +81,9 @@ impl Consensus {
                 && rules::fits(&self.history(), entry)
     }
 
-    /// Whether this member has followed another leader in the same term, which takes a vote that was forgotten or copied.
-    /// openraft would panic over the second leader, or take its entries for those of the first.
+    /// Whether this member has already followed a different leader in the same term. That happens only if a vote was
+    /// lost or a data directory was copied. openraft would panic, or mistake the second leader's entries for the
+    /// first's.
     pub(crate) fn is_rival(&self, leader: &Vote) -> bool {
         self.last_vote().is_some_and(|own| {
             let (own_id, id) = (own.leader_id, leader.leader_id);
@@ -90,19 +91,20 @@ impl Consensus {
         })
     }
 
-    /// Moves on to the next term, unless the rival has another history. Otherwise this member could never follow it.
+    /// Starts an election in the next term, because this member can never follow `rival` in the current term. Does
+    /// nothing if the rival has another history.
     pub(crate) async fn outbid(&self, rival: &Vote) {
         if !self.links().compare_with(rival.leader_id.voted_for).await
             && self.is_rival(rival)
             && let Some(own) = self.last_vote()
         {
-            // It fails only if consensus has stopped.
+            // The campaign fails only if consensus has stopped.
             self.campaign(own, Ballot::Binding).await.ok();
         }
     }
 
-    /// Whether a leader has reported commits that this member has not received. It can then win an election only if the
-    /// others have lost those entries, and openraft would take its new entries for the committed ones.
+    /// Whether a leader has reported committed entries that this member has not received. This member could then win an
+    /// election only if the other voters had lost those entries, and openraft would treat its new entries as committed.
     pub(super) fn misses_commits(&self) -> bool {
         let metrics = self.raft().metrics();
         let reported = metrics.borrow_watched().cluster_committed;
@@ -111,11 +113,13 @@ impl Consensus {
         reported.as_ref().map(position_of) > held
     }
 
-    /// Returns what openraft may see of this request, if anything. It would panic over one that replaces committed entries.
+    /// Filters an append before openraft sees it. Returns `None` if it comes from a rival leader or would replace
+    /// committed entries, which would make openraft panic.
     pub(crate) fn screen(&self, mut request: Append) -> Option<Append> {
         let term = request.vote.leader_id.term;
         if self.last_vote().is_some_and(|it| it.leader_id.term > term) {
-            // A deposed leader can have other entries. openraft rejects those, but would believe its commit position.
+            // A deposed leader can have conflicting entries. openraft rejects them, but would still trust its commit
+            // position.
             request.leader_commit = None;
             return Some(request);
         }

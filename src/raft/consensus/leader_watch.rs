@@ -95,10 +95,10 @@ impl LeaderWatch {
     }
 }
 
-/// Signals `changes` when leadership or the membership changes, and closes it when consensus stops. A new membership goes
-/// to `adopt` first.
+/// Signals `changes` when leadership or the membership changes, and closes it when consensus stops. A new membership is
+/// passed to `adopt` before the signal.
 ///
-/// Only this task waits for openraft's server metrics, because a follower's change with every heartbeat and entry.
+/// Only this task waits on openraft's server metrics, because on a follower they change with every heartbeat and entry.
 pub(super) async fn announce_changes(
     mut metrics: ServerMetrics,
     election: Arc<ElectionState>,
@@ -140,7 +140,7 @@ mod tests {
     use openraft::type_config::TypeConfigExt;
     use tokio::time::Instant;
 
-    /// Time is paused, so it passes only if nothing wakes the watch.
+    /// Whether the watch wakes up before its timeout. The clock is paused, so it advances only if the timeout expires.
     async fn wakes(watch: &mut LeaderWatch) -> bool {
         let begun = Instant::now();
         watch.changed(Duration::from_secs(1)).await;

@@ -24,7 +24,7 @@ pub(super) fn of(timers: Timers) -> Config {
     Config {
         cluster_name: "quorate".to_owned(),
         heartbeat_interval: ms(timers.heartbeat).max(1),
-        // `election` sends them too.
+        // `election` also sends the heartbeats.
         enable_heartbeat: false,
         election_timeout_min: longest / 2,
         election_timeout_max: longest,

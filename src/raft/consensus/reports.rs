@@ -28,7 +28,7 @@ impl Consensus {
             has_leader: self.status().leader.is_some(),
             has_unusable_state: self.is_stuck(),
             is_unwatched: !self.inner.hub.has_watchers(),
-            // The peer service adds that.
+            // The peer service fills in this field.
             knows_damage: false,
             leader_priority: self.leader_priority(),
         }
@@ -50,7 +50,7 @@ impl Consensus {
         report.is_some_and(|it| it.has_unusable_state)
     }
 
-    /// Whether another member has recently reported damage, for whose repair it may stop at any moment.
+    /// Whether another member has recently reported damage. It can then stop for a repair at any moment.
     pub fn knows_damage(&self, node: NodeId) -> bool {
         let report = self.links().peers().of(node).report(REPORT_LIFETIME);
         report.is_some_and(|it| it.knows_damage)

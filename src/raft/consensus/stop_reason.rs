@@ -6,7 +6,7 @@ use openraft::errors::Fatal;
 use quorate_store::storage::Failure;
 use std::io;
 
-/// `noted` is what the log or the state reported, before openraft reduced it to a text.
+/// Converts a fatal error. `noted` is the original failure of the log or the state, which openraft keeps only as text.
 pub(super) fn of(fatal: &Fatal<TypeConfig>, noted: Option<Failure>) -> Stopped {
     let reason = describe(fatal);
     let is_storage = matches!(fatal, Fatal::StorageError(_));

@@ -13,8 +13,8 @@ use std::io;
 const CHUNK_BYTES: usize = 1 << 20;
 
 impl SegmentedLog {
-    /// Checks that a restart would find every segment. Blocks. A segment that is just being recycled looks lost
-    /// too, so on a running log only a repeated result counts.
+    /// Checks that a restart would find every segment. Blocks. A segment that is being recycled also looks lost, so on
+    /// a running log, trust an error only if it repeats.
     pub fn check_files(&self) -> Result<(), LostFile> {
         let pool = &self.shared.pool;
         let inner = self.shared.inner.lock();
@@ -24,7 +24,7 @@ impl SegmentedLog {
             let path = pool.path(segment.header.sequence);
             LostFile::check_open(&*pool.disk, &path, &*segment.file)?;
             LostFile::check_length(&*pool.disk, &path, segment.bytes)?;
-            // Later writes can bring an emptied file back to its full length.
+            // Check the header too, because later writes can bring a truncated file back to its full length.
             let header = SegmentHeader::read(&*segment.file, &path);
             if header.is_ok_and(|it| it != ParsedHeader::Header(segment.header)) {
                 return Err(LostFile::Truncated(path));
@@ -39,7 +39,7 @@ impl SegmentedLog {
     /// The caller must first mark the directory as incomplete.
     pub fn rewrite(&self, durably_applied: Option<Position>) -> io::Result<bool> {
         let (pool, state) = (&self.shared.pool, self.state());
-        // During the install of a snapshot, the state may not match the log. The next start sorts that out.
+        // During a snapshot install, the log may not contain `durably_applied`. The next start reconciles the two.
         let purged = state
             .purged
             .max(durably_applied.filter(|it| self.holds(*it)));

@@ -1,10 +1,11 @@
-//! Files next to the log's directory, which say what the log has promised even if its end is destroyed.
+//! Files next to the log's directory that record the vote and the log's end, so that both survive damage to the log.
 //!
-//! * `vote` repeats the vote and the number of the newest segment. It is durable before either is relied on, so it is
-//!   never behind. A vote that a repair has guessed gets no copy.
+//! * `vote` holds a copy of the vote and of the newest segment's number. The copy is durable before either value is
+//!   relied on, so it is never behind. A vote that a repair has guessed is not copied.
 //! * `seal` says how far the log is durable. It is written after each group without a sync, so it is never ahead, and
 //!   is behind only after a power failure. A bad record before that point is damage, and not a torn write.
-//! * `torn` has the term of the last power failure. Opening the log removes the signs of it, and a second restart can follow.
+//! * `torn` holds the term of the last power failure. Opening the log removes the other signs of that failure, so a
+//!   second restart needs this file.
 
 use super::entry::Vote;
 use super::segment::Sequence;
@@ -40,7 +41,7 @@ pub(super) struct Seal {
 #[derive(Clone, Copy)]
 pub(super) struct Promises {
     pub(super) copy: Option<VoteCopy>,
-    /// Names segment 0 if there is no seal.
+    /// Its segment number is 0 if there is no seal.
     pub(super) seal: Seal,
 }
 
@@ -125,7 +126,8 @@ impl VoteFile {
         }
     }
 
-    /// Following the winner of an election promises nothing more than having voted in it.
+    /// Whether the file already promises as much as `copy`. A committed vote in the same term needs no new write,
+    /// because following an election's winner promises nothing more than having voted in that election.
     pub(super) fn covers(&self, copy: VoteCopy) -> bool {
         self.written.lock().is_some_and(|it| {
             (it.vote.term, it.segment) == (copy.vote.term, copy.segment)
@@ -150,7 +152,7 @@ impl VoteFile {
         Ok(())
     }
 
-    /// Writes the file again if it has changed, and then returns its path.
+    /// Rewrites the file if it differs from what was last written. Returns its path if it was rewritten.
     pub(super) fn mend(&self) -> io::Result<Option<PathBuf>> {
         let written = self.written.lock();
         match *written {

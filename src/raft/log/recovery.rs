@@ -49,7 +49,8 @@ pub(super) struct Recovered {
     pub(super) last_records: Vec<u8>,
     /// The content of the state record that will start the next segment.
     pub(super) start: SegmentStart,
-    /// The number of the last segment's next group, if that segment ends where the seal says, and no write was begun there.
+    /// The next group number in the last segment. `None` unless that segment ends where the seal says, with no partial
+    /// write after that point.
     pub(super) next_group: Option<u32>,
     pub(super) next_sequence: Sequence,
     pub(super) next_incarnation: u64,
@@ -60,7 +61,8 @@ pub(super) struct Recovered {
 }
 
 impl Recovered {
-    /// Whether the end is in doubt, now or since an earlier start. An entry of a later term settles that.
+    /// Returns whether the log's end is in doubt, because of this start or an earlier one, and records new doubt on
+    /// disk. An entry of a later term ends the doubt.
     pub(super) fn keep_doubt(&self, disk: &dyn Disk, dir: &Path, promises: &Promises) -> bool {
         // Without a seal, this is the first start after an upgrade or a repair.
         if self.is_end_in_doubt && promises.seal.segment > 0 {
@@ -181,7 +183,7 @@ pub(super) fn recover(
     })
 }
 
-/// The first `used` files hold records.
+/// The sequence number for the next segment. Only the first `used` files hold records.
 fn next_sequence(files: &[OpenSegment], used: usize) -> Sequence {
     match files[..used].last().or(files.first()) {
         None => 1,
@@ -413,7 +415,7 @@ impl Reader<'_> {
         self.bytes.get(from..self.at).unwrap_or_default()
     }
 
-    /// Whether a record was begun here: it links to the previous one, give or take a flipped bit.
+    /// Whether a partly written record starts here: its link matches the previous record, or differs by one bit.
     fn is_at_remains(&self) -> bool {
         let link = self.bytes.get(self.at + 4..).and_then(<[u8]>::first_chunk);
         link.is_some_and(|it| (u32::from_le_bytes(*it) ^ self.link).count_ones() <= 1)

@@ -1,8 +1,9 @@
 //! Keeps restarts from adding segments without end, because each segment stays open until it is purged.
 //!
-//! A start normally begins a new segment, whose state record helps a repair, and shortens the last one. Once the log has
-//! [`SHORT_SEGMENTS`] of those, a start continues in the last segment instead. That isn't safe after a torn write, and older
-//! releases never did it. So if there are still too many short segments, the member purges the oldest ones early.
+//! A start normally begins a new segment, whose state record helps a repair, and truncates the previous segment. Once
+//! the log has [`SHORT_SEGMENTS`] truncated segments, a start continues in the last segment instead. That isn't safe
+//! after a torn write, and older releases always began a new segment. So there can still be too many short segments, in
+//! which case the member purges the oldest ones early.
 
 use super::promises::Seal;
 use super::recovery::Recovered;
@@ -26,12 +27,13 @@ pub(super) fn resume(
     }
     let (last, group) = (segments.back()?.segment.clone(), recovered.next_group?);
     let writer = Writer::resume(pool.clone(), recovered.start, last, group);
-    // The seal of a closed log says that nothing follows in this segment. A power failure must not bring it back.
+    // The seal of a closed log says that nothing follows in this segment. Replace it durably, so that a power failure
+    // can't bring the old seal back.
     let seal = Seal::open(&*pool.disk, &pool.dir).ok()?;
     seal.write_all_at(&writer.seal().encode(), 0).ok()?;
     seal.sync().ok()?;
-    // This changes nothing, but does the job of a state record. It shows that the group before it was durable, and it moves
-    // the log beyond the synced seal, so that a power failure leaves the end in doubt.
+    // This truncation removes nothing, but does the job of a state record. It shows that the previous group was
+    // durable. It also extends the log beyond the synced seal, so that a power failure leaves the end in doubt.
     Some((writer, Op::Truncate(recovered.start.last)))
 }
 
@@ -40,7 +42,7 @@ pub(super) fn surplus_until(segments: &VecDeque<Live>) -> Option<u64> {
     let newest_first = segments.iter().enumerate().rev();
     let mut short = newest_first.filter(|(_, it)| it.segment.is_short());
     let (newest_surplus, _) = short.nth(SHORT_SEGMENTS)?;
-    // Each purge needs a snapshot, so wait until it is worth one.
+    // Each purge needs a snapshot, so wait until the surplus is large enough to justify it.
     short.nth(SHORT_SEGMENTS - 1)?;
     let surplus = segments.range(..=newest_surplus);
     surplus.filter_map(|it| it.greatest).max()

@@ -46,7 +46,7 @@ pub struct SalvagedLog {
     /// Whether a bad last write was dropped, because it can't be told from a torn one.
     pub is_torn: bool,
     fragments: Vec<Vec<Slot>>,
-    /// Where the log ended before a gap that has room for just one record that is no entry.
+    /// Where the log ended before a gap, if that gap can only have held a single record that isn't an entry.
     before_gap: Option<Position>,
     segments: BTreeMap<Sequence, (PathBuf, Segment)>,
 }
@@ -61,7 +61,8 @@ struct Slot {
 type Files = BTreeMap<Sequence, (PathBuf, Arc<dyn DiskFile>)>;
 
 impl SalvagedLog {
-    /// `has_lost_end` says that records are known to be missing, even if the files look whole. Blocks.
+    /// Reads the log in `dir`. Set `has_lost_end` if records are known to be missing, even if the files look whole.
+    /// Blocks.
     pub fn read(disk: &dyn Disk, dir: &Path, has_lost_end: bool) -> io::Result<Self> {
         let (promises, files) = (Promises::read(disk, dir)?, open_all(disk, dir)?);
         let near = files.values().rev().find_map(|(path, file)| {
@@ -90,7 +91,7 @@ impl SalvagedLog {
             Err(LogError::Io { path, source, .. }) if is_damage(&source) => {
                 log.damage = Some(format!("{} cannot be read: {source}", path.display()));
             }
-            // The scan can do without write access.
+            // Ignore other I/O errors, such as a lack of write access, because the scan below only reads.
             Ok(_) | Err(LogError::Io { .. }) => {}
         }
         let (newest, is_certain) = newest_segment(&files, &promises, scan)?;
@@ -112,7 +113,8 @@ impl SalvagedLog {
                 .get_or_insert_with(|| format!("the end of {} is missing", dir.display()));
             log.forget();
         }
-        // After a power failure, the destroyed part may have gone on beyond the seal.
+        // After a power failure, the destroyed records may have extended beyond the seal. So trust the seal only if it
+        // is final, or if the intact records end exactly there.
         if let Some(seal) = sealed.filter(|it| it.is_final || reached == Some(it.offset)) {
             log.end = Fact::Known(seal.last);
         }
@@ -120,7 +122,8 @@ impl SalvagedLog {
             log.forget();
         }
         if let Some(copy) = promises.copy {
-            // A higher vote in the log was never sent, or was raised by a repair that is now repeated.
+            // The copy's vote is enough even if the log had a higher one. Such a vote was never sent, or came from an
+            // earlier attempt at this repair.
             if copy.vote.term > log.term || log.vote == Fact::Lost {
                 log.vote = Fact::Known(Some(copy.vote));
             }
@@ -331,7 +334,7 @@ fn open_all(disk: &dyn Disk, dir: &Path) -> io::Result<Files> {
         Vec::new()
     };
     let mut files = Files::new();
-    // A segment's new name sorts after a leftover with its old one.
+    // If a segment exists under both its old and its new name, the new name sorts last and wins.
     for name in names {
         if let Some(sequence) = parse_segment_name(&name) {
             let file = disk.open_to_read(&dir.join(&name))?;
@@ -357,7 +360,7 @@ fn newest_segment(
             scan => are_later_ones_whole &= scan.is_some_and(|it| !it.is_cut_off()),
         }
     }
-    // Only one segment is prepared in advance.
+    // Only one segment is prepared in advance, so a file beyond `newest + 1` means that a used segment is missing.
     let is_none_missing = files.keys().all(|it| *it <= newest.saturating_add(1));
     Ok((
         newest,

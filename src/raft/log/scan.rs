@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 const BLOCK_BYTES: usize = 4096;
 const PIECE_BYTES: usize = 1 << 20;
-/// How far a lost incarnation is searched for, on each side of another segment's.
+/// How far to search for a lost incarnation number, above and below that of another segment.
 const INCARNATIONS: u64 = 4096;
 
 pub(super) struct Scan {
@@ -95,7 +95,8 @@ impl Scan {
     }
 }
 
-/// The first record holds the seed. It must fit the file's number, because a recycled file has another segment's records.
+/// Reconstructs a lost header by finding the incarnation that gives the seed in the first record. The seed must also
+/// match `sequence`, because a recycled file still holds another segment's records.
 fn lost_header(body: &[u8], sequence: Sequence, near: u64) -> Option<SegmentHeader> {
     let seed = u32::from_le_bytes(*body.get(4..)?.first_chunk()?);
     (near.saturating_sub(INCARNATIONS)..near.saturating_add(INCARNATIONS))

@@ -27,7 +27,7 @@ impl SegmentedLog {
         drop(inner);
         let path = self.shared.pool.path(number);
         let end = match next {
-            // If that record is damaged, its own segment's turn will show it.
+            // If the next segment's state record is damaged, verifying that segment reports it.
             Some(next) => {
                 super::recovery::read_start(&next, &path)?.map_or(0, |it| it.previous_end)
             }
@@ -43,7 +43,8 @@ impl SegmentedLog {
         }
     }
 
-    /// Writes the vote's second copy again if it has changed, and then returns its path. Blocks.
+    /// Rewrites the vote's second copy if it differs from what was last written. Returns its path if it was rewritten.
+    /// Blocks.
     pub fn mend_vote_copy(&self) -> io::Result<Option<PathBuf>> {
         self.shared.vote_file.mend()
     }

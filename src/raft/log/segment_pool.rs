@@ -30,8 +30,8 @@ use std::time::Duration;
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 /// The number of recycled files that an idle log keeps, in addition to the ready segment.
 const SPARES_KEPT: usize = 1;
-/// A purge can leave this many, which is the log between two snapshots. Removing them all at once would delay the log's
-/// writes on a file system that discards freed blocks, and a busy log would have to fill new ones.
+/// The most spare files that a purge leaves, enough for the log between two snapshots. Removing them all at once would
+/// delay the log's writes on a file system that discards freed blocks, and a busy log would have to fill new files.
 const SPARES_MAX: usize = 16;
 /// One surplus spare is removed whenever the log has needed no segment for this long.
 const SURPLUS_WAIT: Duration = Duration::from_secs(1);
@@ -212,7 +212,8 @@ impl SegmentPool {
     /// segments in the meantime. Returns the number of bytes to write, or 0 to stop.
     fn next_piece(&self, filled: u64) -> Result<u64, LogError> {
         loop {
-            // A recycled file can take this one's place. Waiting here would keep the surplus on an idle member's disk.
+            // Stop filling, because a recycled file can be used instead. Waiting here would keep the surplus files on
+            // an idle member's disk.
             if self.inner.lock().has_surplus() {
                 return Ok(0);
             }

@@ -172,7 +172,8 @@ impl SegmentedLog {
             is_end_in_doubt,
         });
         if promises.copy.is_some() {
-            // The copy is ahead if the log's last write was torn. Even without a vote to add, this brings the copy up to date.
+            // The vote's copy is ahead of the log if the log's last write was torn, so restore the vote from it. In any
+            // case, the write below brings the copy up to date.
             let is_ahead = |copy: &Vote| recovered.vote.is_none_or(|it| it.term < copy.term);
             let ahead = promises.copy.map(|it| it.vote).filter(is_ahead);
             let ahead = ahead.filter(|_| !planted(Canary::RepairForgetsVote));

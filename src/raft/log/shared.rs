@@ -148,7 +148,7 @@ impl Shared {
             return writer.write_group(ops);
         }
         match writer.vote_copy(ops) {
-            // One sync after the other would make elections on slow disks twice as long.
+            // Write the copy and the log concurrently. Two syncs in a row would double election times on slow disks.
             Some(copy) if self.turns.is_none() && !self.vote_file.covers(copy) => {
                 let (copied, written) =
                     both(|| self.vote_file.keep(copy), || writer.write_group(ops));
@@ -163,7 +163,7 @@ impl Shared {
 
     pub(super) fn seal(&self, seal: Seal) {
         if let Some(file) = self.seal_file.get() {
-            // An older seal stays true.
+            // Ignore errors, because the previous seal is still valid.
             file.write_all_at(&seal.encode(), 0).ok();
         }
     }

@@ -1,8 +1,9 @@
 //! Opens connections to a peer.
 //!
-//! A caller must learn quickly that there is no connection, so that it can try elsewhere. But a slow name server or link
-//! can make every attempt take longer than that. So one attempt continues after its caller has given up, and a later
-//! caller gets its connection. Each caller also makes an attempt of its own, which is the faster one after a partition.
+//! A caller must learn quickly that there is no connection, so that it can try elsewhere. But with a slow name server
+//! or link, every attempt can take longer than the caller waits. So one attempt continues after its caller has given
+//! up, and a later caller gets its connection. Each caller also starts a fresh attempt, which connects sooner after a
+//! partition.
 
 use futures_util::future::{FusedFuture, FutureExt};
 use quorate_base::env::tasks::TaskSet;
@@ -21,7 +22,7 @@ const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The peer closes a connection that is still unused after this long.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A reversed connection is ordered after this fraction of the connect timeout.
+/// A direct dial gets the connect timeout divided by this as a head start, before a reversed connection is requested.
 const HEAD_START_SHARE: u32 = 4;
 
 /// An attempt's result, and when it ended.
@@ -75,7 +76,7 @@ impl Dialler {
         }
     }
 
-    /// For connections that the peer has ordered. The peer port counts their traffic.
+    /// A dialler for the reversed connections that the peer requests. It counts no traffic, because the peer port does.
     pub(super) fn for_orders(&self) -> Self {
         Self {
             reversed: None,
@@ -104,7 +105,8 @@ impl Dialler {
         dialled.inspect(|_| *attempts = Attempts::default())
     }
 
-    /// A direct dial gets a head start, and its error is the one that counts.
+    /// Dials directly, and after a head start also requests a reversed connection. If both fail, returns the direct
+    /// error.
     async fn dial_either_way(&self, attempts: &mut Attempts) -> io::Result<Stream> {
         let mut direct = pin!(self.dial_over(&self.network, &mut attempts.direct));
         let Some(network) = &self.reversed else {

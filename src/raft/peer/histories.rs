@@ -1,7 +1,8 @@
 //! Keeps members with different histories apart, and finds out how they differ.
 //!
 //! Every call carries a brief description of its caller's history, and the receiver rejects one that has forked from its own.
-//! That caller may only be a clone. So a member reports a [`Conflict`] only after it has asked at the member's own address.
+//! That caller may be just a clone of the member. So a [`Conflict`] is reported only after asking the process at the
+//! member's own address.
 
 use super::identity::{OTHER_HISTORY, Source};
 use super::links::Links;
@@ -26,7 +27,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     pub members: Vec<NodeId>,
-    /// Between this member and the first of them.
+    /// The fork between this member and the first of `members`.
     pub fork: Fork,
 }
 
@@ -38,7 +39,7 @@ pub(super) struct Histories(Arc<Mutex<Known>>);
 struct Known {
     /// The members to ask next.
     suspects: BTreeSet<NodeId>,
-    /// With each member's process. A member stays here while it is silent.
+    /// The members with another history, each with its process number. A member stays here while it is silent.
     forks: BTreeMap<NodeId, (u64, Fork)>,
     /// The last leader that was asked for its full history, and the runs that it had then.
     asked_leader: Option<(NodeId, Arc<Lineage>)>,
@@ -53,7 +54,7 @@ impl Links {
         })
     }
 
-    /// Asks for this member's history soon.
+    /// Schedules a request for the history of `node`.
     pub(crate) fn suspect(&self, node: NodeId) {
         self.histories().0.lock().suspects.insert(node);
     }
@@ -83,7 +84,8 @@ impl Links {
         }
     }
 
-    /// Call this before taking entries or a snapshot. If the brief description can't tell, it asks for the full one.
+    /// Checks the leader's history before this member accepts entries or a snapshot. If the brief description is
+    /// inconclusive, this asks the leader for the full one.
     pub(super) async fn check_leader(&self, node: NodeId, leader: Source) -> Result<(), Status> {
         let Some(brief) = leader.history else {
             return Ok(());
@@ -129,7 +131,8 @@ impl Links {
         is_described.then_some((seen.process, account))
     }
 
-    /// Uses a connection of its own, because a large response must not hold up heartbeats on a link that loses it.
+    /// Calls `Inspect` on a separate connection. On a link that drops large packets, the response would otherwise block
+    /// heartbeats.
     async fn inspect_member(&self, node: NodeId) -> Option<InspectResponse> {
         let clients = match self.reversal().connected_to(node) {
             Some(_) => Vec::from_iter(self.reversed_client(node)),

@@ -26,8 +26,9 @@ pub fn roster_request() -> RosterRequest {
     }
 }
 
-/// Keeps a member that couldn't apply the log from joining. It would otherwise get a vote, and then stop for good. The
-/// roster is the first thing that it asks for, and the last release prints this error.
+/// Rejects a joining member that doesn't support the cluster's feature level. It would otherwise become a voter, fail
+/// to apply the log, and stop for good. The check is on the roster request, because that is a joining member's first
+/// call, and the previous release prints its error.
 pub(super) fn check_can_join(consensus: &Consensus, request: RosterRequest) -> Result<(), Status> {
     let level = consensus.store().load().level();
     let supported = request.level.max(feature_level::FLOOR);

@@ -188,8 +188,9 @@ struct Inner {
     open: Mutex<HashMap<NodeId, (Dialled, PeerLinks)>>,
 }
 
-/// The addresses of a peer's connections, and the version of the certificates that it has accepted. Connections with old certificates are replaced while they
-/// still work, because a write would be lost if the peer closed them for a revocation.
+/// The addresses of a peer's connections, and the version of this member's certificates that the peer has accepted.
+/// Connections with old certificates are replaced while they still work, because a write would be lost if the peer
+/// closed them after a revocation.
 type Dialled = (Vec<String>, u64);
 
 impl Links {
@@ -240,7 +241,7 @@ impl Links {
         &self.inner.histories
     }
 
-    /// Whether this is the one connection to each peer that stands for the whole process.
+    /// Whether this lane is the main connection to each peer, which shows whether the peer's process is alive.
     pub(super) fn is_main(&self, lane: Lane) -> bool {
         self.inner.are_watched && lane == Lane::Control
     }
@@ -259,7 +260,8 @@ impl Links {
             let (old, new) = (before.get(node), members.get(node));
             old.map(|old| &old.peer_urls) == new.map(|new| &new.peer_urls)
         });
-        // A member that is joining replays memberships from before its leader's time.
+        // Close connections to non-members only once this member is listed. A joining member first replays old
+        // memberships, which may not include its leader.
         if members.contains_key(&self.me().node) {
             self.inner
                 .open
@@ -408,7 +410,7 @@ impl Links {
         Ok(links)
     }
 
-    /// A connection of its own, which outlasts the stalls of a congested link.
+    /// A client with a separate connection, whose timeouts tolerate the stalls of a congested link.
     pub(crate) fn patient_client(&self, node: NodeId) -> Option<Client> {
         let addresses = self.inner.addresses.addresses(&self.dialled_urls(node)?);
         (!addresses.is_empty()).then(|| {
@@ -422,7 +424,8 @@ impl Links {
         let _on_rafts_loop = inner.runtime.enter();
         let meter = inner.peers.of(node);
         let network = inner.network.clone();
-        // Each call names the cluster and the member that it is meant for.
+        // Dialing a guessed IP address is safe, because each call names the cluster and the member that it is meant
+        // for.
         for address in &addresses {
             network.allow_guess(address);
         }

@@ -184,7 +184,7 @@ impl Locator {
             .await
     }
 
-    /// Asks the members at these URLs for the membership, because no file of this member has one any more.
+    /// Asks the members at these URLs for the membership. Used when this member's own files no longer contain it.
     pub async fn find_members(&self, urls: &[String]) {
         for mut client in self.links.anonymous_clients(urls) {
             if let Ok(Ok(roster)) =
@@ -345,7 +345,8 @@ impl Locator {
         let current = self.links.moved_urls(node);
         let current = current.map(|urls| (urls, true));
         for (urls, is_new_address) in current.into_iter().chain([(registered, false)]) {
-            // Going back to the registered address is a move too, and no probe would correct a wrong one.
+            // Give a moved member longer to respond at its new address. Falling back to the registered address is a
+            // move too, and no probe would correct a wrong move.
             let limit = match is_new_address {
                 true => self.move_timeout(),
                 false => limit,
@@ -405,7 +406,8 @@ impl Locator {
         self.peers.lock().entry(node).or_default().process = Some(process);
     }
 
-    /// Reversed connections hide a closed port, so keep trying it. Operators need to know before a second one closes.
+    /// Keeps testing the ports of peers that are reached over reversed connections. Reversal hides a closed port, but
+    /// operators need to know about it before a second member's port closes too.
     async fn watch_ports(&self) {
         loop {
             self.links.ticker().tick(SEARCH_INTERVAL).await;
@@ -540,7 +542,7 @@ impl Locator {
         self.find_noting(node, places, limit, &mut Vec::new()).await
     }
 
-    /// Like [`Self::find`], and adds the processes to `forked` that it has skipped because of their history.
+    /// Like [`Self::find`], but also adds to `forked` each process that it skips for having another history.
     async fn find_noting(
         &self,
         node: NodeId,

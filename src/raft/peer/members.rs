@@ -85,8 +85,9 @@ impl Consensus {
         Some(outcome.await.ok()?.ok()?.replies)
     }
 
-    /// The leader, if this member calls it over reversed connections. A joining member probably can't dial it either, and
-    /// gets no offer from it yet, so this member stands in for it.
+    /// A client for the leader, if this member reaches it over reversed connections. A joining member probably can't
+    /// dial that leader either, and isn't offered reversed connections yet. So this member passes requests on to the
+    /// leader.
     fn hidden_leader(&self) -> Option<Client> {
         let LeaderHint::Other(leader, member) = self.leader_watch().hint() else {
             return None;

@@ -31,7 +31,7 @@ const SLOW_PROBES: u32 = 5;
 pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
     let mut reachability: HashMap<NodeId, Reachability> = HashMap::new();
     let mut ticks = links.ticker().interval(PROBE_INTERVAL);
-    // A silent peer must not delay the probes of the others, whose reports show a way around it.
+    // Probe concurrently. A silent peer must not delay the probes of other peers, whose reports show a route around it.
     let (mut probes, mut awaited) = (TaskSet::new(), HashSet::new());
     ticks.tick().await;
     loop {
@@ -78,7 +78,7 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             };
             awaited.remove(&node);
             if round_trip >= PROBE_INTERVAL {
-                // That peer has missed its turn.
+                // This probe overran the interval, so the peer missed a round. Start the next round now.
                 ticks.reset_immediately();
             }
             let known = reachability.entry(node);

@@ -36,7 +36,7 @@ const PULSE_BYTES_MIN: u64 = 256;
 const REDIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The retry interval after a peer has rejected the call. The connection stays open anyway.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(2);
-/// The connection that carries orders also carries a probe every second.
+/// Orders are dropped after this long without incoming data. A working connection receives a probe every second.
 const QUIET_MAX: Duration = Duration::from_millis(1200);
 
 type Pulses = BoxStream<'static, Result<PulseResponse, Status>>;
@@ -60,10 +60,11 @@ pub(super) fn pulses(connection: Arc<ConnectionTraffic>, ticker: Ticker) -> Puls
     ))
 }
 
-/// The call ends with the orders, so that its caller makes a new offer.
+/// Adds the orders for reversed connections to the stream of pulses. The call ends when `orders` closes, so that the
+/// caller makes a new offer.
 ///
-/// Orders are dropped while nothing arrives on the connection. The caller's watchdog would take them for signs of life, and
-/// keep a connection that works in one direction only.
+/// Orders are dropped while nothing arrives on the connection. The caller's watchdog would mistake them for signs of
+/// life, and keep a connection that works in one direction only.
 pub(super) fn with_orders(
     pulses: Pulses,
     orders: mpsc::Receiver<PulseResponse>,
@@ -191,8 +192,8 @@ async fn keep_open(
             Err(_) => {}
         }
         sleep_until(begun + REDIAL_INTERVAL).await;
-        // Leave redialing a peer that is down to the prober. One caller is enough. But a member that is joining probes
-        // nobody, so an offer is repeated anyway.
+        // Wait for traffic from the peer before retrying, because the prober already redials a peer that is down. But a
+        // joining member probes no peers, so an offer of reversed connections is repeated anyway.
         while meter.traffic.received() == received
             && !(offers_reversal && begun.elapsed() > REJECTED_INTERVAL)
         {
@@ -207,7 +208,8 @@ async fn fill(order: PulseResponse, dialler: Dialler, reversal: Reversal) -> io:
         .write_all(&[GREETING, order.ticket.to_le_bytes()].concat())
         .await?;
     stream.flush().await?;
-    // Not an address, because the peer's certificate needn't name that of a proxy in front of it.
+    // Label the stream with something that isn't an address. The address could be a proxy's, which the peer's
+    // certificate needn't name.
     let peer = format!("{} (reversed)", stream.peer());
     reversal.serve(Reversed {
         stream: Stream::new(stream, peer),

@@ -5,8 +5,8 @@ use std::time::Duration;
 const FIRST: Duration = Duration::from_millis(200);
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// Doubling delays that reset to zero after a snapshot is sent. openraft keeps the delay for entries
-/// while it sends a snapshot, although its arrival shows that the follower is back. The quorum may be waiting for that follower.
+/// Delays that double, and reset to zero after a snapshot is sent. A delivered snapshot shows that the follower is
+/// back, but openraft would keep its backoff for entries, while the quorum may be waiting for that follower.
 pub(super) fn delays(snapshots_sent: impl Fn() -> u64) -> impl Iterator<Item = Duration> {
     let (mut delay, mut seen) = (Duration::ZERO, snapshots_sent());
     std::iter::repeat_with(move || {

@@ -29,7 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The first bytes on a reversed connection. Its ticket follows.
 pub(crate) const GREETING: [u8; 8] = *b"\0REVERS1";
-/// How many connections can be on order for one peer.
+/// The most connections that can be requested from one peer at a time.
 pub(super) const ORDERS_MAX: usize = 32;
 
 /// Attaches a stream to the runtime that calls it.
@@ -72,7 +72,7 @@ impl Reversal {
 
     pub(super) fn serve(&self, connection: Reversed) {
         if let Some(port) = &self.0.lock().port {
-            // The peer orders another if this one is dropped.
+            // If this connection is dropped, the peer requests another.
             port.try_send(connection).ok();
         }
     }
@@ -187,7 +187,7 @@ impl Network for ToPeer {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let host = without_security(address);
-            // The planted bug shows only where reversal is impossible.
+            // Disable reversal for this planted bug, because reversal would hide it.
             if (host.is_some() && !self.direct.can_verify())
                 || planted(Canary::UnreachableLeaderStays)
             {

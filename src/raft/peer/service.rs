@@ -130,7 +130,7 @@ impl PeerService {
         self.shared.consensus.set(consensus).ok();
     }
 
-    /// Lets members with a torn last write see this log's end while it is still being replayed.
+    /// Sets the log's end, so that peers with a torn last write can ask for it while this log is still being replayed.
     pub fn set_stored_end(&self, end: Position) {
         self.shared.stored_end.set(end).ok();
     }
@@ -626,7 +626,7 @@ impl Peer for PeerService {
             self.shared.meters.of(caller.node).state.lock().stopping = Some(process);
         }
         if !self.donor().status.lock().repairing.is_empty() {
-            // Otherwise the caller would count on this member for a quorum.
+            // Fail the probe, so that the caller doesn't count on this member for a quorum.
             return Err(Status::unavailable("this member is repairing its files"));
         }
         let consensus = self.shared.consensus.get();

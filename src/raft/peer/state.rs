@@ -83,7 +83,8 @@ impl PeerState {
         });
     }
 
-    /// The peer has probably died, so one slow response is no reason to wait for it any longer.
+    /// Records that the peer closed its connection. It has probably died, so one slow response no longer extends the
+    /// wait.
     pub(super) fn hung_up(&mut self) {
         self.contact = None;
         self.round_trip.forget_peak();
@@ -92,14 +93,16 @@ impl PeerState {
         }
     }
 
-    /// A refusal alone proves nothing, because a firewall can refuse our calls while the peer's heartbeats still arrive.
+    /// Records a refused connection. The peer counts as gone only if it has also hung up, because a firewall can refuse
+    /// our calls while the peer's heartbeats still arrive.
     pub(super) fn refused(&mut self) {
         if self.presence == Presence::HungUp {
             self.presence = Presence::Gone;
         }
     }
 
-    /// A call that arrives before the refusal can be the peer's last, because each connection has its own delay.
+    /// Records a call from the peer, which counts as a sign of life only after the refusal. An earlier call can be the
+    /// last from a dead peer, because each connection has its own delay.
     pub(super) fn called(&mut self) {
         if self.presence == Presence::Gone {
             self.presence = Presence::Assumed;

@@ -1,4 +1,4 @@
-//! Asks peers a question, and says what each has shown. Only this file interprets their errors.
+//! Makes a call to peers, and classifies each outcome. Only this file interprets their errors.
 //!
 //! Members give the reason for a rejection only as text. So the texts in [`identity`](super::identity) are part of the
 //! protocol.
@@ -20,7 +20,7 @@ use tonic::{Code, Request, Response, Status};
 /// A header on an `Inspect` call that asks for the member's history too.
 pub(super) const WITH_HISTORY: &str = "quorate-with-history";
 
-/// Why a peer that runs has turned a call down.
+/// Why a running peer has rejected a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rejection {
     /// The caller was removed from the cluster.
@@ -41,7 +41,7 @@ pub enum Rejection {
 #[derive(Debug)]
 pub enum Seen<T> {
     Answered(T),
-    /// Also holds the peer's words.
+    /// The kind of rejection, and the peer's error message.
     Rejected(Rejection, String),
     /// The call failed, for this reason.
     Failed(String),
@@ -72,7 +72,7 @@ impl<T> Seen<T> {
         self.into_result().ok()
     }
 
-    /// The error is for an operator.
+    /// Converts this into a `Result`, with an error message for an operator.
     pub fn into_result(self) -> Result<T, String> {
         match self {
             Self::Answered(answer) => Ok(answer),
@@ -97,7 +97,8 @@ pub async fn ask<T>(
     }
 }
 
-/// Makes all `calls` at once. Yields each peer as soon as it has shown something, so that a caller needn't wait for silent ones.
+/// Makes all `calls` at once. Yields each outcome as soon as it is known, so that a caller needn't wait for silent
+/// peers.
 pub fn survey<Peer, T>(
     limit: Duration,
     calls: impl IntoIterator<Item = (Peer, impl Future<Output = Result<Response<T>, Status>>)>,
@@ -108,7 +109,7 @@ pub fn survey<Peer, T>(
     )
 }
 
-/// The outer errors only say that a call failed.
+/// The message of the innermost error, because the outer errors only say that a call failed.
 pub(super) fn root_cause(status: &Status) -> String {
     let causes = std::iter::successors(status.source(), |it| (*it).source());
     let innermost = causes.last().map(ToString::to_string);
@@ -123,7 +124,7 @@ pub fn inspect_history() -> Request<InspectRequest> {
     request
 }
 
-/// If the peer's description can't be decoded, this makes one from its positions.
+/// Extracts the peer's history from a response. If it can't be decoded, builds one from the reported log positions.
 pub fn account_in(seen: &InspectResponse) -> Account {
     let ending_at = |end: Option<_>, revision| History {
         restoration: Restoration::decode(&seen.restoration),

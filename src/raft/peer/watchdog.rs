@@ -44,7 +44,7 @@ pub(super) struct Watchdog<S> {
     /// Whether the peer counts as gone if it closes this connection. A local timeout never marks the peer as gone.
     is_main: bool,
     last_read: Instant,
-    /// Not reset by reads, which are far more frequent than its checks.
+    /// Schedules the next check. Reads don't reset it, because they are far more frequent than checks.
     timer: Pin<Box<Sleep>>,
 }
 
@@ -118,10 +118,10 @@ impl<S> Watchdog<S> {
             let mut limits = [suspect, dead].into_iter();
             let next = limits.find(|limit| *limit > silence);
             let next = next.unwrap_or(silence + self.times.keep_alive_interval / 2);
-            // One slow round trip raises the limits only for a moment, so don't sleep all the way to them.
+            // One slow round trip raises the limits only briefly, so check again soon in case they have dropped.
             let next = next.min(silence + self.times.keep_alive_interval * 2);
             let due = self.last_read + next;
-            // An early check that finds no new data is repeated at the exact time.
+            // Check early, on a shared tick. If that check finds no new data, it is repeated at the exact due time.
             let early = self.ticker.round_down(due, TICK);
             let is_early = silence < suspect && early > now;
             self.timer

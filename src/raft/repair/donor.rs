@@ -68,7 +68,7 @@ impl Donor {
         survey.ok_or_else(|| Status::unavailable("this member is starting"))
     }
 
-    /// `term` is that of the caller's vote.
+    /// Reports what this member has intact. `term` is the term of the caller's vote.
     pub(crate) async fn holdings(
         &self,
         consensus: Option<&Consensus>,

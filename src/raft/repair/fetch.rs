@@ -22,7 +22,8 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
-/// For a megabyte over a thin link, or a flush on a slow disk. The connection's watchdog notices a dead donor sooner.
+/// The timeout for one piece. It allows for a megabyte over a slow link, or a flush on a slow disk. The connection's
+/// watchdog notices a dead donor sooner.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
 const HANG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,7 +54,8 @@ async fn holdings_of(
         .map(|(node, mut peer)| async move {
             let limit = ASK_TIMEOUT.max(links.election_timeout(node));
             let call = ask(limit, peer.control.holdings(peer::HoldingsRequest { term }));
-            // The donor sees only a brief description, which may not show that this member has gone further.
+            // Compare histories here too. The donor sees only a brief description, which may not show that this member
+            // has gone further.
             match tokio::join!(call, links.compare_with(node)) {
                 (Seen::Answered(_), true) => {
                     (node, Seen::Rejected(Rejection::OtherHistory, String::new()))
@@ -64,8 +66,8 @@ async fn holdings_of(
     join_all(calls).await
 }
 
-/// What the other members hold. A member that missed its last probe takes seconds to time out, while the damage makes calls
-/// fail here. So it is asked only if nobody else offers a state which has applied `position`.
+/// What the other members hold. A member that missed its last probe is asked only if no other member offers a state
+/// that has applied `position`. It would take seconds to time out, and meanwhile the damage makes calls fail here.
 pub(super) async fn offers(links: &Links, position: Option<Position>) -> Copies {
     let mut silent = BTreeSet::from_iter(links.to_all().into_keys());
     silent.retain(|node| {
@@ -121,7 +123,7 @@ pub(crate) async fn newest_holding(mut of: Client) -> Option<Position> {
 }
 
 pub async fn others_have_quorum(links: &Links) -> bool {
-    // Such a term makes a leader confirm itself.
+    // The maximum term makes a leader confirm its leadership with a quorum before it answers.
     let mut answers = holdings(links, u64::MAX).await.into_iter();
     answers.any(|(_, answer)| answer.answer().is_some_and(|it| it.is_current_leader))
 }
@@ -199,7 +201,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Returns once the sender's disk hangs, and a running member with a working one offers a state that is as new.
+    /// Returns once it is better to switch donors: the sender's disk hangs, and a running member with a working disk
+    /// offers a state that is at least as new.
     async fn is_worth_leaving(self) {
         let hangs =
             |it: &peer::MemberReport| Duration::from_millis(it.write_delay_ms.into()) > HUNG_AFTER;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "fetched-";
 
-/// Moves the directory `state` there, in place of any earlier copy. Blocks.
+/// Moves the directory `state` to `member/fetched-DONOR`, replacing any earlier copy. Blocks.
 pub(super) fn keep(
     disk: &dyn Disk,
     member_dir: &Path,

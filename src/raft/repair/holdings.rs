@@ -13,7 +13,7 @@ pub(super) struct Holdings {
     /// The last entry that its intact state has applied.
     pub(super) state: Option<Position>,
     pub(super) marks: Vec<Mark>,
-    /// It leads, and no leader that the asking member has followed is newer.
+    /// Whether this member is the leader, and at least as recent as any leader that the asking member has followed.
     pub(super) is_current_leader: bool,
 }
 

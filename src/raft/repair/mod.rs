@@ -1,8 +1,9 @@
 //! Repairs a member's log and state before its consensus starts. To the other members, it looks like a crashed one.
 //!
 //! **Data can come from any member, but promises can't.** The promises are the vote and the end of the log. A repaired
-//! member has its own vote, and a log that is at least as up to date as before. Any applied state is committed, and a term
-//! and an index identify an entry. So one intact copy of each is enough, and its donor needs no quorum.
+//! member has its own vote, and a log that is at least as up to date as before. Any applied state is committed, and a
+//! term and an index identify an entry. So one intact copy of the state and of each entry is enough, and the member
+//! that provides it needs no quorum.
 //!
 //! | file | contents |
 //! |---|---|

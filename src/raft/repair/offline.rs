@@ -1,4 +1,4 @@
-//! Builds the newest state that stopped members' directories can still give, together.
+//! Combines the data directories of stopped members into the newest state that can still be recovered.
 
 use super::donor::is_suspect;
 use super::plan::{Copies, Route, furthest};
@@ -29,8 +29,9 @@ pub struct Rescued {
 }
 
 impl Rescued {
-    /// Every acknowledged write is in the logs of a majority, and so in at least one log of any other majority. Half of
-    /// the voters are not enough, because the other half can remove one of them, and then go on alone.
+    /// Whether the rescued state is known to have every acknowledged write. Each such write is in the logs of a
+    /// majority, and any two majorities overlap. Half of the voters are not enough, because the other half can remove
+    /// one of them and then continue alone.
     pub fn is_complete(&self) -> bool {
         2 * self.covered > self.voters && !self.is_suspect
     }

@@ -19,12 +19,12 @@ pub(super) type Route = Vec<(NodeId, Span)>;
 pub(super) enum Step {
     /// Keep this member's state, or start from an empty one if it has none, and write a log with these entries.
     Rebuild(Route),
-    /// Copy this member's state, and then decide again.
+    /// Copy the state from the given member, and then decide again.
     TakeState(NodeId),
     Wait,
 }
 
-/// `end` is where this member's log ended. `members` is the size of the cluster.
+/// Decides the next step. `end` is where this member's log ended, and `members` is the size of the cluster.
 pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members: usize) -> Step {
     let later = ends(copies).filter(|it| Some(*it) > end);
     let targets = Vec::from_iter(end.into_iter().chain(later));
@@ -46,7 +46,7 @@ pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members
     best.map_or(Step::Wait, |(node, _)| Step::TakeState(*node))
 }
 
-/// The copies, without what the `avoided` members offer. Their marks still count in a dispute.
+/// Returns `copies` without the logs and states of the `avoided` members. Their hashes still count in a dispute.
 pub(super) fn without(copies: &Copies, avoided: impl Fn(NodeId) -> bool) -> Copies {
     let mut rest = copies.clone();
     for (_, holdings) in rest.iter_mut().filter(|(node, _)| avoided(**node)) {
@@ -55,7 +55,8 @@ pub(super) fn without(copies: &Copies, avoided: impl Fn(NodeId) -> bool) -> Copi
     rest
 }
 
-/// Whose state replaces a diverged one that has `applied` this entry. `majority` are the members whose hashes agree.
+/// Chooses the member whose state replaces a diverged state. Its state must have reached `applied`. `majority` holds
+/// the members whose hashes agree.
 pub(super) fn donor_among(
     majority: &BTreeSet<NodeId>,
     applied: Option<Position>,
@@ -72,8 +73,8 @@ pub(super) fn donor_among(
         .map(|it| *it.0)
 }
 
-/// A position that covers everything which a member with a vote in `term` can have acknowledged, for when the end of its
-/// log is destroyed.
+/// An upper bound for a destroyed log end. It covers every entry that a member whose vote is in `term` can have
+/// acknowledged.
 pub(super) fn bound_lost_end(term: u64, copies: &Copies) -> Option<Position> {
     let leaders = copies.values().filter(|it| it.is_current_leader);
     let of_leader = leaders.flat_map(Holdings::ends).max();
@@ -96,7 +97,7 @@ pub(super) fn end_of(route: &Route) -> Option<Position> {
     route.last().map(|(_, span)| span.end())
 }
 
-/// Newest first.
+/// The positions at which any member's fragments or state end, newest first.
 fn ends(copies: &Copies) -> impl Iterator<Item = Position> {
     BTreeSet::from_iter(copies.values().flat_map(Holdings::ends))
         .into_iter()

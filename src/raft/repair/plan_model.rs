@@ -71,7 +71,7 @@ enum Action {
         follower: usize,
     },
     Crash(usize, Option<Damage>),
-    /// All members answer but the silent one, which can be the damaged member itself.
+    /// Repairs `member`. Every member answers except `silent`, which can be `member` itself.
     Repair {
         member: usize,
         silent: usize,

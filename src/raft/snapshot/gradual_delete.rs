@@ -120,7 +120,7 @@ impl Deletion {
 
 /// Returns how many bytes this freed.
 fn remove_file(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
-    // A crash interrupted an earlier deletion.
+    // The file can be missing if a crash interrupted an earlier deletion.
     if !disk.exists(path)? {
         return Ok(0);
     }

@@ -134,7 +134,7 @@ fn refuse_newer(bytes: &[u8], path: &Path) -> io::Result<()> {
         format_version: u32,
     }
     match serde_json::from_slice::<VersionOnly>(bytes) {
-        // The rest of the manifest is compared with the snapshot's files at every start.
+        // A flipped bit isn't a newer format. The rest of the manifest is compared with the files at every start.
         Ok(it) if is_flipped_version(it.format_version.into(), SNAPSHOT_FORMAT_VERSION.into()) => {
             Ok(())
         }

@@ -395,7 +395,7 @@ pub(super) fn prepare(
         .map(|((file, _), held)| file.bytes - held);
     let missing = missing.fold(0, u64::saturating_add);
     let free = disk.free_bytes(&data)?;
-    // The installed state gets a snapshot of its own.
+    // Without hard links, the snapshot that is built after the install needs room for a second copy.
     let copy = files
         .iter()
         .filter(|_| snapshots.are_copied())

@@ -8,11 +8,11 @@ pub(crate) fn higher_vote(own: Option<Vote>, sender: &Vote) -> Option<Vote> {
     own.filter(|own| own.leader_id.term > sender.leader_id.term)
 }
 
-/// What the sender tells openraft about a rejection, or `None` if it must offer the snapshot again.
+/// The vote that the sender passes to openraft after a rejection, or `None` if it must offer the snapshot again.
 ///
-/// openraft would accept the leader in a committed vote without an election, so the answer never counts as committed. And it
-/// would take a vote that isn't higher for the receipt of an installed snapshot. A vote for the sender itself would leave it
-/// leading its old term, which openraft asserts against.
+/// The result is never marked as committed, because openraft would then accept that leader without an election. A vote
+/// that isn't higher gives `None`, because openraft would mistake it for a successful install. So does a vote for the
+/// sender itself, which would leave the sender leading its old term and fail an assertion in openraft.
 pub(super) fn vote_to_adopt(sent: &Vote, answer: &Vote) -> Option<Vote> {
     let higher = higher_vote(Some(*answer), sent)?.leader_id;
     let is_for_sender = higher.voted_for == sent.leader_id.voted_for;

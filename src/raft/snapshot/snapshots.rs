@@ -53,7 +53,8 @@ struct Refusal {
     at: Instant,
 }
 
-/// A member on standby gets no offers. So it must forget a refusal, to learn whether the snapshot has become smaller.
+/// How long a refusal is remembered. A member on standby gets no offers, so it must forget the refusal to find out
+/// whether the snapshot has become smaller.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Invariant: `current`, if set, is not older than `floor`.
@@ -333,7 +334,8 @@ impl Snapshots {
         Ok(snapshot)
     }
 
-    /// An interrupted transfer is kept so that it can resume. It never will if this member has caught up from a log instead.
+    /// Removes partly received snapshots that end before `index`. They are kept so that a transfer can resume, but that
+    /// never happens once this member has caught up from the log.
     fn remove_received_before(&self, index: u64) -> io::Result<()> {
         for name in self.disk().list(self.dir())? {
             let id = name.strip_prefix("recv-");

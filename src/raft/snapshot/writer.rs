@@ -21,13 +21,13 @@ use tokio_stream::wrappers::ReceiverStream;
 const PIECE_BYTES: u64 = 4 << 20;
 /// Maximum number of pieces in memory, whether being received, queued or written.
 const PIECES_MAX: usize = 4;
-/// The most files that are open, and wait to be synced together.
+/// The most files that stay open while they wait to be synced together.
 pub(super) const UNSYNCED_MAX: usize = 64;
 
 /// Checksums by file index. Only covers files that this transfer received from their first byte.
 pub(super) type Checksums = BTreeMap<usize, u32>;
 
-/// Consecutive pieces and their bytes, which one job writes. So small files don't each wait for the disk.
+/// Consecutive pieces and their bytes. One job writes them all, so that small files don't each wait for the disk.
 struct Load {
     pieces: Vec<Piece>,
     /// Too short if the connection has failed.
@@ -106,8 +106,8 @@ struct Writer {
     files: Vec<SnapshotFile>,
     disk: Arc<dyn Disk>,
     open: Option<OpenFile>,
-    /// The complete files that aren't durable yet, and their paths. Only a file that has stayed open is sure to report that its
-    /// pages couldn't be written.
+    /// The complete files that aren't durable yet, and their paths. They stay open, because a reopened file might not
+    /// report a failed writeback.
     unsynced: (Vec<Box<dyn DiskFile>>, Vec<PathBuf>),
     checksums: Checksums,
     has_failed: bool,
@@ -195,7 +195,8 @@ impl Writer {
     fn sync(&mut self) -> io::Result<()> {
         let (files, paths) = std::mem::take(&mut self.unsynced);
         self.disk.sync_together(&files).or_else(|error| {
-            // The files look complete in the page cache, and another sync would succeed without writing them.
+            // Remove the files. They look complete in the page cache, and another sync would succeed without writing
+            // them.
             let mut paths = paths.iter();
             paths.try_for_each(|path| self.disk.remove_file(path))?;
             Err(error)

@@ -46,7 +46,7 @@ use tokio::time::{Instant, timeout_at};
 
 /// How many times a member that doesn't lead checks the election timer per election timeout.
 const CHECKS: u32 = 6;
-/// A sole member can't lose its leadership, so its checks only follow the speed of its disk.
+/// The check interval in a single-member cluster. Leadership can't be lost there, so checks only track disk speed.
 const SOLE_INTERVAL: Duration = Duration::from_secs(1);
 /// An election waits for two disk writes in a row: the candidate's vote, and the voters'.
 const WRITES_PER_ELECTION: u32 = 2;
@@ -161,7 +161,7 @@ impl Consensus {
         }
     }
 
-    /// `vote` is this member's current one.
+    /// Starts a pre-vote round or an election. `vote` is this member's current vote.
     pub(super) async fn campaign(
         &self,
         vote: Vote,
@@ -177,11 +177,12 @@ impl Consensus {
         self.raft().trigger().elect(ballot == Ballot::PreVote).await
     }
 
-    /// Makes this leader a follower, so that it can campaign. Its log may be the only one that can win, but after a handover
-    /// openraft keeps it in its role for ten seconds or more, unless it casts a vote in a later term.
+    /// Makes this leader a follower, so that it can campaign again: its log may be the only one that can win. After a
+    /// handover, openraft keeps it in the leader role for ten seconds or more, unless it votes in a later term.
     ///
-    /// It votes for nobody, because openraft expects a member to know of every vote that names it. That disturbs no
-    /// leader, because the next one needs at least this term.
+    /// So this casts a vote in the next term, for node 0. It can't name a real member, because openraft expects a
+    /// member to know of every vote for it. The higher term disrupts no leader, because the next leader needs at least
+    /// that term.
     async fn step_down(&self, vote: Vote) -> Result<(), RaftError<TypeConfig>> {
         let log = self.log().state();
         let next = vote_of(vote.leader_id.term.saturating_add(1), 0, false);
@@ -260,7 +261,7 @@ impl ElectionTask {
         let interval = interval.max(Duration::from_millis(1));
         let next = consensus.ticker().next(match acked {
             _ if is_sole => SOLE_INTERVAL,
-            // Even if the leader exits now, no campaign is due before the check after the next.
+            // Skip one check. Even if the leader exits now, no campaign is due within two intervals.
             None if state.timer.lock().follows(2 * interval, now) => 2 * interval,
             _ => interval,
         });
@@ -272,7 +273,8 @@ impl ElectionTask {
                 sent.unwrap_or(Ok(())).ok()?;
             }
             let has_failed = state.timer.lock().has_handover_failed(timeouts, now);
-            // A member that can't campaign is more useful as a leader, which still sends its entries.
+            // Step down only if this member can campaign. If it can't, it is more useful as a leader, which still sends
+            // its entries.
             if has_failed
                 && voters.contains(&vote.leader_id.voted_for)
                 && consensus.disk_space() != DiskSpace::Standby
@@ -304,7 +306,8 @@ impl ElectionTask {
             }
         }
         self.drawn_for = None;
-        // A voter that still has a leader rejects the campaign anyway.
+        // Don't campaign if a voter has applied entries beyond this log, unless that voter still has a leader and will
+        // reject the campaign anyway.
         let beyond = consensus.voters_beyond(log.last.or(log.purged));
         if !consensus.misses_commits() && beyond.iter().all(|it| it.has_leader) {
             consensus.campaign(vote, Ballot::PreVote).await.ok()?;

@@ -1,7 +1,8 @@
-//! A member whose disk was rolled back has forgotten entries, and can't know that. With a member that was behind, it could elect
-//! a leader that lacks committed entries. So nobody supports a candidate whose log ends before an entry that a voter has applied.
+//! A member whose disk was rolled back has lost entries without knowing it. Together with a lagging member, it could
+//! elect a leader that lacks committed entries. So no member supports a candidate whose log ends before an entry that a
+//! voter has applied.
 //!
-//! With intact disks such a candidate can't win anyway, so this delays no election.
+//! With intact disks such a candidate can't win anyway, so this rule delays no election.
 
 use crate::consensus::facade::Consensus;
 use crate::consensus::reports::REPORT_LIFETIME;
@@ -9,8 +10,9 @@ use quorate_base::types::Position;
 use quorate_proto::peer::MemberReport;
 
 impl Consensus {
-    /// The recent reports of the voters that have applied more than a log that ends at `last` has. Voters that can't win
-    /// themselves are left out, or the cluster would have no leader until their disks recover.
+    /// The recent reports of the voters that have applied entries beyond `last`. Voters with a full or hung disk are
+    /// left out. They can't win an election, so waiting for them would leave the cluster leaderless until their disks
+    /// recover.
     pub(super) fn voters_beyond(&self, last: Option<Position>) -> Vec<MemberReport> {
         let (peers, membership) = (self.peers(), self.effective_membership().membership);
         let voters = membership

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 const DOUBLINGS_MAX: u32 = 3;
 /// A peer needs this many round trips to notice a reset, connect again over TLS, and send a heartbeat.
 const RECONNECTION_ROUND_TRIPS: u32 = 4;
-/// etcd waits no longer by default, and leases are sized for that.
+/// The longest wait for a peer to reconnect. This is etcd's default election timeout, which lease TTLs are sized for.
 const RECONNECTION_MAX: Duration = Duration::from_secs(1);
 
 /// How long a peer that seems gone still counts as alive. A firewall may only have reset its connections, so no campaign
@@ -25,7 +25,7 @@ pub(super) fn grace(configured: Duration, round_trip: Duration) -> Duration {
 pub(super) struct Timeouts {
     /// `--election-timeout`.
     pub(super) configured: Duration,
-    /// The election timeout, extended for the round trip to the leader. Only its [`grace`] if the leader is gone.
+    /// The election timeout, extended for the round trip to the leader. If the leader is gone, this is just [`grace`].
     pub(super) leader: Duration,
     /// The [`ElectionTimer::candidate`] is gone, so its election needs no more time.
     pub(super) is_candidate_gone: bool,
@@ -52,7 +52,7 @@ pub(super) struct ElectionTimer {
     /// When this member first granted a pre-vote after its own last campaign. Later grants don't update this, because a
     /// candidate that can't win could otherwise keep this member from ever campaigning.
     deferred: Option<Instant>,
-    /// The member that this one last gave way to: by a vote, by a pre-vote, or as the successor in a handover.
+    /// The member that this member last supported: with a vote, with a pre-vote, or as the successor in a handover.
     candidate: Option<NodeId>,
     /// The term whose leader has begun a handover. It never sends another heartbeat, even if its successor fails.
     released: Option<u64>,
@@ -78,8 +78,9 @@ impl ElectionTimer {
         }
     }
 
-    /// This member was the leader when it crashed. Its followers wait `timeout` for it before their own timers start, so it must
-    /// wait as long. Otherwise a member that keeps crashing would win every election.
+    /// Delays the first campaign of a member that was the leader when it crashed. Its followers wait `timeout` before
+    /// their own timers start, so it must wait as long. Otherwise a member that keeps crashing would win every
+    /// election.
     pub(super) fn yield_to_followers(&mut self, timeout: Duration) {
         self.campaigned = self.campaigned.map(|at| at + timeout);
     }
@@ -102,7 +103,7 @@ impl ElectionTimer {
     }
 
     /// Restarts the timer, because a heartbeat or entries have arrived, or because this member is the leader. Entries
-    /// can still arrive after a handover's notice, but don't take it back.
+    /// can still arrive after a handover was announced, but they don't cancel the handover.
     pub(super) fn renew(&mut self, term: u64, leader: NodeId, now: Instant) {
         if self.released == Some(term) {
             self.record_call(term, now);
@@ -136,7 +137,7 @@ impl ElectionTimer {
         }
     }
 
-    /// Whether the successor in this leader's handover has failed, and the other members have had their turn too.
+    /// Whether this leader's handover has failed: neither the successor nor any other member has taken over in time.
     pub(super) fn has_handover_failed(&self, timeouts: Timeouts, now: Instant) -> bool {
         self.released == Some(self.term)
             && self.deadline(timeouts, 2000).is_some_and(|at| at <= now)
@@ -183,8 +184,8 @@ impl ElectionTimer {
         self.lease.is_some_and(|(_, at)| now - at < timeout)
     }
 
-    /// Whether a campaign for `term` shows that the leader which this member follows has been replaced: it is the candidate
-    /// itself, and has seen a later term. A leader that only restarted asks for the very next one.
+    /// Whether `candidate` is the leader that this member follows, and has since been deposed. A deposed leader has
+    /// seen a later term, so its `term` is at least two ahead. A leader that only restarted is exactly one ahead.
     pub(super) fn is_deposed_leader(&self, candidate: NodeId, term: u64) -> bool {
         self.leader() == Some(candidate) && term.saturating_sub(self.term) > 1
     }

@@ -1,5 +1,6 @@
-//! A last write that looked torn may have been acknowledged, and damaged afterward. A member must not help to elect a leader
-//! without those entries. So after a power failure, it votes as if its log were as long as that of any peer that answers.
+//! Recovery drops a last write that looks torn, but that write may have been acknowledged and damaged afterward. The
+//! member must not help to elect a leader that lacks those entries. So after a power failure, it votes as if its log
+//! were as long as the longest log of any peer that answers.
 //!
 //! Silent peers aren't waited for, because an ordinary power failure would then block a majority that etcd would start.
 
@@ -16,7 +17,7 @@ use quorate_proto::peer;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long a peer with a longer log gets to win. Its disk may be full or hung.
+/// How long to wait for a peer with a longer log to win. The wait is limited, because its disk may be full or hung.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The floor until the peers have been asked. No log is this long.
 const UNKNOWN: Option<Position> = Some(Position {
@@ -33,7 +34,7 @@ impl Consensus {
         }
     }
 
-    /// Whether a candidate whose log ends at `last` may lack what this member has lost.
+    /// Whether a candidate whose log ends at `last` may lack entries that this member has lost.
     pub(super) fn is_below_floor(&self, last: Option<Position>) -> bool {
         plan::is_below_floor(last, *self.election().log_floor.lock())
     }
@@ -60,8 +61,8 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
         let log = consensus.log().state();
         let own = log.last.or(log.purged);
         blocked_since = (longest > own).then(|| blocked_since.unwrap_or_else(Instant::now));
-        // A later leader's entry settles the matter, and so does catching up with a live leader. Hearing from it isn't
-        // enough, because it may have been elected after the power failure.
+        // The doubt ends once this member has an entry of a later term, or has caught up with a live leader. Just
+        // hearing from a leader isn't enough, because that leader may have been elected after the power failure.
         let is_settled = own.is_some_and(|it| it.term > term)
             || (consensus.term() == term
                 && consensus.has_live_leader()

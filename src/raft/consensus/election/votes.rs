@@ -65,11 +65,12 @@ impl Consensus {
         {
             return Ok(self.rejection());
         }
-        // A candidate that has just restarted may still count as gone.
+        // Record the request as a sign of life, because a candidate that has just restarted may still be marked as
+        // gone.
         let candidate = request.vote.leader_id.voted_for;
         self.links().peers().of(candidate).note_call();
-        // This isn't necessarily a transfer. But openraft ignores its long leader lease only for a request that names
-        // the leader which it follows.
+        // Present every request as a leadership transfer. openraft ignores its long leader lease only for a transfer
+        // from the leader that it currently follows.
         let followed = self.raft().with_raft_state(|state| *state.vote_ref());
         request.leadership_transfer_from = Some(followed.await?);
         self.raft().vote(request).await

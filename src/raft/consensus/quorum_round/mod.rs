@@ -80,7 +80,8 @@ impl QuorumRound {
         if rest.is_empty() {
             order.learn(fastest);
         }
-        // Let the slower calls finish. Canceling one takes more frames, and frees its permit while the voter still has it.
+        // Let the slower calls finish. Canceling a call costs extra frames, and would release its permit while the
+        // voter is still handling it.
         if !calls.is_empty() {
             spawn(async move { while calls.next().await.is_some() {} });
         }

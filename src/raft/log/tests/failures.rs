@@ -135,7 +135,7 @@ fn purged_segments_are_removed_while_the_next_one_is_partly_filled() {
     for index in 0..4 {
         append(&log, vec![entry(1, index, 300_000)]).unwrap();
     }
-    // On a busy machine, a third one can be ready anyway.
+    // Look at the oldest segment instead of counting segments, because on a busy machine a third can be ready anyway.
     let oldest = segment_names(&disk).into_iter().min().unwrap();
     log.purge(at(1, 2)).unwrap();
     // No further write wakes the filling thread, so the purge has to.

@@ -113,7 +113,7 @@ impl PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let mut client = self.links()?.entries;
-        // Only the requests carry the leader's vote, which the responses are checked against.
+        // Wait for the first request, because it carries the leader's vote, which is needed to check the responses.
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
         };

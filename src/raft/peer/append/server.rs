@@ -127,7 +127,8 @@ where
         let new = new_entries(&request, holds);
         self.passed = new.last().map(|entry| entry.log_id).or(self.passed);
         let bytes = payload_bytes(new) as u64;
-        // A new leader doesn't know what is committed until it has committed an entry of its own.
+        // A new leader doesn't know what is committed until it has committed an entry of its own. Until then, assume
+        // that a backlog follows.
         let commit_term = request.leader_commit.as_ref().map(|at| at.leader_id.term);
         let leaves_backlog = last < committed || commit_term != Some(request.vote.leader_id.term);
         if last.is_some() && !self.consensus.admits_entries(bytes, leaves_backlog) {

@@ -16,10 +16,10 @@ use tonic::{Response, Status};
 
 /// A larger request is sent on its own, so that HTTP/2 lets small ones overtake it.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-/// Further calls are sent on their own too.
+/// The most calls that can wait for the stream. Any further call is sent as a separate gRPC call.
 const QUEUE_MAX: usize = 1024;
 
-/// Dropped unused only if the call was never sent.
+/// Delivers a call's result. It is dropped without a result only if the call was never sent.
 type Answer = oneshot::Sender<Result<call_result::Response, Status>>;
 type Queued = (call::Request, Answer);
 /// The calls that were sent, by number. `None` once the stream has ended.
@@ -73,7 +73,7 @@ struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    /// Also returns the messages to send.
+    /// Returns the session, and the stream of messages to send.
     fn new<H: Fn() -> ChangingHeaders>(
         slot: &'a CallStream,
         headers: H,

@@ -4,7 +4,7 @@
 //! stream changes nothing else. Its messages go to the same handlers, which check the caller's identity for each of them,
 //! and they don't wait for each other. Every result belongs to one call, so a read's confirmation needs no clock.
 //!
-//! While no stream is open, a call is made on its own. That is also how the last release is served.
+//! While no stream is open, each call is a separate gRPC call. Peers that run the previous release always get those.
 
 mod client;
 mod server;

@@ -25,7 +25,7 @@ pub(in crate::peer) fn results(
     results.map(Ok).boxed()
 }
 
-/// Ends with `calls`, and then cancels the calls that still run.
+/// Runs each call and yields its result. When `calls` ends, any calls that are still running are canceled.
 pub(super) fn run(
     headers: MetadataMap,
     calls: impl Stream<Item = Result<Call, Status>> + Unpin,

@@ -1,8 +1,8 @@
 //! Keeps two attempts at the same restore apart, although their cluster and member IDs are equal.
 //!
-//! A data directory joins one attempt, for good. An attempt names the directories of its *founders*, which are a majority.
-//! The other initial members are *latecomers*: nobody pins them on first sight, and they join only once their claim has
-//! committed. So within an attempt, each ID has one directory. Calls between attempts are rejected.
+//! A data directory joins one attempt, permanently. An attempt names the directories of its *founders*, which are a
+//! majority. The other initial members are *latecomers*: they aren't pinned on first contact, and they join only once
+//! their claim has committed. So within an attempt, each ID has one directory. Calls between attempts are rejected.
 
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
@@ -26,7 +26,8 @@ pub struct RestoreAttempt {
 }
 
 impl RestoreAttempt {
-    /// Whether the two come from separate restores. Any two majorities of one restore share a data directory.
+    /// Whether the two attempts come from separate restores. Attempts from the same restore always share a founder's
+    /// data directory, because two majorities overlap.
     pub fn is_separate_from(&self, other: &Self) -> bool {
         let mut founders = self.members.iter().filter(|it| *it.1 != 0);
         self.id != other.id && founders.all(|(node, it)| other.members.get(node) != Some(it))

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use tonic::Status;
 
 impl RestoreAttempt {
-    /// Reads it from a stopped member's file of pins, if that is intact. Blocks.
+    /// Reads the attempt from a stopped member's pin file, if that file is intact. Blocks.
     pub fn stored_in(disk: &dyn Disk, path: &Path) -> Option<Self> {
         let bytes = mirrored_file::read::<PinsFile>(disk, path).ok()??;
         serde_json::from_slice::<PinsFile>(&bytes).ok()?.attempt
@@ -35,7 +35,7 @@ impl Pins {
         is_late && self.known(node).is_none()
     }
 
-    /// Says whether this member may still found an attempt. Until it has joined one, it then admits no callers.
+    /// Sets whether this member can still found an attempt. If so, it admits no callers until it has joined an attempt.
     pub fn set_may_found(&self, may_found: bool) {
         self.inner.may_found.store(may_found, SeqCst);
     }
@@ -45,7 +45,8 @@ impl Pins {
         self.change(|file| file.supported = Some(attempt)).await
     }
 
-    /// Durably joins an attempt. Earlier pins are dropped, because they may be of directories that were restored again.
+    /// Durably joins an attempt. Earlier pins are dropped, because those directories may have been restored again
+    /// since.
     pub async fn join(&self, attempt: RestoreAttempt) -> io::Result<()> {
         self.change(|file| {
             if let Some(joined) = &file.attempt {
@@ -84,7 +85,8 @@ impl Pins {
         }
     }
 
-    /// Returns whether the caller has joined this member's attempt. If it names none, its incarnation decides.
+    /// Returns whether the caller has joined this member's attempt. A caller that names no attempt isn't rejected here,
+    /// but is checked by its incarnation.
     pub(super) fn check_attempt(&self, theirs: Option<u64>) -> Result<bool, Status> {
         match (self.attempt_id(), theirs) {
             (None, _) if self.inner.may_found.load(SeqCst) => Err(Status::unavailable(

@@ -229,7 +229,7 @@ struct Inner {
     process: OnceLock<u64>,
     moved_to: OnceLock<Vec<String>>,
     may_found: AtomicBool,
-    /// What the files say, until the registry is set.
+    /// The history that was read from the member's files. It is used until the registry is set.
     stored_account: Mutex<Account>,
     file: Mutex<PinsFile>,
     /// Held while the file is in use, so that readers of `file` never wait for the disk.
@@ -338,7 +338,7 @@ impl Pins {
         self.inner.registry.set(Box::new(registry)).ok();
     }
 
-    /// Says what the member's files hold, for as long as consensus isn't running.
+    /// Sets the history that was read from the member's files. It is reported while consensus isn't running.
     pub fn set_account(&self, account: Account) {
         *self.inner.stored_account.lock() = account;
     }
@@ -454,7 +454,7 @@ impl Pins {
         .await
     }
 
-    /// The member that this one's state was copied from, until another member has agreed with it.
+    /// The member that this member's state was copied from. It is cleared once another member has confirmed that state.
     pub fn copy_of(&self) -> Option<NodeId> {
         self.inner.file.lock().copy_of
     }
@@ -488,14 +488,14 @@ impl Pins {
         (!self.inner.file.lock().incarnations.is_empty()).then_some(&self.inner.path)
     }
 
-    /// Writes that file again. Blocks.
+    /// Rewrites the pin file. Blocks.
     pub fn save(&self) -> io::Result<()> {
         let _writing = self.inner.writing.lock();
         let file = self.inner.file.lock().clone();
         mirrored_file::write(self.inner.disk.as_ref(), &self.inner.path, &file)
     }
 
-    /// Writes that file again if either copy has changed. Returns whether the first one was damaged. Blocks.
+    /// Rewrites the pin file if either of its copies has changed. Returns whether the first copy was damaged. Blocks.
     pub fn mend(&self) -> io::Result<bool> {
         let _writing = self.inner.writing.lock();
         let file = self.inner.file.lock().clone();
@@ -510,7 +510,7 @@ impl Pins {
         self.check_call(metadata, false).await
     }
 
-    /// With `is_claim`, a latecomer passes too, but isn't pinned.
+    /// Like `check`. If `is_claim` is set, a latecomer is accepted too, but isn't pinned.
     pub(super) async fn check_call(
         &self,
         metadata: &MetadataMap,

@@ -1,4 +1,4 @@
-//! Takes the state from the archive. It holds only committed entries, so it is as good as a peer's.
+//! Repairs the state from the archive. The archive holds only committed entries, so its state is as good as a peer's.
 
 use super::Mender;
 use crate::log::Fact;
@@ -25,12 +25,14 @@ pub type ArchiveSource =
     Arc<dyn Fn(SelfIdentity, Option<PathBuf>) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 impl Mender {
-    /// The archive lags, so it can't say what a member has promised.
+    /// Whether the vote and the log's end are known. The archive lags, so it can replace data but can't restore those
+    /// two.
     pub fn lacks_only_data(&self) -> bool {
         self.survey.log.vote != Fact::Lost && self.end != Fact::Lost
     }
 
-    /// Changes nothing unless the archive's state lets the next attempt succeed. Returns early if a peer does.
+    /// Installs the archive's state, but only if that lets the next repair attempt succeed. Returns early if peers
+    /// become able to help instead.
     pub async fn take_archived_state(&mut self, source: &ArchiveSource) -> io::Result<()> {
         let (work, disk) = (
             self.donor.snapshots.temporary(),
@@ -79,7 +81,7 @@ impl Mender {
 
     async fn objection_to(&mut self, state: &IntactState) -> Option<&'static str> {
         let (mut copies, _) = self.ask().await.unwrap_or_default();
-        // Its base may be a copy of the member that the alarm names.
+        // The archive's base may be a copy of the member that the alarm names.
         if state.info.alarms.any(AlarmKind::Corrupt) {
             return Some("it has a CORRUPT alarm");
         }
@@ -89,7 +91,8 @@ impl Mender {
         ) {
             return Some("it has another history than this member");
         }
-        // A copy of this directory that was started with `--force-new-cluster` may have gone on from where this one ends.
+        // A copy of this directory may have been started with `--force-new-cluster`, and archived its own continuation
+        // of this member's log.
         if let (Some((at, theirs)), Some((known_at, known))) =
             (&state.info.membership, &self.survey.membership)
             && at >= known_at

@@ -11,8 +11,8 @@ use std::io;
 use std::path::PathBuf;
 
 impl Mender {
-    /// Takes the state of one of the `majority`. The old one is kept in the data directory `aside`, because the majority's
-    /// could all stem from one bad snapshot. Returns false if none of them offers a state yet.
+    /// Copies the state from a member of the `majority`. The old state is kept in the data directory `aside`, because
+    /// the majority's states could all stem from one bad snapshot. Returns false if no such member offers a state yet.
     pub async fn replace_diverged_state(
         &mut self,
         majority: &BTreeSet<NodeId>,

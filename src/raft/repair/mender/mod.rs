@@ -28,11 +28,11 @@ use std::sync::Arc;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum RepairOutcome {
-    /// Holds where the data has come from.
+    /// Repaired with data from these sources.
     Repaired(Vec<String>),
     /// The log is whole and the state still opens, but there is no better one, or no room for it.
     NoBetterState,
-    /// Holds the reason.
+    /// The repair can't proceed yet, for this reason.
     Waiting(String),
     Removed,
 }
@@ -81,7 +81,8 @@ impl Mender {
         self.survey.membership.as_ref().map(|it| &it.1)
     }
 
-    /// After an error, or if it has to wait, the caller tries again. `is_late` stops the wait for silent members.
+    /// Makes one attempt at the repair. The caller retries after an error or `Waiting`. If `is_late` is set, the repair
+    /// no longer waits for silent members.
     pub async fn attempt(&mut self, is_late: bool) -> io::Result<RepairOutcome> {
         let me = self.links.me().node;
         // The first round asks nobody, because the member's own files are often enough.
@@ -217,7 +218,8 @@ impl Mender {
         })
     }
 
-    /// Serving the undamaged keys is better than waiting for a copy that doesn't exist.
+    /// Whether the member can run with its damaged state. Serving the undamaged keys is better than waiting for a copy
+    /// that doesn't exist.
     async fn can_carry_on(&mut self) -> io::Result<bool> {
         let (log, dirs) = (&self.survey.log, self.state_dir.clone());
         let (None, Fact::Known(purged), true) =
@@ -285,7 +287,7 @@ impl Mender {
             self.sources.insert(self.name(donor));
             self.install_copy(donor, state).await?;
         } else if !self.has_intact_state() {
-            // The snapshot may be the last copy, so it stays until the end.
+            // Copy the snapshot instead of moving it, because it may be the last intact copy of the state.
             reached("repair-from-own-snapshot");
             let (state, snapshots) = (self.survey.state.clone(), self.donor.snapshots.clone());
             let copy = move || {
@@ -301,7 +303,7 @@ impl Mender {
         self.on_disk(move || {
             new_log.map_or(Ok(()), LogBuilder::install)?;
             reached("repair-installed-log");
-            // It may share damaged tables, or be older than the new log's start. Consensus builds a new one.
+            // The snapshot may share damaged tables, or be older than the new log's start. Consensus builds a new one.
             snapshots.discard()
         })
         .await
@@ -318,7 +320,7 @@ impl Mender {
                 committed: false,
                 ..vote
             }),
-            // That term has had its leader, so the member votes for nobody in it.
+            // That term has already had a leader, so record a vote for no member.
             _ => Some(Vote {
                 term,
                 node: 0,
