@@ -29,7 +29,7 @@ fn snapshots_with_a_higher_revision_are_never_removed() {
     let first = files().remove(0);
     let good = fs::read(&first).unwrap();
 
-    // The second run usually has the same file name, and the third never does.
+    // The job's second run usually picks the same file name as the existing backup. Its third run never does.
     let older = snapshots.join("db-2001-01-01_00-00");
     for (from, to) in [(&first, &first), (&first, &older)] {
         fs::rename(from, to).unwrap();
@@ -42,7 +42,7 @@ fn snapshots_with_a_higher_revision_are_never_removed() {
         assert!(fs::read(to).unwrap() == good);
     }
 
-    // A file that can't be read might be the good one, but a damaged file isn't.
+    // The job fails if a backup is unreadable, because that one might be good. It replaces a damaged backup.
     let [unreadable, damaged] =
         ["2", "3"].map(|it| snapshots.join(format!("db-200{it}-01-01_00-00")));
     std::os::unix::fs::symlink("unmounted", &unreadable).unwrap();

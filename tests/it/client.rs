@@ -149,7 +149,7 @@ fn mistakes_are_reported() {
         &Terminal::screen(&server, "$Q get a > /dev/full"),
         "cannot write the output",
     );
-    // A watch never gives up, so the message can't be its final error.
+    // A watch retries forever, so it must report the error while it is still running.
     let line = format!(
         "exec timeout --foreground 90 $Q watch a --endpoints 127.0.0.1:{}",
         free_port()
@@ -219,7 +219,7 @@ async fn without_a_quorum_the_hints_name_commands_that_work() {
         &out(&server, &format!("member list --consistency s {socket}")),
         "n1",
     );
-    // The variables of an operator's shell are for the client port.
+    // These variables are meant for the client port, so they must not affect a call on the admin socket.
     let backup = server.place.data_dir.with_file_name("survivor.db");
     for user in ["root:pw", "root"] {
         let mut save = server.client();
@@ -694,7 +694,8 @@ async fn a_canceled_backup_leaves_nothing_behind() {
         ("5m", Some(Signal::INT)),
         ("5m", Some(Signal::TERM)),
     ] {
-        // The client leaves ignored signals alone, and a suite that runs in the background ignores some.
+        // Restore the default signal actions. A suite that runs in the background ignores some signals, and the client
+        // would too.
         let mut client = command("/usr/bin/env".as_ref());
         client.args([
             "--default-signal",

@@ -16,10 +16,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-/// Longer than the warnings that a busy test machine causes.
+/// Long enough for the temporary warnings on a busy test machine to clear.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The variable keeps the command away from the members of other tests.
+/// A `doctor` command for `member`. `ETCD_DATA_DIR` keeps it from finding the members of other tests.
 pub(super) fn doctor(member: &Server) -> Command {
     let mut doctor = command(Path::new(BINARY));
     doctor
@@ -475,7 +475,7 @@ async fn member_without_free_connections_answers_checks_and_names_the_holder() {
     let leak = || {
         Vec::from_iter((0..200).map(|_| {
             let mut stream = TcpStream::connect(&member.place.endpoint).unwrap();
-            // The member closes some of those that are over its limit.
+            // Ignore errors, because the member closes some of the connections that exceed its limit.
             stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").ok();
             stream
         }))

@@ -33,7 +33,7 @@ fn ends_with_error(server: &mut Server, expected: &[&str]) {
 #[test]
 fn failed_log_write_names_the_file_and_the_limit() {
     let mut server = Server::started(&[]);
-    // Otherwise the write that fails could be the vote's.
+    // Wait for the vote's second copy first. Otherwise that write could be the one that fails.
     server.gets_all_features();
     server.run(&["put", "k", "v"]);
     let limit = Rlimit {

@@ -152,7 +152,8 @@ async fn load_small(server: &Server, count: usize) {
     }
 }
 
-/// Keeps taking what the member frees by purging its log and removing old tables.
+/// Fills the disk until an alarm is raised. This takes several rounds, because the member frees space by purging its
+/// log and removing old tables.
 async fn fill_until_alarm(disk: &SmallDisk, server: &Server, free: u64) -> Vec<std::fs::File> {
     let mut taken = Vec::new();
     eventually("an alarm", async || {
@@ -201,14 +202,15 @@ async fn full_of_compacted_values(
     count: usize,
     free: u64,
 ) -> (SmallDisk, Server, Vec<std::fs::File>) {
-    // One snapshot falls due during the load. Otherwise the shrinking disk starts it, and the log goes at any moment.
+    // Make one snapshot fall due during the load. Otherwise low disk space would trigger it, and the log would be
+    // purged at an unpredictable time.
     let flag = format!("--snapshot-count={}", 20 * count);
     let (disk, server) = SmallDisk::with_flags("2000m", &[&flag]);
     load_small(&server, count).await;
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
     let mut taken = fill_until_alarm(&disk, &server, free).await;
-    // Filling takes seconds, and misses what is freed meanwhile.
+    // Repeat, because filling takes seconds and misses the space that is freed meanwhile.
     while disk.free() > free {
         taken.push(disk.leave(free));
     }
@@ -246,7 +248,7 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
         let (disk, mut server) = SmallDisk::with_member("700m");
         assert_eq!(load(&server, 5).await, [""; 0]);
         has_ballast(&server, 64 << 20).await;
-        // This waits for running flushes, which would fail.
+        // Defragmenting waits for running flushes, which would fail on the full disk.
         defragment(&server).await;
         assert_eq!(load(&server, 1).await, [""; 0]);
         if restarts {
@@ -281,7 +283,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     let other = (late + 1) % 3;
     members[late].kill();
     let value = vec![b'v'; 1 << 20];
-    // After 32 MiB, a leader on a full disk would purge its log, and send a snapshot that fits.
+    // Stay below 32 MiB. Beyond that, a leader on a full disk would purge its log, and send a snapshot that fits.
     for number in 0..28 {
         let mut put = members[other].client();
         let mut put = put
@@ -293,7 +295,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
         put.stdin.take().unwrap().write_all(&value).unwrap();
         assert!(put.wait().unwrap().success());
     }
-    // A flush can free enough to end the shortage before it raises an alarm.
+    // Keep filling, because a flush can free enough space to end the shortage before an alarm is raised.
     let mut fillers = Vec::new();
     eventually("an alarm from both members", async || {
         fillers.push(disks.each_ref().map(|it| it.leave(24 << 20)));
@@ -301,7 +303,8 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
         (alarms.matches("NOSPACE").count() == 2).then_some(())
     })
     .await;
-    // Until each knows that the other is full too, the late member's return could send it to standby.
+    // Wait until both members know that the other is full too. Before that, the late member's return could put one of
+    // them on standby.
     for number in [other, (other + 1) % 3] {
         members[number].wait_for_log("alarm NOSPACE raised");
     }
@@ -486,7 +489,8 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
     let _taken = fill_until_alarm(&disk, &server, 150 << 20).await;
-    // Until then, the member may free enough by purging its log and removing old tables.
+    // Wait for this finding and then fill again, because until then the member can free enough space by purging its log
+    // and removing old tables.
     server.wait_for_log(r#""kind":"disk-full""#);
     let _taken = disk.leave(150 << 20);
     server.wait_for_log("dropped undo history to free space");

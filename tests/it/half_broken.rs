@@ -90,7 +90,7 @@ async fn relayed_stream_survives_many_small_messages_that_the_leader_has_not_rea
     };
     watching.create(all).await;
     assert!(watching.next().await.created);
-    // The follower's window holds only 13,000 of these, so it has relayed the rest.
+    // The follower's window holds only 13,000 of these requests, so once all are sent, it must have relayed the rest.
     for _ in 0..120_000 {
         watching.send(WatchRequest::default()).await;
     }

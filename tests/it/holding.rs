@@ -52,7 +52,8 @@ async fn held_calls_run_once_when_the_quorum_returns_unless_their_deadline_has_p
         answers.unwrap().into_inner().message().await
     };
     let outage = async {
-        // The second call ends long after the first one's deadline, even if that arrived late.
+        // Make two calls, so that the first call's deadline has long passed at the member even if that call arrived
+        // late.
         for key in ["a", "b"] {
             let mut hasty = Request::new(put(key, "too late"));
             hasty.set_timeout(Duration::from_millis(700));

@@ -41,7 +41,7 @@ fn another_prefix_is_found_in_a_server_and_in_a_packed_snapshot() {
         let is_found = screen.contains("Using --etcd-prefix /clusters/a.");
         assert!(is_found && screen.contains("exists"), "{screen}");
     }
-    // It guesses neither against the user nor between two clusters.
+    // The plugin never overrides an explicit prefix, and doesn't guess between two clusters.
     let screen = read("--etcd-prefix /registry");
     assert!(screen.contains("Try --etcd-prefix /clusters/a"), "{screen}");
     put("/clusters/b/namespaces/shop");

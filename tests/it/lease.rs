@@ -313,7 +313,7 @@ async fn leader_change_never_shortens_a_lease() {
         let mut stream = KeepAliveStream::open(&cluster, (leader + 1) % 3).await;
         assert_eq!(stream.renew(9).await, 3);
         let renewed = Instant::now();
-        // The restarted TTL then lasts well beyond the acknowledged one.
+        // Wait a second before the leader change, so that the restarted TTL ends well after the acknowledged one.
         while renewed.elapsed() < Duration::from_secs(1) {
             assert_ne!(count(&cluster, leader, "nine", "").await, Some(0));
         }

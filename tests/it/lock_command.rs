@@ -89,7 +89,7 @@ fn process_that_was_orphaned_before_the_loss_is_stopped() {
     let server = Server::started(&[]);
     let script = "( (sleep 45; echo finished) & ); ready; sleep 45";
     let holder = Holder::start(server.client(), "lock job", script);
-    // The lock must outlast a hangup, or nothing would stop the command.
+    // The `lock` process must survive SIGHUP, or nothing would be left to stop the command.
     let process = rustix::process::Pid::from_child(&holder.child);
     rustix::process::kill_process(process, Signal::HUP).unwrap();
     server.run(&["del", &holder.key]);
@@ -103,7 +103,8 @@ fn lock_passes_on_beside_a_frozen_member_at_any_position_in_the_endpoints() {
     let dir = tempfile::tempdir().unwrap();
     let start = |endpoints: &[String], name: &str, script: &str| {
         let mut client = command(BINARY.as_ref());
-        // A release that waits for the frozen member fails after this, which is before its connection is given up.
+        // With this timeout, a release that waits for the frozen member fails before the client abandons that
+        // connection.
         client.args(["--command-timeout=9s", "--endpoints", &endpoints.join(",")]);
         client.args(["lock", "--ttl=600", name, "--", "/bin/sh", "-c", script]);
         client.current_dir(dir.path()).stderr(Stdio::piped());

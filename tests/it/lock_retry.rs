@@ -235,7 +235,7 @@ async fn library_notices_that_its_key_is_gone() {
     let (turn, ended) = tokio::join!(waiting.wait_turn(), waiter.end());
     ended.unwrap();
     assert_eq!(turn.unwrap_err().to_string(), "mutex: session is expired");
-    // This key was first when it joined.
+    // `held` was first in the queue when it joined, but it must also fail once its session has ended.
     let ((), ended) = tokio::join!(held.lost(), holder.end());
     ended.unwrap();
     held.wait_turn().await.unwrap_err();

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 const KEYS: usize = 10_000;
 const KEYS_PER_TXN: usize = 100;
-/// Enough to outlast two elections in a debug build.
+/// Enough deletes for the transaction to outlast two elections in a debug build.
 const DELETES: usize = 2_000;
 
 /// Each range also covers the earlier ones, so this takes as long as a delete of far more keys.

@@ -418,7 +418,7 @@ async fn snapshot_uses_the_reserve_if_the_other_follower_is_full() {
 #[tokio::test]
 async fn member_without_room_for_its_snapshot_counts_as_full() {
     let mut cluster = cluster_with_member_behind(40).await;
-    // That is more than the reserve of 32 MiB, but the snapshot doesn't fit even with the reserve's space.
+    // 38 MiB is more than the reserve of 32 MiB, but the snapshot doesn't fit even if it uses the reserve.
     cluster.gates[2].shrink(38 << 20);
     cluster.gates[1].occupy(u64::MAX);
     let full = of(cluster.member_id(1).await, AlarmType::Nospace);

@@ -322,7 +322,7 @@ async fn serializable_reads_see_the_writes_that_the_member_acknowledged() {
     }
 }
 
-/// The others commit these writes, so the member still acknowledges them while it stops.
+/// The other members commit these writes, so the member with the failed disk still acknowledges them while it stops.
 #[tokio::test]
 async fn member_with_a_failed_disk_never_hides_a_write_that_it_acknowledged() {
     let mut cluster = Cluster::started(3);

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 const VALUE_BYTES: usize = 500_000;
 const KEYS: usize = 40;
 
-/// One member, whose lists can have 16 MiB.
+/// Starts one member whose memory limit allows 16 MiB for lists.
 async fn limited() -> Cluster {
     let mut cluster = Cluster::new(1);
     let config = Config {

@@ -26,7 +26,7 @@ const SECTIONS: &[(&str, &[&str])] = &[
     ("The process", &["process_", "os_"]),
 ];
 
-/// When the metrics that a new single member lacks appear. The first matching prefix counts.
+/// The conditions under which metrics appear, for those that a new single member lacks. The first matching prefix wins.
 const CONDITIONS: &[(&str, &str)] = &[
     ("etcd_debugging_server_alarms", "during an alarm"),
     (

@@ -110,7 +110,7 @@ fn repair_of_a_running_member_does_not_look_like_a_stop_to_systemd() {
     for _ in 0..2 {
         server.wait_for_log("ready to serve client requests");
     }
-    // That is more than the socket can have queued during the repair.
+    // Read more notifications than the socket can have queued during the repair.
     for _ in 0..15 {
         let received = manager.wait_for("WATCHDOG=1");
         assert!(!received.contains(&"STOPPING=1".to_owned()), "{received:?}");

@@ -409,7 +409,7 @@ async fn every_idle_watcher_gets_progress_although_they_outnumber_the_queue() {
     while created < WATCHERS {
         created += usize::from(watching.next().await.created);
     }
-    // That is the rest of this interval, and all of the next one.
+    // Two notifications per watcher cover the rest of this interval and all of the next one.
     let mut notified = std::collections::BTreeSet::new();
     for _ in 0..2 * WATCHERS {
         notified.insert(watching.next().await.watch_id);

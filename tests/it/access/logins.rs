@@ -1,4 +1,4 @@
-//! Logins beside wrong passwords, during outages, and at learners.
+//! Logins while other clients send wrong passwords, during outages, and at learners.
 
 use crate::harness::auth::{get, of, put, refused};
 use crate::harness::process::Server;
@@ -33,7 +33,7 @@ fn login(name: &str, password: &str) -> Request<AuthenticateRequest> {
     })
 }
 
-/// The login before a stream that requires a leader.
+/// The login that a client sends before it opens a stream that requires a leader.
 fn stream_login(agent: &str) -> Request<AuthenticateRequest> {
     let mut request = login("user", "user");
     let metadata = request.metadata_mut();

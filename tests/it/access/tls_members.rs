@@ -262,7 +262,7 @@ async fn reversed_connection_needs_a_server_certificate_for_that_member() {
         failing().await.filter(|it| *it > since + 3000)
     })
     .await;
-    // A read would take a detour through a peer, but a status is about the member's own state.
+    // Use `Status`, which reports the member's own state. A read would be relayed through a peer.
     let revision = async |number| {
         let status = cluster.maintenance(number).status(StatusRequest {}).await;
         status.unwrap().into_inner().header.unwrap().revision

@@ -25,7 +25,8 @@ async fn held_back(site: &Site, number: usize, cause: &str) -> (String, Config) 
     (page, config)
 }
 
-/// The members restore themselves without their volumes, and then those in `returning` are stopped and get them back.
+/// Makes all members restore from the archive onto empty volumes. Then stops those in `returning`, and gives them their
+/// old volumes back.
 async fn superseded(all: &[usize], returning: &[usize]) -> Site {
     let mut site = Site::new(all.len(), all.len());
     site.start(all);

@@ -121,7 +121,7 @@ impl Site {
             .collect()
     }
 
-    /// Points the archive's URL below a file, or back at its directory.
+    /// Makes the archive unreadable by pointing its URL at a path under a regular file, or undoes that.
     pub(super) fn set_readable(&mut self, is_readable: bool) {
         fs::write(self.archive.files.join("file"), "").unwrap();
         let below = if is_readable { "" } else { "/file/below" };
@@ -176,7 +176,7 @@ async fn two_restores_of_the_same_entry_share_no_id_and_no_revision() {
 #[ignore = "slow"]
 async fn one_lost_disk_restores_nothing_and_needs_no_bucket() {
     let mut site = Site::with_data().await;
-    // First in the original cluster, then in a restored one, whose ID the flags don't give.
+    // Run twice: with the original cluster, then with a restored one, whose ID can't be derived from the flags.
     for _ in 0..2 {
         let before = site.has(2, "k").await;
         site.lose(&[2]);
@@ -239,7 +239,7 @@ async fn a_copy_with_the_same_peer_urls_waits_while_the_idle_original_runs() {
     let mut original = Site::new(1, 1);
     original.start(&[0]);
     original.put_and_archive("k").await;
-    // It has its own network, so it finds only itself at the voter's peer URL.
+    // The copy has its own network, so it finds only itself at the voter's peer URL.
     let mut copy = Site::new(1, 1);
     copy.archive.url.clone_from(&original.archive.url);
     // This gives the original the longest time to answer.

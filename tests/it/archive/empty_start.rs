@@ -33,7 +33,7 @@ async fn member_that_lost_its_disk_waits_until_it_is_told_to_start_empty() {
         assert!(line.contains("quorate snapshot restore file://"), "{line}");
         member.restart_with(archive.member(), &[QUICK, START_EMPTY]);
         member.becomes_ready();
-        // A restart needs no setting.
+        // A restart doesn't need `--archive-start-empty`.
         member.restart_with(archive.member(), &[QUICK]);
         member.becomes_ready();
     }

@@ -72,7 +72,7 @@ async fn turning_encryption_on_starts_a_base_and_no_leader_falls_back_to_plainte
     let kinds: Vec<_> = bases.iter().map(|it| is_encrypted(it)).collect();
     assert_eq!(kinds, [false, true]);
 
-    // The cluster's own state is enough to refuse.
+    // Even without the archive's marker file, the cluster's own state makes the member refuse to upload plaintext.
     std::fs::remove_file(archive.files.join("encrypted")).unwrap();
     member.restart_with(archive.member(), &[QUICK]);
     member.becomes_ready();

@@ -20,7 +20,7 @@ use std::process::{Command, Output};
 
 const QUICK: &str = "--archive-interval=50ms";
 const START_EMPTY: &str = "--archive-start-empty";
-/// For a proof that no leader will answer.
+/// A short timeout, for verifying an archive when no leader is running.
 const NO_LEADER: &str = "--command-timeout=1ms";
 const BEHIND: &str = "quorate_archive_behind_seconds";
 

@@ -163,7 +163,7 @@ async fn restore_to_a_time_recovers_keys_users_leases_and_revision_times() {
 #[tokio::test]
 async fn verification_reports_a_missing_or_damaged_object() {
     let archive = Archive::in_directory();
-    // A running leader would answer the first failed proof with a new base.
+    // Stop the member, because a running leader would upload a new base after the first failed proof.
     drop(four_keys(&archive).await);
     let logs = archive.logs();
     let third = logs
@@ -444,7 +444,7 @@ async fn proof_is_partial_after_a_new_base_and_names_the_remaining_gap() {
     );
     wait_for_metric(&member, "quorate_archive_proof_failed", |it| it == 0.0).await;
 
-    // Damage that no proof has reported fails the next one, although a base bridges it.
+    // New damage fails the next proof once, even though a later base makes the lost objects unnecessary.
     member.kill();
     for lost in archive.objects(|name| name.starts_with("000") && name.contains("-r2-")) {
         std::fs::remove_file(lost).unwrap();

@@ -25,7 +25,7 @@ fn forced(cluster: &Cluster, number: usize) -> Config {
     }
 }
 
-/// Without the seal, the first member can't know that its state has every entry.
+/// Deletes member 0's log and seal. Without the seal, the member can't know that its state has every entry.
 fn lose_log(cluster: &Cluster) {
     let member = cluster.data_dir(0).join("member");
     std::fs::remove_dir_all(member.join("log")).unwrap();

@@ -61,7 +61,7 @@ async fn scaled_down_pod_leaves_although_kubernetes_fails_its_first_request() {
     let mut pods = Pods::wanted(2).await;
     pods.scale(2).await;
     let ids = pods.become_voters(2).await;
-    // A starting pod reads the size too, and could use up the failure.
+    // Wait for both pods, because a starting pod also reads the replica count, and could consume the injected failure.
     becomes_ready(&pods, 0).await;
     becomes_ready(&pods, 1).await;
     pods.set.is_busy_once.store(true, Ordering::SeqCst);

@@ -1,4 +1,4 @@
-//! Members beside the last release.
+//! Clusters in which some members run the previous release.
 
 use crate::harness::auth::put;
 use crate::harness::eventually;
@@ -153,7 +153,7 @@ async fn assert_removal_needs_answers(followers: &Path) {
     let ids = Vec::from_iter(members.iter().map(|it| field(it, 1)));
     let leader = eventually("a leader", async || members.iter().position(leads)).await;
     members[leader].text(&["move-leader", &ids[0]]);
-    // This works once all members count as healthy.
+    // Retry, because adding a member works only once all members count as healthy.
     let (url, mut add) = (Place::new().peer_url, members[0].client());
     add.args(["member", "add", "l", "--learner", "--peer-urls", &url]);
     let added = eventually("a healthy cluster", async || {

@@ -270,7 +270,7 @@ async fn diverged_member_serves_nothing_of_its_own_while_it_waits_for_a_copy() {
     copies_are_confirmed(&cluster).await;
     cluster.stop(2);
     tamper(&cluster.data_dir(2), Family::Current, b"k16", flip).await;
-    // This is enough to run, but a repair wants 64 MiB beside its copy.
+    // This is enough space to run, but a repair needs 64 MiB in addition to the copied state.
     cluster.gates[2].shrink(63 << 20);
     cluster.start_with(2, checked(&cluster, 2));
     let relays = async |cluster: &Cluster| {
@@ -281,7 +281,7 @@ async fn diverged_member_serves_nothing_of_its_own_while_it_waits_for_a_copy() {
     eventually("the right value", async || relays(&cluster).await).await;
     assert_eq!(cluster.glance(2).await.unwrap().repairs.unwrap().total, 0);
 
-    // It can't compare itself now, and the other member needs its vote.
+    // With member 1 down, member 2 can't compare its state with a majority, and member 0 needs its vote.
     cluster.stop(2);
     cluster.stop(1);
     cluster.start_with(2, checked(&cluster, 2));
@@ -293,7 +293,8 @@ async fn diverged_member_serves_nothing_of_its_own_while_it_waits_for_a_copy() {
     assert_detected(&cluster, 2).await;
 }
 
-/// A member that has needed a snapshot has no opinion of its own before this.
+/// Waits until all copied states are confirmed. Until then, the hash of a member that has received a snapshot doesn't
+/// count as independent.
 async fn copies_are_confirmed(cluster: &Cluster) {
     let is_copy = |number| {
         let peers = std::fs::read_to_string(cluster.data_dir(number).join("member/peers.json"));
@@ -328,7 +329,7 @@ async fn copy_of_a_wrong_row_is_not_confirmed_by_equal_changes() {
     for lost in [state.trim(), "snapshot"] {
         std::fs::remove_dir_all(dir.join(lost)).unwrap();
     }
-    // Otherwise it would replay its own log.
+    // Damage the log too, or the member would rebuild its state from that log instead of copying one.
     flip_in(&dir, Part::Log, "k10");
     for number in [0, 2, 1] {
         members[number].spawn_again(serve(), &flags[number].each_ref().map(String::as_str));

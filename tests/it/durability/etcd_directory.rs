@@ -425,7 +425,7 @@ async fn takeover_gives_its_state_only_to_a_member() {
         let response = get(path);
         serde_json::from_str::<Value>(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     };
-    // Its first call shows that the member is listening.
+    // The first member's call to the second shows that the first is listening.
     drop(second.accept().unwrap());
     let mut status = body("/quorate/founder/0");
     status["end"] = serde_json::json!([0, 0]);

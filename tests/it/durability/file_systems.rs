@@ -134,7 +134,7 @@ async fn hung_reads_do_not_stop_rafts_loop() {
         };
 
         let get = start("get cold");
-        // The start can keep Raft's loop busy enough that this connection stays on its client thread.
+        // Accept either thread. If Raft's loop is still busy with the start, the connection stays on its client thread.
         hangs(&trace, &["short-reader", "clients-"]).await;
         assert!(member.text(&["member", "list"]).contains("started"));
         let put = start("put cold new --prev-kv");

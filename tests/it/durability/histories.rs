@@ -53,7 +53,8 @@ fn replace_disk(cluster: &Cluster, number: usize, with: usize) {
     copy_dir(&cluster.data_dir(with), &cluster.data_dir(number));
 }
 
-/// Member 0 has the only copy of "lost", and is stopped. The others have gone on without it, because 1 was rolled back.
+/// Returns a cluster in which the stopped member 0 has the only copy of the key "lost". Members 1 and 2 have continued
+/// without that key, because member 1's disk was rolled back.
 async fn after_a_rollback() -> Cluster {
     let mut cluster = three().await;
     stop_all(&mut cluster);
@@ -130,7 +131,7 @@ async fn only_copy_of_committed_entries_survives_a_rollback_and_can_be_chosen() 
 
 #[tokio::test]
 async fn damaged_member_takes_no_copy_from_another_history() {
-    // With its seal, it can usually repair itself from its state. Without, it has to wait for a peer.
+    // With its seal, member 0 can usually repair itself from its state. Without the seal, it has to wait for a peer.
     for has_seal in [true, false] {
         let mut cluster = after_a_rollback().await;
         fs::remove_dir_all(cluster.data_dir(0).join("member/log")).unwrap();
@@ -188,7 +189,7 @@ async fn clone_that_has_served_elsewhere_cannot_replace_its_original() {
 async fn forced_clone_can_grow_while_its_original_runs() {
     let mut cluster = three().await;
     let id = cluster.member_id(0).await;
-    // The new member must replay the old addresses for a while.
+    // Make the log large, so that the new member spends a while replaying it with the old addresses.
     for number in 0..8 {
         let value = "x".repeat(500_000);
         cluster.put(0, &format!("large-{number}"), &value).await;
@@ -287,7 +288,7 @@ async fn forced_member_ignores_a_running_leader_of_the_term_that_it_takes() {
     let mut cluster = Cluster::started(5);
     cluster.gets_all_features(0).await;
     cluster.converged().await;
-    // It misses the next election, so forcing gives it the term of that election's winner.
+    // The forced member misses the next election, so forcing gives it the same term as that election's winner.
     let first = cluster.leader().await;
     let forced = (first + 1) % 5;
     cluster.stop(forced);
@@ -333,7 +334,7 @@ async fn rescue_rejects_a_disk_from_before_a_restore() {
 
 #[tokio::test]
 async fn restore_that_is_copied_over_old_data_does_not_start() {
-    // Released data has no file that names its owner.
+    // Data from an earlier release has no file that names its owner.
     for is_released in [false, true] {
         let (mut cluster, dir) = (
             Cluster::with_initial_members(1, 2),

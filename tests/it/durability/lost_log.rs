@@ -122,6 +122,6 @@ async fn follower_gets_lost_entries_back_from_the_leader_that_it_acknowledged_th
         led,
         "there must be no election"
     );
-    // Otherwise the leader would wait for a successor when it stops.
+    // Stop the leader first. Otherwise it would wait for a successor when it stops.
     cluster.stop(leader);
 }

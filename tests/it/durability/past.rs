@@ -98,7 +98,7 @@ fn revert_restores_leased_keys_that_were_swept_away_but_no_released_lock() {
         "put a/config good",
         "put a/paired-job 1",
         &format!("put a/s/2 one --lease {second}"),
-        // The target is here, at revision 13.
+        // The revert's target is this point, revision 13.
         "del --prefix a/job/",
         "del a/alone",
         "del a/reused",

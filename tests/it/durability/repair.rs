@@ -88,7 +88,7 @@ async fn filled_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
         members.iter().all(has_copy).then_some(())
     })
     .await;
-    // An entry can be applied before it is durable, so two more rounds make sure of the earlier ones.
+    // An entry can be applied before it is durable, so write two more rounds to make sure that the keys are on disk.
     for member in members.iter().cycle().take(6) {
         member.text(&["put", "later", ""]);
     }
@@ -104,8 +104,8 @@ async fn filled_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
 }
 
 fn kill_together(members: &mut [Server]) {
-    // Otherwise the last two could elect a leader while the first one exits. Member 0 comes last, so that its vote is
-    // never behind.
+    // Signal all members before waiting, or the last two could elect a leader while the first one exits. Member 0 is
+    // killed last, so that its vote is never behind.
     for member in members.iter().rev() {
         member.signal(Signal::KILL);
     }
@@ -124,7 +124,7 @@ fn rescue(members: &[Server]) -> (i32, String, usize) {
         .output()
         .unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    // This abbreviation is older than `rescue`.
+    // `res` must still mean `restore`, although it is also a prefix of `rescue`.
     let mut restore = client();
     restore
         .args(["snapshot", "res", "--without-auth"])
@@ -166,7 +166,8 @@ async fn three_damaged_logs_heal_each_other_and_can_be_rescued_together() {
 #[tokio::test]
 async fn member_whose_log_is_gone_waits_for_a_leader_of_the_others() {
     let (mut members, mut flags) = filled_cluster().await;
-    // The old leader is no proof after its restart, because it sends entries before they are on its own disk.
+    // After a restart, the old leader's log doesn't show how far the lost log reached, because a leader sends entries
+    // before they are on its own disk.
     let leads = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 1");
     let leader = eventually("a leader", async || members.iter().position(leads)).await;
     members.swap(1, leader);
@@ -258,7 +259,8 @@ fn rescue_is_partial_if_the_seal_is_missing_or_behind() {
 #[tokio::test]
 async fn rescue_of_removed_members_is_partial_without_one_that_stayed() {
     let (mut members, _) = Server::three(serve);
-    // A history begins with the first write after the level has risen. A member that leaves sooner can't prove where it belongs.
+    // A history begins with the first write after the feature level has risen. A member that leaves before that write
+    // can't prove which history it belongs to.
     members.iter().for_each(Server::gets_all_features);
     members[0].text(&["put", "first", "write"]);
     for member in &members {
@@ -358,7 +360,7 @@ fn only_member_replaces_a_damaged_table_from_its_snapshot_and_otherwise_keeps_se
 async fn acknowledged_write_that_looks_torn_survives_if_its_other_copy_answers() {
     let (mut members, flags) = Server::three(serve);
     stop(&mut members[2]);
-    // Entries of earlier terms are applied by then, so the next put is the last record.
+    // This put makes sure that the entries of earlier terms are applied, so the next put is the last record.
     members[0].text(&["put", "before", ""]);
     members[0].text(&["put", "key-last", "value"]);
     for member in &members[..2] {
@@ -434,7 +436,7 @@ fn member_without_a_copy_stops_for_a_damaged_block_only_once() {
     empty_log(&mut member, &[]);
     stop(&mut member);
     flip(&member, Part::State, "unusual");
-    // Each attempt to upload a first base meets the damage.
+    // Each attempt to upload a first base runs into the damage.
     member.spawn_again(
         serve(),
         &[&format!("--archive=file://{}", bucket.path().display())],
@@ -460,7 +462,7 @@ async fn scrubber_leaves_a_member_in_the_quorum_until_the_others_can_spare_it() 
     members[0].wait_for_log(REPAIRED);
     members[0].becomes_ready();
     stop(&mut members[2]);
-    // No read meets a table's properties.
+    // Damage a table's properties, which no client read touches.
     flip(&members[0], Part::State, "rocksdb.block.based");
     // The diagnosis reports only what has lasted for a few seconds.
     members[0].wait_for_log(r#""kind":"state-damaged""#);
@@ -568,7 +570,7 @@ async fn only_member_stays_up_after_a_write_that_it_cannot_apply() {
     member.fails(&["put", "zone", "other"]);
     assert_serves_only_old_keys(&mut member).await;
     member.spawn_again(serve(), &[]);
-    // A new process tries one repair.
+    // After a restart, the member attempts one repair.
     member.wait_for_log("serves what it can still read");
     assert_serves_only_old_keys(&mut member).await;
 }

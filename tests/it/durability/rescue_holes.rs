@@ -29,7 +29,7 @@ fn flip(member: &Server, part: Part, text: &str) {
     }
 }
 
-/// Only its tables have its 60 keys, and what `commands` have done.
+/// Returns a member whose 60 keys, and the effects of `commands`, are stored only in its tables.
 fn member_after(commands: &[&str]) -> Server {
     let mut member = Server::started(&FLAGS);
     member.gets_all_features();

@@ -33,7 +33,7 @@ pub struct Gate {
     quota: Arc<Mutex<Option<u64>>>,
     /// Opening a file hangs while its path contains this text.
     held: Arc<(Mutex<Option<&'static str>>, Condvar)>,
-    /// The files that were opened before this last rose can't be synced.
+    /// Incrementing this makes fsync fail for all files that are already open.
     generation: Arc<AtomicU64>,
 }
 

@@ -211,8 +211,8 @@ impl Server {
         self.wait_for_log("\"msg\":\"ready to serve client requests\"");
     }
 
-    /// A new member can be ready before its cluster has raised the feature level. The vote's second copy is the last thing
-    /// that this changes in its directory.
+    /// Waits until the cluster has raised its feature level, which can happen after a new member is ready. The last
+    /// effect of that on the member's directory is the vote's second copy.
     pub fn gets_all_features(&self) {
         let (vote, begun) = (self.place.data_dir.join("member/vote"), Instant::now());
         while !vote.metadata().is_ok_and(|it| it.len() > 0) {
