@@ -31,7 +31,7 @@ const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 /// How long a member that has left the cluster waits for the other members to confirm its removal. That confirmation
 /// stops the member.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the calls to a member get to finish if its consensus has ended before it was ready.
+/// How long running calls get to finish if consensus has ended before the member was ready.
 const UNSTARTED_GRACE: Duration = Duration::from_millis(300);
 /// How often a starting member updates its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,7 +71,7 @@ impl<'a> ApiSide<'a> {
         );
         let Running { peers, .. } = running;
         let mut tasks = TaskSet::new();
-        // These can be all of another member's calls.
+        // Answer relayed calls on the main runtime, because another member can relay all of its calls.
         tasks.spawn_on(service.clone().answer_relayed(peers.relayed_calls()), &main);
         let monitor = Monitor::new(
             node.clone(),
@@ -142,7 +142,8 @@ impl<'a> ApiSide<'a> {
         };
         let next = OptionFuture::from(next).await.transpose();
         match next {
-            // Calls that wait at a gate that never opened would only delay the next start.
+            // Don't wait long for calls that are held at a gate that never opened, because they only delay the next
+            // start.
             Ok(Some(_)) if !node.availability.now().has_started() => {
                 drop(timeout(UNSTARTED_GRACE, front.close(node)).await);
             }
@@ -192,7 +193,7 @@ impl<'a> ApiSide<'a> {
                 _ if is_protected && node.availability.detour().is_some() => {
                     front.open_to_all(&self.service, &self.site);
                 }
-                // No other member would answer the clients that `show_data` keeps waiting.
+                // Admit all clients, because there is no other member for those that `show_data` would keep waiting.
                 true if node.replica.is_stuck_alone() => {
                     front.open_to_all(&self.service, &self.site);
                 }
@@ -230,8 +231,9 @@ impl<'a> ApiSide<'a> {
         }
     }
 
-    /// Keeps the advice on `/readyz`, and logs a conflict of histories. A member that the others can't call may still complete
-    /// its startup over its own connections, and lose its leader right afterward.
+    /// Keeps the advice on `/readyz` up to date, and logs a conflict of histories. This continues after startup,
+    /// because a member that its peers can't call may finish starting over its own connections, and then lose its
+    /// leader.
     async fn keep_advising(&self) {
         let mut logged = None;
         loop {

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 
 /// How long the threads of a member that has stopped get to end. One of them may hang on a dead disk.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(10);
-/// Every change of the leader is announced, so this only bounds one wait.
+/// The timeout of one wait for a leader change. It can be long, because every change ends the wait.
 const LEADER_WAIT: Duration = Duration::from_secs(3600);
 
 /// Who leads the cluster, as far as one member knows.
@@ -104,8 +104,8 @@ impl Member {
         self.client.clone()
     }
 
-    /// Follows who the leader is. A member can be replaced before it knows, so use [`Client::campaign`] for work that only one
-    /// copy of your program may do.
+    /// Tracks which member is the leader. A leader can be deposed without knowing it yet, so use [`Client::campaign`]
+    /// for work that only one copy of your program may do.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -140,7 +140,7 @@ impl Drop for Member {
     }
 }
 
-/// What a member tells its handle.
+/// The state that a member publishes to its handle.
 struct News {
     is_ready: watch::Sender<bool>,
     leadership: watch::Sender<Leadership>,
@@ -149,7 +149,7 @@ struct News {
 impl News {
     async fn follow(self, mut serving: watch::Receiver<Option<Arc<Node>>>) {
         loop {
-            // The node isn't kept, because a repair must be able to close its files.
+            // Don't hold on to the node, because a repair must be able to close the node's files.
             let node = serving.borrow_and_update().clone();
             let leaders = node.map(|it| (it.replica.identity.member_id, it.replica.leader_watch()));
             let follow = async {
@@ -188,7 +188,7 @@ impl News {
 }
 
 impl Drop for News {
-    /// A panic drops it too.
+    /// Reports that the member no longer serves. This also runs after a panic.
     fn drop(&mut self) {
         self.tell(false, Leadership::default());
     }

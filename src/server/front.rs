@@ -124,7 +124,8 @@ impl Front {
         self.set(service, site, Admission::GoOnly);
     }
 
-    /// Admits all clients before the member has started, because a peer takes their calls, or waiting wouldn't help.
+    /// Admits all clients before the member has started. This is for when a peer can answer their calls, or when
+    /// waiting wouldn't help them.
     pub(super) fn open_to_all(&self, service: &EtcdService, site: &Site) {
         self.set(service, site, Admission::All);
     }
@@ -153,7 +154,7 @@ impl Front {
         }
     }
 
-    /// A new front on the same ports, for a member that may start again. Close this one afterward.
+    /// Starts a new front on the same ports, for a member that may start again. Close `self` afterward.
     pub(super) async fn successor(
         &self,
         config: &Config,

@@ -25,7 +25,7 @@ const STEPS: &[(&str, &str)] = &[
     ("consensus had to stop", "start this member again, and run `quorate doctor` if it keeps stopping"),
 ];
 
-/// Appends the next step after a semicolon, unless the error already has one there.
+/// Appends the next step after a semicolon, unless the error already has a semicolon followed by its own advice.
 pub fn with_next_step(error: &str) -> String {
     match STEPS.iter().find(|(cause, _)| error.contains(*cause)) {
         Some((_, step)) if !error.contains("; ") => format!("{error}; {step}"),

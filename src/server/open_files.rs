@@ -13,7 +13,8 @@ pub(super) async fn follow(connections: Connections, worker: Worker) {
     loop {
         let (begun, connections) = (Instant::now(), connections.clone());
         worker.run(move || count(&connections)).await.ok();
-        // Older kernels must list every descriptor, which is slow, so counting gets about 1% of the time.
+        // Counting is slow on older kernels, which must list every descriptor, so spend only about 1% of the time on
+        // it.
         sleep((100 * begun.elapsed()).clamp(INTERVAL, 30 * INTERVAL)).await;
     }
 }
@@ -25,7 +26,7 @@ fn count(connections: &Connections) {
     let before = connections.count();
     let files = match process::open_files() {
         Ok(files) => files,
-        // Counting needs a descriptor too.
+        // Counting needs a descriptor too, so this error means that all of them are in use.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::MFILE) => files_max,
         Err(_) => return,
     };

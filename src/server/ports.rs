@@ -26,7 +26,7 @@ pub(super) struct Ports {
     pub(super) certificates: Certificates,
 }
 
-/// They stay open when the member starts again, so that its probes keep getting answers.
+/// The ports for clients. They stay open when the member starts again, so that its probes keep getting answers.
 #[derive(Clone)]
 pub(super) struct ClientPorts {
     pub(super) grpc: SharedPorts,
@@ -223,7 +223,7 @@ async fn listen(
     Ok(SharedPorts::new(listeners))
 }
 
-/// Another of the member's own addresses that takes `place`, which is one of `addresses`.
+/// Finds another of the member's listen addresses that conflicts with `place`, which is one of `addresses`.
 fn overlapping<'c>(config: &'c Config, addresses: &[String], place: &str) -> Option<&'c str> {
     let socket = |place: &str| {
         place

@@ -52,7 +52,7 @@ async fn follow(recorder: Arc<Mutex<Recorder>>, worker: Worker, vitals: Vitals) 
     loop {
         let stage = stages.borrow_and_update().clone();
         let stage = serving.borrow_and_update().is_none().then_some(stage);
-        // This would replace what a starting member was waiting for.
+        // Don't record "stopping", because it would overwrite the record of what a starting member was waiting for.
         let is_stopping = stage.as_deref() == Some("stopping");
         let recorder = recorder.clone();
         let saved = worker.run(move || is_stopping || recorder.lock().update(stage.as_deref()));

@@ -117,12 +117,13 @@ struct Member<'a> {
     vitals: &'a Vitals,
     ports: &'a Ports,
     raft_loop: &'a RaftLoop,
-    /// `None` once consensus has them, so that they close with it.
+    /// The peer ports. `None` once consensus owns them, so that they close when consensus ends.
     peers: Option<SharedPorts>,
     /// `None` once the member was asked to stop.
     front: Option<Front>,
     progress_log: TaskSet<()>,
-    /// The directory of a member that has run alone. Nobody would keep it from starting empty without that.
+    /// The data directory, if this is the cluster's only member. If the directory vanishes, the member waits for it to
+    /// return, because no peer would keep it from starting empty.
     alone: Option<DirectoryId>,
     /// Why the API's side has ended, if that wasn't asked for.
     failure: Option<anyhow::Error>,
@@ -209,7 +210,7 @@ impl Member<'_> {
             && config.initial_cluster.len() == 1)
             || consensus.status().voters == [api.member_id()];
         drop(consensus);
-        // An automatic restore is how such a member gets its data back.
+        // With `--archive-auto-restore`, a sole member gets its data back from the archive, so it needn't wait.
         self.alone = directory.filter(|_| is_alone && !config.archive_auto_restore);
 
         api.archive.prepare_to_stop();
@@ -246,9 +247,10 @@ impl Member<'_> {
                  ({lost}); if it was moved, move it back, and otherwise replace this member or restore a backup"
             ),
             (Ended::Stopped, _) => Phase::Stopped,
-            // A directory that needs a repair is marked, so the next start does it.
+            // A directory that needs a repair is marked, so the repair can wait for the next start.
             _ if is_stopping => Phase::Stopped,
-            // A deletion can take the files first, and the directory only after the member has noticed.
+            // If the directory is being deleted, the member can notice missing files before the directory itself is
+            // gone.
             (Ended::StartAgain(_), Some(id)) if is_gone() => Phase::AwaitDirectory(id),
             (Ended::StartAgain(_), _) => Phase::Inspect,
             (Ended::ClusterExists(refused), _) => Phase::Yield(refused),

@@ -85,9 +85,9 @@ impl Bucket {
         }))
     }
 
-    /// Copies the origin into `chapter`, and uploads it again unless it was written for this very chapter. A lifecycle rule
-    /// expires objects by age, and a store that refuses overwrites keeps the first date. So only the copies are sure to
-    /// last as long as the bases.
+    /// Copies the origin into `chapter`, and uploads the origin itself again unless the timeline starts with this
+    /// chapter. A lifecycle rule expires objects by age, and a store that refuses overwrites keeps the date of the
+    /// first upload. So only the copies are sure to last as long as the bases.
     pub async fn renew_origin(&self, line: ArchiveLine, chapter: Point) -> Result<()> {
         let Some(bytes) = self.origin_bytes(line).await? else {
             return Ok(());

@@ -64,7 +64,7 @@ fn steps_back(before: Point, after: Point) -> bool {
 pub fn locate(time: u64, points: &[Point]) -> Located {
     let steps = points.array_windows().filter(|[a, b]| steps_back(*a, *b));
     let steps = Vec::from_iter(steps.map(|[high, low]| (low.unix_ms, high.unix_ms)));
-    // A silence is a step forward if a step back covers most of it.
+    // A gap between two timestamps counts as a clock step forward if a step back covers most of the gap.
     let is_step = |from: u64, to: u64| {
         steps.iter().any(|&(low, high)| {
             let shared = to.min(high).saturating_sub(from.max(low));

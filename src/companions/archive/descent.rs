@@ -50,7 +50,8 @@ impl Timeline {
     /// How this timeline relates to an earlier one that has received nothing since this one began.
     pub fn relation_to_ended(&self, other: &Self) -> Option<Relation> {
         let (origin, seen) = (self.origin.as_ref()?, self.seen(other)?);
-        // A deposed leader can still upload entries that the continuation has in its first base.
+        // A deposed leader can still upload to `other`. Ignore entries that this timeline already has in its first
+        // base.
         let last = match origin.source == (Source::Continued { line: other.line }) {
             true => seen.entry.max(origin.start.index),
             false => seen.entry,
@@ -61,7 +62,8 @@ impl Timeline {
     pub fn replaces(&self, other: &Self) -> bool {
         if self.origin.is_some() {
             let relation = self.relation_to_ended(other);
-            // Members that restarted empty often keep running until the restored cluster is up.
+            // An empty timeline can be replaced even if it has grown since, because members that restarted empty often
+            // keep running until the restored cluster is up.
             let passed_over =
                 self.seen(other).map(|seen| seen.relation) == Some(Relation::Replaced);
             return matches!(relation, Some(Relation::Ancestor | Relation::Replaced))
@@ -151,7 +153,8 @@ pub fn is_inherited(all: &[Timeline], line: ArchiveLine, revision: Revision) -> 
     })
 }
 
-/// Whether a cluster continued without the last entries of `line`. Revisions don't show that once it has reused them.
+/// Whether a cluster continued without the last entries of `line`. Revision numbers can't show this once the cluster
+/// has reused them.
 pub fn was_forked(all: &[Timeline], line: ArchiveLine) -> bool {
     let mut origins = all.iter().filter_map(|it| it.origin.as_ref());
     origins.any(|it| it.forked && it.source.parent() == Some(line))
@@ -195,7 +198,7 @@ pub fn origin(cluster: ClusterId, start: Point, source: Source, existing: &[Time
                 now(Relation::Replaced)
             }
             _ if parent.replaces(other) => now(Relation::Replaced),
-            // Keep the parent's entry, which shows whether the other timeline has grown since.
+            // Keep the parent's record of the other timeline, which shows whether that timeline has grown since.
             (_, Some(seen)) => seen,
             (_, None) if parent.ran_beside(other, start.unix_ms) => now(Relation::Concurrent),
             (_, None) => now(stranger),
@@ -211,7 +214,7 @@ pub fn origin(cluster: ClusterId, start: Point, source: Source, existing: &[Time
         peers: BTreeSet::new(),
         forked: false,
         history: None,
-        // Retention deletes the parent in time.
+        // Copy the parent's list, because retention eventually deletes the parent.
         given_up: match (source, parent.and_then(|it| it.origin.as_ref())) {
             (Source::Continued { .. }, Some(parent)) => parent.given_up.clone(),
             _ => BTreeSet::new(),

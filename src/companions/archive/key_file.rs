@@ -54,7 +54,8 @@ impl PartialEq for Recipient {
     }
 }
 
-/// Whether `text` contains the start of a secret key, and so must not be shown. No key is as short as a file's name.
+/// Whether `text` contains the start of a secret key, and so must not be shown. The prefix must be followed by a long
+/// run of letters and digits, so that a file name with that prefix doesn't count.
 pub(super) fn is_secret(text: &str) -> bool {
     let text = text.to_ascii_uppercase();
     text.split("AGE-SECRET-KEY-").skip(1).any(|rest| {
@@ -110,7 +111,7 @@ fn is_padding(it: char) -> bool {
     it.is_whitespace() || matches!(it, '\u{feff}' | '\u{200b}' | '\u{1a}' | '\0' | '"' | '\'')
 }
 
-/// The error continues the sentence "line N".
+/// Parses one line. The error text is written to follow the words "line N".
 fn key(line: &str) -> Result<(Option<Identity>, Recipient), String> {
     let (upper, lower) = (line.to_ascii_uppercase(), line.to_ascii_lowercase());
     let invalid = |kind| {

@@ -37,7 +37,7 @@ pub struct Origin {
     pub history: Option<History>,
 }
 
-/// It ignores the scheme, because a cluster that adds or drops TLS still takes the same port.
+/// Hashes a peer URL without its scheme, because a cluster that adds or drops TLS still uses the same port.
 pub fn hash_peer_url(url: &str) -> u64 {
     let address = url.split_once("://").map_or(url, |it| it.1);
     xxh3_64(address.to_ascii_lowercase().as_bytes())

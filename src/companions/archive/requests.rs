@@ -15,11 +15,11 @@ type Result<T> = std::result::Result<T, BucketError>;
 pub enum Reason {
     Operator,
     FailedProof,
-    /// Another cluster is about to start a timeline. An answer shows that this one is idle, not lost.
+    /// Another cluster is about to start a timeline. An answer shows that this timeline's cluster is idle, not lost.
     OtherTimeline,
-    /// Another cluster has started a timeline, and the request's name ends like that timeline's.
+    /// Another cluster has started a timeline. The request's name ends in the random part of that timeline's ID.
     Successor,
-    /// A proof asks whether the timeline has the newest writes. Any new entry answers that, so it gets no base.
+    /// A proof asks whether the timeline has the newest writes. Any new entry answers this request, so no base is made.
     Newest,
 }
 
@@ -91,7 +91,7 @@ impl Bucket {
 
     /// Whether another timeline began after `line` had ended, and was deleted since.
     pub async fn has_lost_successor(&self, line: ArchiveLine) -> Result<bool> {
-        // A timeline's origin comes before its request, so list the requests first.
+        // A timeline's origin is uploaded before its request, so list the requests before the timelines.
         let mut requests = self.requests(line).await?;
         requests.retain(|it| it.reason == Reason::Successor);
         if requests.is_empty() {

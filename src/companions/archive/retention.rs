@@ -175,7 +175,7 @@ async fn expired_chapters(
                 .map(|it| (number, it.modified_ms)),
         );
     }
-    // A restore to `cutoff` starts from the last of these.
+    // A restore to the time `cutoff` starts from the last of the old bases, so that base must stay.
     let old = bases.iter().take_while(|base| base.1 < cutoff).count();
     if old == 0 {
         return Ok(None);

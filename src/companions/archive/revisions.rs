@@ -9,13 +9,14 @@ use quorate_base::types::{NodeId, Revision};
 
 /// How far a restore continues above the highest revision that the archive knows of.
 pub const ADVISED_BUMP: Revision = 1_000_000_000_000;
-/// More writes than an archive can have missed.
+/// An upper bound on the number of writes that an archive can have missed.
 pub const MARGIN: Revision = 1_000_000_000;
-/// Higher revisions come from damaged names. Ignoring them leaves room to continue.
+/// Higher revisions can only come from damaged names. They are ignored, so that a restored cluster has room to
+/// continue.
 pub const REVISION_MAX: Revision = 1 << 62;
-/// More revisions than any cluster creates in a millisecond.
+/// An upper bound on the revisions that any cluster creates in a millisecond.
 const REVISIONS_PER_MS: u64 = 1000;
-/// About 15 years. It keeps a wrong clock from using up the revisions.
+/// The limit on a state's age, about 15 years. It keeps a wrong clock from using up the revisions.
 const AGE_MS_MAX: u64 = 500_000_000_000;
 const DIRECTORY: &str = "revisions";
 
@@ -84,12 +85,14 @@ impl UsedRevisions {
         let highest = self.highest().max(restored);
         let advised = highest.saturating_add(ADVISED_BUMP);
         match restorer {
-            // A restore by an older release, or without write access, has reserved nothing. Stay above those too.
+            // A restore by an older release, or without write access, has reserved nothing. Add a margin to stay above
+            // the revisions of such a cluster too.
             Restorer::Automatic { age_ms } => {
                 let since = (age_ms.min(AGE_MS_MAX) * REVISIONS_PER_MS).cast_signed();
                 advised.saturating_add(MARGIN + since)
             }
-            // Members share a reservation. One that comes back for a second restore may have served since its first.
+            // The members of one restore share a reservation. A member that already holds it needs a new one, because
+            // it is restoring a second time and may have served since the first.
             Restorer::ByHand { group, member } => {
                 let mut newest = self.reserved.iter().filter(|it| it.revision == highest);
                 let is_open = highest > self.archived.max(restored)

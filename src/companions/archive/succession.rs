@@ -20,7 +20,7 @@ pub struct OwnData {
     pub line: Option<ArchiveLine>,
     /// All members' [hashed](super::origin::hash_peer_url) peer URLs.
     pub peers: BTreeSet<u64>,
-    /// Up to the end of its log.
+    /// The member's history, up to the end of its log.
     pub history: History,
 }
 
@@ -90,8 +90,8 @@ fn has_given_up(timeline: &Timeline, other: &Timeline) -> bool {
 }
 
 impl OwnData {
-    /// Whether `other` restored another cluster after this one began. Unless one descends from the other, that depends
-    /// on clocks, so timelines are better evidence.
+    /// Whether `other` is the restore of another cluster, and ran after this cluster began. Unless one cluster descends
+    /// from the other, the answer depends on clocks, so timelines are better evidence.
     pub fn precedes(&self, other: Restoration) -> bool {
         match self.restoration {
             Some(own) => own.id != other.id && own.order_ms() < other.order_ms(),
@@ -101,8 +101,8 @@ impl OwnData {
         }
     }
 
-    /// Whether a restored cluster with these peer URLs has taken one of this cluster's. Only then is it a successor, because a
-    /// stale DNS record can lead to any other cluster's pod.
+    /// Whether a restored cluster with these peer URLs has taken over one of this cluster's URLs. Only then can it be a
+    /// successor, because a stale DNS record can lead to a pod of any other cluster.
     pub fn shares_peers(&self, peers: &[u64]) -> bool {
         peers.iter().any(|it| self.peers.contains(it))
     }
@@ -112,7 +112,8 @@ impl OwnData {
         let theirs = origin.restoration?;
         let is_own = self.restoration.is_some_and(|own| own.id == theirs.id);
         let is_later = match self.line {
-            // If this cluster has archived elsewhere until now, this bucket can't show that it kept running.
+            // Require that the restore saw our timeline. If this cluster has archived elsewhere until now, this bucket
+            // can't show that it kept running.
             Some(line) => origin.seen(line).is_some(),
             None => self.restoration.is_some() && self.precedes(theirs),
         };
@@ -131,8 +132,8 @@ impl OwnData {
         all.iter().filter(|it| lines.contains(&it.line)).collect()
     }
 
-    /// The last cluster that has taken this one's place. If this cluster has archived anything since, then that
-    /// one was a drill with the same URLs, or an operator has chosen this cluster over it.
+    /// The last cluster that has taken this cluster's place. A cluster doesn't count if ours has archived anything
+    /// since it began: it was then a drill with the same URLs, or an operator has chosen ours over it.
     pub fn successor(&self, all: &[Timeline]) -> Option<Heir> {
         let own = self.timelines(all);
         let last = own.iter().copied().rfind(|it| !it.is_false_start(all));
@@ -141,7 +142,7 @@ impl OwnData {
                 return Some(Heir::Kept(timeline.line));
             }
             let theirs = self.challenger(timeline.origin.as_ref()?)?;
-            // A later timeline of the same drill has seen more of ours, so ask the first one.
+            // Use the first timeline of that restore, because a drill's later timelines have seen more of our entries.
             let first = all.iter().find(|it| {
                 restore_id(it) == Some(theirs.id) && own.iter().any(|own| it.seen(own).is_some())
             });
@@ -151,8 +152,8 @@ impl OwnData {
         })
     }
 
-    /// The writes that this cluster archived last, if they belong to another history. After a rollback, they can have the
-    /// same positions and revisions as this member's own.
+    /// The writes that this cluster archived last, if they belong to a different history than this member's. After a
+    /// rollback, they can have the same positions and revisions as this member's own writes.
     fn fork_in(&self, all: &[Timeline], reach: Reach) -> Option<Shortfall> {
         let newest = self
             .timelines(all)
@@ -176,7 +177,7 @@ impl OwnData {
                 .into_iter()
                 .max_by_key(|it| it.end.revision);
         }
-        // The member may have been down since before the archive began.
+        // The member knows no timeline, perhaps because it has been down since before the archive began.
         all.iter().rfind(|timeline| {
             timeline
                 .origin

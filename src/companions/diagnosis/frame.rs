@@ -62,7 +62,7 @@ pub struct Frame {
     pub acknowledged: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u64>,
-    /// How many of them a client has deleted or overwritten since.
+    /// How many of the acknowledged writes a client has deleted or overwritten since.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub changed: Option<u64>,
     /// The report of the current or last storm in `quorate dev`.
@@ -160,7 +160,7 @@ pub struct Evidence {
     pub revision: i64,
     /// The entries that it has discarded since the previous frame.
     pub discarded: u64,
-    /// How far its clock is at least ahead of the observer's.
+    /// A lower bound on how far its clock is ahead of the observer's.
     pub clock_offset_ms: Option<i64>,
     /// `None` if it doesn't respond, or hasn't sent a full report.
     pub condition: Option<Condition>,

@@ -114,7 +114,8 @@ impl Frames {
         let state = fullest.cloned().unwrap_or_default();
         let rates = || self.known.values().map(|known| &known.rates);
         let writes = rates().fold(Vec::new(), |sum, rates| added(sum, &rates.writes));
-        // Commit 6fea425 also times failed writes, and without a leader there are no others.
+        // Report no latency without a leader. All writes fail then, and members built from commit 6fea425 also time
+        // failed writes.
         let latency = |percent| percentile(&writes, percent).filter(|_| is_led).map(millis);
         let quotas = live_reports().map(|it| it.quota_bytes);
         Frame {
@@ -261,7 +262,7 @@ impl Tracked {
             return;
         }
         self.clock_offset_ms = seen.and_then(|seen| seen.clock_offset_ms);
-        // A slow answer belongs to an earlier frame's poll.
+        // A slow response answers the poll of an earlier frame, so backdate it.
         let took = self
             .round_trip
             .filter(|took| *took >= REPORT_WAIT)
@@ -288,7 +289,8 @@ impl Tracked {
                 self.slow_disk.note(t, &log);
                 self.rates = Rates {
                     reads: a_second(report.reads, before.reads),
-                    // Commit 6fea425 counts only the requests that it rejects under overload.
+                    // Members built from commit 6fea425 report only `turned_away`, the requests rejected under
+                    // overload.
                     failed: a_second(report.failed_requests, before.failed_requests)
                         .max(a_second(report.turned_away, before.turned_away)),
                     writes: less(&report.write_latencies, &before.write_latencies),

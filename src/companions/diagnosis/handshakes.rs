@@ -17,7 +17,8 @@ use tokio::time::{sleep, timeout};
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The address check comes after the handshake, so it sends no alert.
+/// The error for a connection that closes without a TLS alert. A peer checks the caller's address after the handshake,
+/// so that check sends no alert.
 const CLOSED: &str = "the connection is closed after the handshake, as if the caller's address weren't in its certificate";
 
 /// The peers that accept a new connection, and those that reject it. Other findings cover a peer that is unreachable.
@@ -41,7 +42,7 @@ pub(super) async fn check_all(
 
 async fn check(network: &dyn Network, peer: &Member) -> Result<(), Option<String>> {
     match greet_any(network, peer).await {
-        // The peer may have been stopping, or its files may have been half replaced.
+        // Try once more, because the peer may have been stopping, or only some of its files may have been replaced.
         Err(Some(_)) => sleep(RETRY_PAUSE).await,
         outcome => return outcome,
     }

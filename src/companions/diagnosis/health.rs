@@ -4,14 +4,14 @@
 use quorate_base::telemetry::metrics::percentile;
 
 pub(super) const STALLED_AFTER_MS: u64 = 5_000;
-/// How often a member's lag is compared with the one before.
+/// How often a member's lag is compared with its previous lag.
 const LAG_INTERVAL_MS: u64 = 5_000;
 /// A second counts as slow if the 99th percentile of its log sync times reaches this threshold.
 const SLOW_SYNC_MICROS: u64 = 25_000;
 /// A disk is slow after this many slow seconds without a fast one, if they span `SLOW_AFTER_MS`.
 const SLOW_SECONDS_MIN: u32 = 3;
 const SLOW_AFTER_MS: u64 = 10_000;
-/// A few syncs of this length are enough, so that an operator's handful of puts shows the fault.
+/// A few syncs of this length are enough to count a disk as slow, so that even a handful of test puts shows the fault.
 const VERY_SLOW_SYNC_MICROS: u64 = 100_000;
 const VERY_SLOW_SYNCS_MIN: u64 = 4;
 const SLOW_KEPT_MS: u64 = 30_000;

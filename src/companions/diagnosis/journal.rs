@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Ordinary elections and restarts cause shorter findings than this.
+/// A finding is logged only after this long, because ordinary elections and restarts cause shorter findings.
 const BEGINS_AFTER: Duration = Duration::from_secs(2);
-/// A finding that returns within this time counts as one.
+/// A finding that returns within this time counts as the same finding.
 const ENDS_AFTER: Duration = Duration::from_secs(5);
 /// Only the affected member reports these, so they disappear when it stops, without having ended.
 const SELF_REPORTED: &[Kind] = &[
@@ -200,8 +200,8 @@ pub(super) async fn log_elections(replica: &Replica) {
                 term: last.0,
             });
         }
-        // A known leader is reported only once it has been heard from, or a majority has answered it. Neither wakes this
-        // loop.
+        // Poll while the status has no leader. It names a known leader only once this member has heard from that leader
+        // or a majority has answered it, and neither event wakes this loop.
         let wait = status.leader.map_or(LEADERLESS_CHECK, |_| Duration::MAX);
         leaders.changed(wait).await;
     }

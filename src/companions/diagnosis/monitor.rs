@@ -135,7 +135,8 @@ impl Monitor {
             };
             let (asked, now) = (Instant::now(), node.replica.unix_ms());
             frames.set_members(node.replica.members());
-            // Before the wait, so that this member doesn't seem to be ahead of those that answer quickly.
+            // Observe this member before waiting for the others, so that it doesn't seem to be ahead of those that
+            // answer quickly.
             let mut seen = vec![node.inspector.observe_self()];
             seen.extend(node.inspector.ask_others(&mut pending, REPORT_WAIT).await);
             let mut frame = frames.next(now, &seen);
@@ -239,7 +240,7 @@ impl Monitor {
     }
 
     async fn fresh_report(&self) -> Report {
-        // By this time, a missing report is a finding.
+        // There is no need to wait beyond this time, because a missing report has become a finding by then.
         let overdue = Instant::now() + Duration::from_millis(REPORT_AGE_MS_MAX);
         self.own.refresh().await;
         let (now, mut updates) = (Instant::now(), self.latest.subscribe());
@@ -256,7 +257,7 @@ impl Monitor {
 
     pub fn bundle_part(&self, metrics: &str) -> String {
         let settings = settings::without_secrets(&self.config);
-        // The labels of those metrics are prefixes and user names.
+        // Leave out the team metrics, because their labels contain prefixes and user names.
         let is_shared = |line: &&str| !line.starts_with('#') && !line.starts_with("quorate_team_");
         let samples = metrics.lines().filter(is_shared);
         json!({

@@ -26,7 +26,7 @@ pub fn examine(data_dir: &Path, disk: &Arc<dyn Disk>) -> Vec<Finding> {
     if directory::is_locked(data_dir) {
         return vec![running(last.as_ref())];
     }
-    // A member inside another program locks only this file, and keeps no record.
+    // A member that is embedded in another program locks only this file, and keeps no record of its runs.
     if directory::is_locked(&data_dir.join("member").join(LOCK)) {
         return vec![running(None)];
     }

@@ -1,4 +1,5 @@
-//! Names the members and clients that the removal of an old CA would lock out. That is advice, because some clusters keep two CAs for good.
+//! Names the members and clients that the removal of an old CA would lock out. This is advice and not a finding,
+//! because some clusters keep two CAs permanently.
 
 use super::advice::{Advice, OLD_CA};
 use super::text::{duration_text, listed};
@@ -21,8 +22,8 @@ pub(super) fn message((holder, usage): (Holder, Usage)) -> CertificateUse {
     }
 }
 
-/// `uses` are those of all members, except for the `silent` ones. A client has moved on if it has closed its connections with an
-/// `old` CA, and has since opened one with another.
+/// `uses` lists the certificate uses that all members except the `silent` ones have reported. A client counts as
+/// migrated if it has closed its connections that used an `old` CA, and has since opened one with another CA.
 pub(super) fn advice(
     old: &[Vec<u8>],
     uses: &[CertificateUse],

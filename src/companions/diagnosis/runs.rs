@@ -15,21 +15,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const FILE: &str = "member/runs.json";
-/// The file is padded and overwritten in place, so that it can report a full disk.
+/// The file is padded to this size and overwritten in place, so that it can still be written when the disk is full.
 const FILE_BYTES: usize = 4096;
 const RUNS_MAX: usize = 12;
 const TEXT_CHARS_MAX: usize = 2000;
 /// Three restarts fit in this time even at Kubernetes' longest backoff.
 pub(super) const RESTARTS_WINDOW_MS: u64 = 15 * 60_000;
 const UNCLEAN_RESTARTS_MIN: u64 = 3;
-/// A failing liveness probe stops a member cleanly. But so does a CA rotation, which takes three restarts.
+/// The threshold if clean restarts are included. They count because a failing liveness probe stops a member cleanly.
+/// But so does a CA rotation, which takes three restarts and must not be reported.
 const RESTARTS_MIN: u64 = 6;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Run {
     pub started_ms: u64,
-    /// The highest feature level of its release. 6fea425d leaves this out, also from the runs before its own.
+    /// The highest feature level of the release that ran. Commit 6fea425d doesn't write this field, and also drops it
+    /// from the earlier runs.
     pub level: u32,
     pub has_served: bool,
     /// `None` if the process is running, or was killed.
@@ -60,7 +62,8 @@ fn parse(bytes: &[u8]) -> Vec<Run> {
         .runs
 }
 
-/// The recent restarts, if there are too many. Attempts with a wrong flag don't count once the member runs.
+/// The recent restarts, if there are too many. Runs that exited without ever serving, such as attempts with a wrong
+/// flag, don't count.
 pub(super) fn restarts(runs: &[Run], now_ms: u64) -> Option<Restarts> {
     let mut restarts = Restarts::default();
     for (before, after) in runs.iter().zip(runs.iter().skip(1)) {
@@ -75,7 +78,8 @@ pub(super) fn restarts(runs: &[Run], now_ms: u64) -> Option<Restarts> {
     (restarts.unclean >= UNCLEAN_RESTARTS_MIN || restarts.total >= RESTARTS_MIN).then_some(restarts)
 }
 
-/// When this release last took the directory over from an older one. No other member sees that if all were stopped.
+/// When this release last took the directory over from an older release. If all members were stopped for the upgrade,
+/// none of them saw it happen.
 pub fn upgraded_ms(runs: &[Run]) -> Option<u64> {
     let older = runs.iter().rposition(|it| it.level < supported_level())?;
     Some(runs.get(older + 1)?.started_ms)
@@ -102,7 +106,7 @@ pub struct Recorder {
 impl Recorder {
     pub fn begin(data_dir: &Path, env: &Env) -> Self {
         let member_dir = data_dir.join("member");
-        // A member inside another program locks only the file.
+        // A member that is embedded in another program locks only the `LOCK` file.
         let was_in_use =
             directory::is_locked(data_dir) || directory::is_locked(&member_dir.join(LOCK));
         let mut recorder = Self {

@@ -225,7 +225,8 @@ impl SelfCheck {
                 false => failed_rounds.saturating_add(1),
             };
             let pause = match failed_rounds {
-                // A renewal that was caught halfway must clear before it is logged.
+                // Check again soon, so that an error from a half-finished certificate renewal clears before it is
+                // logged.
                 1..=3 => CERTIFICATE_INTERVAL,
                 _ => HANDSHAKE_INTERVAL,
             };

@@ -1,4 +1,5 @@
-//! Checks the keys and log directories that a start needs. A running member doesn't miss them.
+//! Checks the keys and log directories that a member needs in order to start. A running member doesn't notice their
+//! loss.
 
 use quorate_archive::Keys;
 use quorate_base::config::{Archive, AuthToken, Config, LogOutput};

@@ -11,7 +11,8 @@ use quorate_store::mvcc::hash::etcd_record::REVISION_MAX;
 use quorate_store::mvcc::{Alarm, AlarmKind, Lineage, Parent, Quota, Quotas};
 use quorate_store::storage::varint::Input;
 
-/// Quorate's rows in the `meta` bucket. etcd ignores them. They must be written in order with the compaction markers.
+/// Quorate's rows in the `meta` bucket. etcd ignores them. They must be written in key order together with the
+/// compaction markers.
 pub(super) const QUOTAS_KEY: &[u8] = b"prefixQuotas";
 pub(super) const LINEAGE_KEY: &[u8] = b"sourceHistory";
 pub(super) const UNKNOWN_AUTH_KEY: &[u8] = b"unknownAuth";
@@ -53,7 +54,8 @@ pub struct Contents {
     /// The number of members. The source cluster's members and alarms aren't imported.
     pub members: usize,
     pub alarms: Vec<Alarm>,
-    /// Where Quorate took this backup. An etcd that was restored from it keeps the row, whatever it writes afterward.
+    /// The history that this is a backup of, if Quorate took it. An etcd that was restored from the backup keeps this
+    /// row, whatever it writes afterward.
     pub parent: Option<Parent>,
     /// The quotas of a backup that Quorate took, without their usage. etcd doesn't enforce them, so its files have none.
     pub quotas: Quotas,
@@ -136,8 +138,8 @@ fn quotas(row: &[u8]) -> Option<Quotas> {
     Quotas::checked(quotas)
 }
 
-/// Whether a rescue has marked this file, because it may have missed `auth enable`. An etcd that was restored from it
-/// keeps the mark in its own backups, where it means nothing.
+/// Whether a rescue has marked this file, because the rescue may have missed `auth enable`. An etcd that was restored
+/// from the file keeps the mark in its own backups, where the mark is ignored.
 pub fn is_auth_unknown(file: &dyn DiskFile) -> Result<bool, EtcdError> {
     let (mut is_marked, mut is_from_etcd) = (false, false);
     each(&super::open(file)?, b"meta", |rows| {

@@ -135,7 +135,8 @@ impl Damage {
 
 /// Flips a bit of a log record, which the next start is certain to notice. Only Quorate has such a log.
 pub fn flip_record(member_dir: &Path, random: &mut impl RngExt) -> io::Result<()> {
-    // The oldest segment always has records. Only the start of a recycled one is free of stale ones.
+    // Use the start of the oldest segment. That segment always has records, but if it was recycled, its later part can
+    // hold stale ones.
     let oldest = Part::Log
         .files(member_dir)?
         .into_iter()

@@ -16,12 +16,12 @@ const LOOK_BACK: Revision = 100_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
     pub differing: Tally,
-    /// Those that the undo left out on purpose.
+    /// The differing keys that the undo left out on purpose, by reason.
     pub lease_gone: u64,
     pub locks: u64,
     pub deselected: u64,
-    /// Those that the undo should have reverted. The remaining ones matched the target in the preview, and have been
-    /// changed since.
+    /// The differing keys that the undo should have reverted. Any other differing keys matched the target in the
+    /// preview, and have been changed since.
     pub failed: u64,
     pub earlier: Option<Earlier>,
 }

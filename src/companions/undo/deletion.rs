@@ -63,7 +63,7 @@ impl Plan {
         deletion: &Deletion,
     ) -> Result<BTreeSet<Bytes>, ClientError> {
         let mut request = self.deletes_until_seen();
-        // A single revision has a single user, so its own keys needn't be read.
+        // A deletion of a single revision can't include another user's deletes, so that revision needn't be read.
         let floor = match deletion.last_revision == self.target + 1 {
             true => deletion.last_revision,
             false => self.target,
@@ -114,7 +114,7 @@ impl Plan {
                 limit: 1,
                 ..self.deletes_until_seen()
             };
-            // A page is empty if the member's work limit ends it. The key then counts as missing.
+            // The page can be empty if the member reached its work limit first. The key then counts as missing.
             let page = cluster.changes(newest).await?;
             if page.changes.first().is_none_or(|it| deletion.has_made(it)) {
                 return Ok(Some(key.clone()));

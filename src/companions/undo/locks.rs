@@ -5,7 +5,7 @@ use quorate_base::types::Revision;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quorate::Difference;
 
-/// A shorter lease ID can end a key by chance, so it counts only as a whole word.
+/// A lease ID with fewer digits than this can match the end of a key by chance, so it counts only as a whole word.
 const DISTINCT_DIGITS: usize = 8;
 
 /// Whether the key has been deleted since `target`, although its lease is still alive. That is how a lock is released.
@@ -31,7 +31,7 @@ pub(super) fn may_be_lock(difference: &Difference, target: Revision, was_swept: 
         || then.iter().chain(now).any(ends_in_own_lease)
 }
 
-/// etcd writes the ID in hex, and the elections of Node's client write it in decimal.
+/// Whether the key ends in its lease's ID. etcd writes the ID in hex, and the elections of Node's client use decimal.
 fn ends_in_own_lease(pair: &KeyValue) -> bool {
     let ends_in = |id: String| {
         pair.key.strip_suffix(id.as_bytes()).is_some_and(|rest| {

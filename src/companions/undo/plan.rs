@@ -92,13 +92,15 @@ pub struct Row {
 pub struct Preview {
     /// All keys that differ, including those that the undo leaves alone.
     pub differing: Tally,
-    /// The keys that the undo writes or deletes, and the first of them.
+    /// The number of keys that the undo writes or deletes. `rows` lists the first ones.
     pub reverted: Tally,
     pub rows: Vec<Row>,
-    /// The keys whose lease is gone, and the first of them. They are reverted only with [`Plan::without_lease`].
+    /// The number of keys whose lease is gone. The next field lists the first ones. They are reverted only with
+    /// [`Plan::without_lease`].
     pub lease_gone: u64,
     pub lease_gone_rows: Vec<Row>,
-    /// The keys that may be locks, and the first of them. They are reverted only with [`Plan::include_locks`].
+    /// The number of keys that may be locks. The next field lists the first ones. They are reverted only with
+    /// [`Plan::include_locks`].
     pub locks: u64,
     pub lock_rows: Vec<Row>,
 }

@@ -1,4 +1,4 @@
-//! Tells leased keys that an accident has deleted from locks that their holders have released.
+//! Distinguishes leased keys that were deleted by accident from locks that their holders released.
 //!
 //! A lock with a fixed name looks like any other leased key, so only its deletion can tell. A holder deletes its lock
 //! alone, or with a few keys of its own. A *sweep* is a mass deletion, or one revision that empties a folder with keys
@@ -28,9 +28,9 @@ const ENTRY_BYTES: usize = 96;
 struct Deletion {
     revision: Revision,
     keys: u64,
-    /// The longest prefix of all its keys.
+    /// The longest common prefix of its keys.
     prefix: Bytes,
-    /// The leased keys whose target version it has removed.
+    /// The leased keys that it deleted while they still had their version from the target revision.
     leased: Vec<Bytes>,
     leases: BTreeSet<LeaseId>,
 }
@@ -58,7 +58,7 @@ impl Plan {
         let mut suspects = self.suspects(cluster).await?;
         let mut request = self.deletes_until_seen();
         let mut deletion = Deletion::default();
-        // The last deletion is only complete when a page has gone past it.
+        // Keep reading while `deletion` has leased keys, because it is complete only once a page has gone past it.
         let mut has_more = true;
         while has_more && !(suspects.is_empty() && deletion.leased.is_empty()) {
             let page = match cluster.changes(request.clone()).await {

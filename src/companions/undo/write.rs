@@ -73,7 +73,8 @@ impl Plan {
         self.write_step(cluster, step, written).await
     }
 
-    /// A transaction can't tell that a missing key has come and gone since the preview. Hashes save memory.
+    /// Returns the keys that were deleted since the preview, as hashes to save memory. A transaction's comparison can't
+    /// detect that a missing key was created and deleted again.
     async fn deleted_since_preview(
         &self,
         cluster: &dyn Cluster,

@@ -75,8 +75,8 @@ impl Access {
         Err(Box::new(gateway::refuse(&Status::permission_denied(text))))
     }
 
-    /// Whether the request's page may be a website that has pointed its own name at this member. No website can do that
-    /// with a page from an HTTPS URL, or with a name that has no dot.
+    /// Whether the request may come from a website that has pointed its own DNS name at this member. That is impossible
+    /// for a page with an HTTPS URL, and for a host name without a dot.
     fn may_be_rebound<B>(&self, request: &Request<B>) -> bool {
         let origin = request.headers().get(ORIGIN);
         origin.is_some_and(|it| !it.as_bytes().starts_with(b"https://"))

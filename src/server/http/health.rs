@@ -105,7 +105,8 @@ impl Health {
         }
     }
 
-    /// Returns once a huge delete is seen to advance. All members apply it together, so they must not become unready.
+    /// Returns once this member is seen making progress on a huge delete. All members apply such a delete at the same
+    /// time, so it must not make them unready.
     async fn works_on_long_entry(&self) {
         let in_hand = || self.node.replica.applying_bytes();
         loop {

@@ -1,5 +1,5 @@
-//! The event loop that runs consensus, and all that talks to it: batches, read rounds, leases and watchers. Waking another
-//! thread for those would cost more than the work itself.
+//! The event loop that runs consensus, and the tasks that talk to it: batches, read rounds, leases and watchers. Waking
+//! another thread for those tasks would cost more than the work itself.
 
 use anyhow::Context;
 use quorate_base::env::Threads;
@@ -10,7 +10,8 @@ use tokio::sync::{oneshot, watch};
 /// With this few processors, the main thread does everything.
 const SHARED_CORES_MAX: usize = 2;
 
-/// Cheap to clone. It outlives a member's restarts, because clients' connections have timers on it.
+/// A handle to the loop, cheap to clone. The loop outlives a member's restarts, because clients' connections have
+/// timers on it.
 #[derive(Clone)]
 pub(crate) struct RaftLoop {
     pub(crate) runtime: Handle,
@@ -19,7 +20,8 @@ pub(crate) struct RaftLoop {
 }
 
 impl RaftLoop {
-    /// A thread of its own leaves the main thread free to answer health checks while a large state is opened.
+    /// Starts the loop on its own thread, if there are enough cores. That leaves the main thread free to answer health
+    /// checks while a large state is opened.
     pub(crate) async fn start(threads: &dyn Threads) -> anyhow::Result<Self> {
         let running = watch::Sender::new(());
         let runtime = match threads.cores() <= SHARED_CORES_MAX {

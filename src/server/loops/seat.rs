@@ -1,8 +1,8 @@
 //! Runs gRPC connections on Raft's loop while that is mostly idle, and on their own threads otherwise.
 //!
-//! Every call ends up on Raft's loop, and passing it there and back costs more than a quiet member does in all. Under load,
-//! those wake-ups are shared by many calls, and the loop's time is scarce. A connection moves with its socket and its open
-//! streams, so its client notices nothing.
+//! Every call ends up on Raft's loop. On a quiet member, passing a call to that loop and back costs more than all of
+//! the member's other work. Under load, many calls share each wake-up, and the loop's time is scarce. A connection
+//! moves with its socket and its open streams, so its client notices nothing.
 
 use crate::loops::raft_loop::RaftLoop;
 use futures_util::future::{BoxFuture, Either};
@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-/// Connections leave once Raft's loop has worked for half of this time.
+/// Connections leave Raft's loop if it was busy for at least half of an interval of this length.
 const BUSY_AFTER: Duration = Duration::from_millis(50);
-/// They return once that loop and the client threads together have worked for less than a third of this time.
+/// Connections return if Raft's loop and the client threads together were busy for less than a third of an interval of
+/// this length.
 const QUIET_AFTER: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
@@ -34,7 +35,7 @@ pub(crate) struct SharedLoop {
     is_busy: AtomicBool,
     /// When `is_busy` was last decided, and the totals at that time.
     decided: Mutex<(Instant, Work)>,
-    /// A task can hold timers of both its runtimes, so it keeps both running.
+    /// Keeps the client threads running, as `raft` does for Raft's loop, because a task can hold timers on both.
     _running: watch::Sender<()>,
 }
 
@@ -68,7 +69,7 @@ impl SharedLoop {
         }
     }
 
-    /// Connections call this as they work, so an idle member needs no timer for it.
+    /// Updates `is_busy`. Connections call this as they work, so an idle member needs no timer for it.
     fn measure(&self) {
         let Some(mut decided) = self.decided.try_lock() else {
             return;
@@ -101,7 +102,8 @@ struct Inner {
     own_thread: Handle,
     shared_loop: Arc<SharedLoop>,
     has_calls: AtomicBool,
-    /// Converting a large response to JSON would hold up heartbeats, and health checks must work while Raft starts.
+    /// A connection with plain HTTP requests stays off Raft's loop. Converting a large response to JSON would hold up
+    /// heartbeats, and health checks must work while Raft starts.
     has_plain_http: AtomicBool,
 }
 
@@ -162,7 +164,7 @@ where
     }
 }
 
-/// The current connection has had a turn.
+/// Records that the current connection is being polled, which is a chance to measure the load.
 pub(crate) fn note_turn() {
     SEAT.try_with(|it| it.0.shared_loop.measure()).ok();
 }

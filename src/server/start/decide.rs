@@ -100,7 +100,9 @@ pub async fn decide(
     Ok(StartMode::Bootstrap(new_cluster))
 }
 
-/// Only an operator can know that the missing members' cluster is gone. A pod could mistake a slow DNS for that.
+/// Whether a restored cluster can start with only a majority of its members. That requires a manual restore, because
+/// only an operator can know that the old cluster of the missing members is gone. A pod could mistake slow DNS for a
+/// lost cluster.
 fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Result<bool> {
     let identity = data_dir::read_identity(
         start.env.disk.as_ref(),

@@ -1,8 +1,9 @@
-//! Holds back a cluster that would be founded empty beside its own archive.
+//! Keeps a cluster from bootstrapping empty while its archive has data.
 //!
-//! A member that has lost its disk looks like a new one. It would serve no keys, and need no login. So it waits while the
-//! archive has data. It also waits until a test write succeeds, because a share that isn't mounted looks like an empty
-//! archive. Meanwhile it looks for its cluster: if that is running, the member founds nothing, and needs no bucket.
+//! A member that has lost its disk looks like a new member. If it bootstrapped, it would serve no keys and require no
+//! login. So it waits while the archive has data. It also waits until a test write succeeds, because an unmounted share
+//! looks like an empty archive. Meanwhile it looks for its cluster. If the cluster is running, the member doesn't
+//! bootstrap, and so doesn't need the bucket.
 
 use super::{Start, from_archive, peer_http};
 use anyhow::{Context, ensure};
@@ -216,7 +217,8 @@ async fn look(bucket: &Bucket, random: u64, env: &Env) -> anyhow::Result<Found> 
     Ok(Found::Nothing)
 }
 
-/// Users and roles create no revision, so only the state shows them. A state without keys is small.
+/// Whether a timeline has users or roles. They create no revision, so only the rebuilt state shows them. Rebuilding is
+/// cheap here, because a state without keys is small.
 async fn has_users(bucket: &Bucket, line: ArchiveLine, env: &Env) -> anyhow::Result<bool> {
     let dir = disk::private_temporary_dir()?;
     let state = dir.path().join("state");

@@ -39,7 +39,7 @@ pub async fn ensure(node: &Node, password: &Secret, progress: &Progress) -> anyh
     }
 }
 
-/// Warns if root has another password, as after a reinstall over old volumes or a restore.
+/// Warns if `password` is not root's password, as can happen after a restore or a reinstall over old volumes.
 pub async fn warn_if_different(node: &Node, password: &Secret, data_dir: &Path) {
     if !node.replica.is_auth_enabled() {
         return;
@@ -61,7 +61,8 @@ pub async fn warn_if_different(node: &Node, password: &Secret, data_dir: &Path) 
     }
 }
 
-/// Returns whether the setup was already complete. If not, takes the remaining steps until another member is faster.
+/// Returns whether the setup was already complete. If it wasn't, takes the remaining steps, and stops early if another
+/// member completes one first.
 async fn attempt(node: &Node, password: &Secret, deadline: Instant) -> Result<bool, NodeError> {
     if node.replica.auth().is_enabled() {
         return Ok(true);

@@ -92,8 +92,8 @@ pub(super) async fn find_cluster(
     }
 }
 
-/// Whether this member has been added and has never run. One that has lost its data must not wait, because the cluster may
-/// have no quorum without that data.
+/// Whether this member has been added and has never run. Only such a member waits through an outage. A member that has
+/// lost its data must not wait, because the cluster may have no quorum without that data.
 fn lists_as_new(initial: &InitialCluster, roster: &peer::RosterResponse) -> bool {
     let own = sorted(initial.own_urls().unwrap_or_default());
     let mut members = roster.members.iter();
@@ -188,7 +188,7 @@ fn advice(initial: &InitialCluster, members: &[Member]) -> String {
 }
 
 fn check_flags(initial: &InitialCluster, members: &[Member]) -> anyhow::Result<()> {
-    // The URLs without a name can belong to several members.
+    // Group the URLs without a name by member, because they can belong to several members.
     let mut listed = initial.members.clone();
     if let Some(at) = listed.iter().position(|it| it.0.is_empty()) {
         let (_, mut nameless) = listed.remove(at);

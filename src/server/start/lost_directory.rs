@@ -1,4 +1,4 @@
-//! A member whose data directory has vanished, and that would found an empty cluster if it started again.
+//! Handles a member whose data directory has vanished, and that would bootstrap an empty cluster if it started again.
 //!
 //! It stays up, because a supervisor restarts a member that exits. The usual cause is an operator who has moved the directory
 //! aside for a restore.
@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Tells a `member` directory from any other, even from a copy that may still be incomplete.
+/// Distinguishes a `member` directory from any other, even from a copy of it, which may still be incomplete.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct DirectoryId {
     file: Option<(u64, u64)>,
@@ -20,7 +20,7 @@ pub struct DirectoryId {
 }
 
 impl DirectoryId {
-    /// Blocks.
+    /// Returns `None` if the directory or its identity can't be read. Blocking.
     pub fn of(disk: &dyn Disk, data_dir: &Path) -> Option<Self> {
         let member_dir = data_dir.join("member");
         Some(Self {

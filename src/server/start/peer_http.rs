@@ -41,7 +41,7 @@ pub(super) trait Pages: Send + Sync + 'static {
     fn page(&self, uri: &Uri) -> impl Future<Output = io::Result<Option<Reply>>> + Send;
 }
 
-/// For a member that only waits. The others then get an error at once, instead of a timeout.
+/// Serves no pages, for a member that is only waiting. Other members then get an error at once, instead of a timeout.
 pub(super) struct NoPages;
 
 impl Pages for NoPages {

@@ -151,7 +151,8 @@ fn ensure_new(disk: &dyn Disk, backup: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// For each directory, its member and its files. Then for each its history, and whether a description of that is left.
+/// Two lists with one item per directory: its member ID and its files, and its history and whether any description of
+/// that history has survived.
 type Surveyed = (Vec<(NodeId, Survey)>, Vec<(Account, bool)>);
 
 fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveyed> {
@@ -170,7 +171,8 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
             identity.is_some() || data_dirs.len() == 1,
             "{shown} has no readable identity, so it could be from another cluster; rescue it by itself"
         );
-        // A member that waits for a repair accepts no writes.
+        // Check that the member is stopped. One that is waiting for a repair can keep running, because it accepts no
+        // writes.
         if identity.as_ref().is_none_or(|it| it.damage.is_none()) && disk.exists(&dir.join(LOCK))? {
             let is_locked = disk
                 .lock(&dir.join(LOCK))
@@ -195,12 +197,14 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
         ));
         members.push((identity.map_or(0, |it| it.node), survey));
     }
-    // The first releases recorded a restore only here. A member that has joined a restored cluster has no origin.
+    // The first releases recorded a restore only in the origin, so compare origins too. A member that joined a restored
+    // cluster later has no origin.
     ensure!(origins.len() <= 1, "{DIFFERENT}");
     Ok((members, accounts))
 }
 
-/// Such a directory may be the last copy, so it is still rescued.
+/// Returns a warning if the directory mixes the files of two data directories. It is still rescued, because it may be
+/// the last copy.
 fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
     let dir = data_dir.join("member");
     let found = mixture(disk, &dir, &read_identity(disk, &dir).ok()??)?;
@@ -211,7 +215,8 @@ fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
     ))
 }
 
-/// A member rarely receives its own removal. A state that still lists it is older than what the cluster has committed.
+/// Returns a warning if the member was removed, but the rescued state still lists it, and so is older than what the
+/// cluster has committed. That is common, because a member rarely receives the entry that removes it.
 fn removed(disk: &dyn Disk, data_dir: &Path, rescued: &Rescued) -> Option<String> {
     let identity = read_identity(disk, &data_dir.join("member")).ok()??;
     (identity.removed && rescued.members.contains(&identity.node)).then(|| {
@@ -224,7 +229,7 @@ fn removed(disk: &dyn Disk, data_dir: &Path, rescued: &Rescued) -> Option<String
 
 const DIFFERENT: &str = "these directories belong to different clusters";
 
-/// Fails if two directories have different histories. Returns a doubt if nothing proves that they have the same.
+/// Fails if two directories have different histories. Returns a warning if nothing proves that they have the same one.
 fn check_histories(
     data_dirs: &[PathBuf],
     accounts: &[(Account, bool)],

@@ -45,7 +45,8 @@ impl Restore {
     }
 }
 
-/// Fails if the backup could expose data that needed a login. `repeat` is the step that takes `--without-auth`.
+/// Fails if restoring the backup could expose data that needed a login. `repeat` names the step that the error tells
+/// the operator to repeat with `--without-auth`.
 fn check_auth(disk: &dyn Disk, backup: &Path, repeat: &str) -> anyhow::Result<()> {
     // The restore itself reports a file that can't be read.
     let file = disk.open_to_read(backup);
@@ -75,8 +76,8 @@ pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<
     })
 }
 
-/// Like [`restore`], but `bump` replaces the plan's bump. It gets the backup's revision, once the backup and the data
-/// directory have proved usable.
+/// Like [`restore`], but the function `bump` replaces the plan's bump. It is called with the backup's revision, once
+/// the backup and the data directory have proved usable.
 pub fn restore_with_bump(
     plan: &Restore,
     bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
@@ -163,7 +164,7 @@ pub fn make_with_bump<T>(
     }
     let handovers = ["member", RESTORING].map(|name| Handover::of(&data_dir.join(name)));
     let staging = Staging::open(data_dir, env)?;
-    // If this restore is killed, the next one must not find a directory that belongs to root.
+    // Change the owner now, so that a killed restore doesn't leave the next one a directory that belongs to root.
     handovers.iter().flatten().for_each(Handover::apply);
     if is_new {
         sync_parent(disk, data_dir)?;
@@ -171,7 +172,8 @@ pub fn make_with_bump<T>(
     let made = staging.build(&new_cluster, bump, None, fill);
     match made {
         Ok(_) => staging.install()?,
-        // The staging directory is gone. Anything else was put here by another program while the restore ran.
+        // The staging directory is gone, so the data directory should be empty. If it isn't, it stays, because another
+        // program wrote to it during the restore.
         Err(_) if is_new => disk.remove_dir(data_dir).unwrap_or_default(),
         Err(_) => {}
     }

@@ -24,7 +24,7 @@ pub struct Filled<T> {
     pub is_from_etcd: bool,
     /// When the old cluster had this state, if the source records it.
     pub as_of_ms: Option<u64>,
-    /// The order of the last restore that the source's archive records.
+    /// The ordering time (`Restoration::order_ms`) of the last restore that the source's archive records.
     pub previous_ms: Option<u64>,
     pub what: T,
 }
@@ -222,7 +222,8 @@ fn origin<T>(filled: &Filled<T>, bump: Revision) -> u64 {
     let mut hash = Sha256::new();
     hash.update(&filled.contents);
     if filled.is_from_etcd {
-        // The last release imports at another level, and so makes another state from the same file.
+        // Include the feature level, because the last release imports at a different level, and so builds a different
+        // state from the same file.
         hash.update(&feature_level::FLOOR.to_be_bytes());
     }
     hash.update(&bump.to_be_bytes());

@@ -68,7 +68,7 @@ impl Client {
         kind == Some(&BucketKind::Directory)
     }
 
-    /// Must be called before an object is written. Drop the result once it is complete.
+    /// Must be called before an object is written. Drop the result once the object is complete.
     pub(super) async fn prepare(&self, object: &str) -> Option<Handover> {
         let root = self.recipe.as_ref().and_then(Recipe::directory);
         directory::prepare(root.as_deref(), object).await
@@ -151,7 +151,7 @@ impl Client {
             if gives_up || now - *failing_since.get_or_insert(now) >= LONG {
                 return Err(error);
             }
-            // A store that says it is busy has the right address.
+            // A "busy" response also proves that the endpoint's address is right.
             self.is_reached
                 .fetch_or(error.kind == Kind::Busy, Ordering::Relaxed);
             if now - began >= WARN_AFTER {

@@ -12,7 +12,7 @@ use quorate_base::canary::{Canary, planted};
 use std::collections::BTreeSet;
 use tokio::time::Instant;
 
-/// A listing fails once it has been continued this many times, and also for minutes.
+/// A listing fails if it is still incomplete after this many requests, and has also taken at least `LONG`.
 const ROUNDS_MAX: u32 = 1000;
 
 pub(super) struct Listing<'c> {
@@ -27,9 +27,10 @@ impl Listing<'_> {
         let (mut objects, parent, began) = (Vec::new(), self.directory.parent(), Instant::now());
         let mut round = 0;
         while round < ROUNDS_MAX || began.elapsed() < LONG {
-            // If the second request finds more, a leader may be adding objects faster than we can ask, and no answer
-            // would ever be empty. A name beyond the directory marks the end too, and a timeline's origin sorts after
-            // its chapters.
+            // If the second request finds more, a leader may be adding objects faster than we can list them, so that no
+            // response would ever be empty. From then on, list the parent directory, where a name beyond our directory
+            // also marks the end. A chapter has such a name after it, because the timeline's origin sorts after its
+            // chapters.
             let wider = parent.as_ref().filter(|_| round >= 2);
             let from = after.as_ref();
             let attempt = |store| self.some_objects(store, wider, from);

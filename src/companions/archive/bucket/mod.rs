@@ -171,7 +171,7 @@ impl Bucket {
         let Err(error) = self.client.send(bytes.len(), request).await else {
             return Ok(());
         };
-        // After an I/O error, a file may be visible without being durable.
+        // After an I/O error, a file may be visible without being durable, so reading it back would prove nothing.
         if self.client.is_directory() && error.kind.is_temporary() {
             return Err(error);
         }
@@ -180,7 +180,8 @@ impl Bucket {
             Ok(_) => Err(error.kind.error(format!(
                 "cannot replace {path}, which has different contents: {error}"
             ))),
-            // The refusal may only mean that the object has arrived, so it isn't final until we know.
+            // The store may have refused the write only because the object already exists. The read failed to show
+            // whether it does, so make the error temporary.
             Err(unknown) if unknown.kind.is_temporary() && !error.kind.is_temporary() => {
                 Err(unknown.kind.error(error.text))
             }

@@ -90,7 +90,7 @@ impl<'b> Upload<'b> {
             }
             Parts::Appended(parts) => match client.step(parts.complete()).await {
                 Ok(_) => Ok(()),
-                // The file may be visible without being durable.
+                // The file may be visible without being durable, so its presence would prove nothing.
                 Err(error) if client.is_directory() => Err(error),
                 Err(error) => {
                     let error = Kind::Refused.error(error.text);

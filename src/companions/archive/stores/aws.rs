@@ -151,8 +151,8 @@ impl Profile {
             .map_or_else(|| self.config.get(name), |it| Ok(Some(it)))
     }
 
-    /// Fails if the profile has one of these settings, unless there are other credentials. Setups that rely on those
-    /// must keep working, although the AWS CLI would select another identity.
+    /// Fails if the profile has one of these unsupported settings, unless there are other credentials. Setups that rely
+    /// on the other credentials must keep working, although the AWS CLI would select a different identity.
     fn refuse(&self, names: &[&str], has_role: bool) -> anyhow::Result<()> {
         let has_others = has_role || self.credentials.get("aws_access_key_id")?.is_some();
         for name in names {

@@ -19,7 +19,8 @@ pub(crate) async fn prepare(root: Option<&Path>, object: &str) -> Option<Handove
 
 fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
     let (mut path, top) = (root.join(object), object.split_once('/').map(|it| it.0));
-    // Commands write to these small folders. Root may own one already, if an earlier command was killed.
+    // Hand over these small folders as a whole. Commands write to them, so root may already own one if an earlier
+    // command was killed.
     let is_in = |folder| path.parent().is_some_and(|it| it.ends_with(folder));
     if ["proof", "request", "revisions"].into_iter().any(is_in) {
         path.pop();
@@ -28,10 +29,12 @@ fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
         Some(top) if top.parse::<ArchiveLine>().is_ok() => {
             (Handover::of(&path), vec![root.join(top)])
         }
-        // Every start writes such an object, which also closes the timelines that no member writes to any more.
+        // Every start writes an object outside the timelines. Use that chance to make all timelines private, including
+        // those that no member writes to any more.
         _ => {
             let mut folders = timelines(root);
-            // Root can own a directory that the service writes to through its group.
+            // Prefer a timeline's owner, because root can own the top directory while the service writes through its
+            // group.
             let handover = Handover::like(&path, folders.last().unwrap_or(&path));
             folders.extend(top.map(|top| root.join(top)));
             (handover, folders)
@@ -41,7 +44,7 @@ fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
         // Some shares have no modes. If the folder can't be created, the write itself reports that.
         private::ensure_dir(&folder).ok();
     }
-    // A base takes long, and this process may not live to its end.
+    // Change the owner now too, because writing a base takes long, and this process may be killed before it finishes.
     handover.inspect(Handover::apply)
 }
 

@@ -17,7 +17,7 @@ pub(super) fn parse(text: &str) -> BTreeMap<String, Section> {
     // The current section, and the last setting without a value, with its indentation.
     let (mut section, mut parent) = (String::new(), None::<(String, usize)>);
     for line in text.split(['\n', '\r']) {
-        // Joined files have a byte order mark in the middle.
+        // Concatenated files can have a byte order mark at the start of any line.
         let line = line.trim_start_matches('\u{feff}');
         let indentation = line.chars().take_while(|it| it.is_whitespace()).count();
         let line = line.trim();

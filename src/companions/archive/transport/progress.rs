@@ -1,4 +1,5 @@
-//! A connection that fails when nothing moves on it. A request has no other time limit, so a slow link is enough.
+//! A connection that fails when no bytes move on it. A request has no other time limit, so it succeeds even on a slow
+//! link.
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use quorate_base::env::Stream;

@@ -35,7 +35,8 @@ pub(super) struct Proxy {
     pub(super) authorization: Option<HeaderValue>,
 }
 
-/// An invalid variable holds its error, which only a request that needs this proxy reports.
+/// The configured proxies. An invalid variable is kept as an error, which is reported only if a request needs that
+/// proxy.
 #[derive(Clone)]
 pub(crate) struct Proxies {
     http: Option<Result<Proxy, String>>,
@@ -153,7 +154,8 @@ impl Proxy {
         if !stream.is_secure() && rest.read_buf.is_empty() {
             return Ok(stream);
         }
-        // A stream holds one TLS session, and returns its unread bytes without passing them through that.
+        // Wrap the stream in a new one. A `Stream` holds only one TLS session, and its unread bytes bypass that
+        // session.
         Ok(Stream::new(stream.unread(rest.read_buf), place.to_owned()))
     }
 }
@@ -216,7 +218,8 @@ impl Proxies {
     }
 }
 
-/// Whether the entries of `NO_PROXY` cover a host. Go's also have ports and `*.domain`, which `Matcher` doesn't know.
+/// Whether the entries of `NO_PROXY` cover a host. As in Go, an entry can have a port or the form `*.domain`, which
+/// `Matcher` doesn't support.
 fn is_covered(entries: &[String], host: &str, port: Option<&str>) -> bool {
     let entries = entries.iter().map(|it| host_and_port(it));
     let entries = entries.filter(|(_, only)| only.is_none() || *only == port);

@@ -3,7 +3,8 @@
 use crate::text::listed;
 use quorate_node::Member;
 
-/// Members can differ in this while peer TLS is being turned on, so it only explains a broken link.
+/// Advice for members that mix http and https peer URLs. That is normal while peer TLS is being turned on, so this
+/// advice is given only to explain a broken link.
 pub(super) fn advice_on_mixed_schemes(members: &[Member]) -> Option<String> {
     let is_plain = |it: &&Member| it.peer_urls.iter().all(|url| url.starts_with("http://"));
     let (plain, secure): (Vec<_>, Vec<_>) = members.iter().partition(is_plain);
@@ -18,7 +19,8 @@ pub(super) fn advice_on_mixed_schemes(members: &[Member]) -> Option<String> {
     })
 }
 
-/// Members that share a load balancer's URL are fine. But a local address can't lead to more than one of them.
+/// Advice for members that advertise the same local client URL, which can lead to only one of them. Sharing a load
+/// balancer's URL is fine.
 pub(super) fn advice_on_client_urls(members: &[Member]) -> Option<String> {
     let is_local = |url: &String| {
         let place = url.split_once("://").map_or("", |it| it.1);

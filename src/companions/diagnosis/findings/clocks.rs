@@ -7,7 +7,7 @@ use crate::verdict::{Finding, Kind, Severity};
 /// etcd warns above the same difference.
 const DIFFERENCE_MS_MAX: u64 = 1_000;
 
-/// The clock in the middle counts as right, because the member that makes the diagnosis may be the wrong one.
+/// The median clock counts as right, because the clock of the member that makes the diagnosis may be the wrong one.
 pub(super) fn different(cluster: Cluster<'_>) -> Option<Finding> {
     let running = cluster.frame.of.iter().filter(|it| runs(it));
     let mut clocks =

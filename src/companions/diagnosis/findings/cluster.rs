@@ -15,7 +15,7 @@ use quorate_proto::peer::{Condition, LinkCondition};
 const FAR_BEHIND: u64 = 10_000;
 /// Members notice a stop or a restart at different times. Only a longer disagreement is blamed on a link.
 const SETTLED_MS: u64 = 3_000;
-/// An older report no longer shows that its member is healthy.
+/// A report older than this no longer proves that its member is healthy.
 pub(crate) const REPORT_AGE_MS_MAX: u64 = 2_500;
 
 /// Why a member isn't healthy.
@@ -192,7 +192,7 @@ impl<'a> Cluster<'a> {
             () if state.full => Trouble::Full,
             () if state.evidence.log_pending_ms >= STALLED_AFTER_MS => Trouble::Hung,
             () if leader.is_none() => return self.is_split_off(state).then_some(Trouble::CutOff),
-            // Its log stands still for as long as the copy takes.
+            // A new member isn't stalled, although its log stands still while it receives its first snapshot.
             () if state.evidence.is_empty && !is_cut_off => Trouble::FarBehind,
             () if own.is_some_and(|it| it.is_starved) => Trouble::Starved,
             () if is_cut_off => Trouble::CutOff,
@@ -249,8 +249,8 @@ impl<'a> Cluster<'a> {
         self.spare_without(None).unwrap_or(0)
     }
 
-    /// The same after a member is `removed`, or `None` if there is no quorum even without a failure. If `n` fail, one of the
-    /// `n + 1` best-connected voters remains, and it loses at most `n` votes.
+    /// Like `spare`, but without the member `removed`. `None` if there is no quorum even without a failure. If `n`
+    /// voters fail, one of the `n + 1` best-connected voters remains, and it loses at most `n` votes.
     pub(super) fn spare_without(self, removed: Option<NodeId>) -> Option<usize> {
         let stays = |it: &MemberState| Some(it.id) != removed;
         let majority = self.votes(stays) / 2 + 1;

@@ -52,7 +52,7 @@ pub(super) fn expired_certificate(cluster: Cluster<'_>) -> Option<Finding> {
     let reports = |it: &MemberState, for_peers: bool| {
         certificates(cluster, it, true).any(|it| it.is_for_peers == for_peers)
     };
-    // A member that has restarted with such a certificate can't report it.
+    // A member that has restarted with an expired peer certificate can't send a report, so use its peers' errors.
     let is_rejected = |to: &MemberState| {
         let mut failures = cluster.frame.of.iter().filter_map(|from| failure(from, to));
         condition(to).is_none() && failures.any(|it| it.error.contains(EXPIRED))
@@ -143,7 +143,7 @@ pub(super) fn rejected_certificate(cluster: Cluster<'_>) -> Option<Finding> {
                 .iter()
                 .any(|it| it.contains(NOT_VALID_YET))
     };
-    // The other members have findings that say more.
+    // Skip members that aren't running or whose certificate has a wrong date, because they have more specific findings.
     let candidates = cluster.having(|it| runs(it) && !has_wrong_date(it));
     let (mut links, mut evidence) = (Vec::new(), Vec::new());
     for from in &candidates {

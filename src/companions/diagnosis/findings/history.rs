@@ -6,7 +6,7 @@ use crate::verdict::{Finding, Kind, Severity};
 pub(super) fn conflict(cluster: Cluster<'_>) -> Option<Finding> {
     let conflict_of = |state| condition(state)?.history_conflict.as_ref();
     let leader = cluster.leader();
-    // The leader's side is the one that serves.
+    // Prefer the leader's report, because the leader's side of the conflict is the one that serves.
     let mut reporters = leader.into_iter().chain(&cluster.frame.of);
     let conflict = reporters.find_map(conflict_of)?;
     let others = cluster.having(|it| conflict.members.contains(&it.id));

@@ -11,7 +11,7 @@ use quorate_base::types::HexId;
 /// After this long, a member may need replacing.
 const LONG_DOWN_MS: u64 = 60_000;
 const ELECTION_MS_MAX: u64 = 5_000;
-/// A tenth of the 30 seconds that a member reports on.
+/// The shortest pause that is reported: a tenth of the 30 seconds that a member's report covers.
 const PAUSED_MS_MIN: u64 = 3_000;
 
 pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
@@ -166,7 +166,8 @@ fn errors(cluster: Cluster<'_>, down: &[&MemberState]) -> String {
     Vec::from_iter(sentences).join(" ")
 }
 
-/// Whether a member that is down has announced that. `quorate dev` has its own words for the faults that it injects.
+/// Whether a member that is down announced that it was stopping. Always false in `quorate dev`, which has its own words
+/// for the faults that it injects.
 pub(super) fn has_stopped(cluster: Cluster<'_>, state: &MemberState) -> bool {
     let mut links = cluster.frame.of.iter().filter_map(|from| link(from, state));
     state.role == "silent" && !cluster.is_dev() && links.any(|it| it.has_stopped)

@@ -56,7 +56,8 @@ const RULES: &[Rule] = &[
     archive::behind,
     archive::unverified,
 ];
-/// Not for the page of `quorate dev`, whose members share one busy machine and are paused and damaged on purpose.
+/// These rules are skipped for the page of `quorate dev`, whose members share one busy machine and are paused and
+/// damaged on purpose.
 const MACHINE_RULES: &[Rule] = &[
     damage::repaired,
     members::paused,
@@ -127,11 +128,12 @@ fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
     let detail = format!("{} {advice}", verdict.detail).trim().to_owned();
     let unhealthy = frame.of.iter().filter_map(|it| {
         let state = match cluster.trouble(it) {
-            // `quorate dev` still hears a member that no peer can reach.
+            // `quorate dev` still gets reports from a member that no peer can reach, so it knows that the member is
+            // only cut off.
             Some(Trouble::Down) if runs(it) => Trouble::CutOff.name(),
             Some(Trouble::Down) if members::has_stopped(cluster, it) => "stopped",
             Some(trouble) => trouble.name(),
-            // It still serves what it can read.
+            // A damaged member can be without other trouble, because it still serves the data that it can read.
             None if cluster.is_damaged(it) || damage::is_repairing(it) => Trouble::Damaged.name(),
             None if cluster.is_known_healthy(it) => return None,
             None => "unknown",
@@ -220,7 +222,7 @@ fn unwell(cluster: Cluster<'_>, worst: &Finding) -> Verdict {
     let (headline, detail) = match margin(cluster)
         .filter(|_| is_led && cluster.frame.alarms.is_empty() && !prevents_restart)
     {
-        // For a member that is simply down, the remaining redundancy is the news.
+        // If a member is simply down, the remaining redundancy matters most, so it becomes the headline.
         Some(margin)
             if [Kind::MemberDown, Kind::MemberStopped]
                 .iter()
@@ -247,7 +249,8 @@ fn margin(cluster: Cluster<'_>) -> Option<String> {
     if spare + needed == voters && healthy == voters {
         return None;
     }
-    // Just after an outage, members already store entries, but don't serve yet. Counting them would understate the margin.
+    // Just after an outage, members already store entries, but don't serve yet. Counting them as unhealthy would
+    // understate the margin.
     let is_recovering = !cluster.with_trouble(Trouble::Behind).is_empty();
     if healthy < needed && is_recovering && !cluster.is_blocked() {
         return None;

@@ -51,7 +51,7 @@ fn blame<'a>(
     (blamed, sentence)
 }
 
-/// Names the sides if these members form groups that work inside, and have no link to each other.
+/// Names the sides of a partition, if these members form groups that are connected internally but not to each other.
 fn split(cluster: Cluster<'_>, members: &[&MemberState]) -> Option<String> {
     let mut sides: Vec<Vec<&MemberState>> = Vec::new();
     for member in members {
@@ -89,7 +89,7 @@ fn is_between_histories((from, to): &Link<'_>) -> bool {
     failure(from, to).is_some_and(separates_histories)
 }
 
-/// Such a link has its own finding.
+/// Whether the two members have conflicting histories. A link between such members has its own finding.
 fn are_in_conflict(one: &MemberState, other: &MemberState) -> bool {
     [(one, other), (other, one)].iter().any(|(from, to)| {
         let conflict = condition(from).and_then(|it| it.history_conflict.as_ref());
@@ -219,7 +219,8 @@ fn slowness(cluster: Cluster<'_>) -> Option<(Link<'_>, Vec<&MemberState>, String
         delay(from, to) > 0 && is_prompt(from) && is_prompt(to)
     });
     let slowest = *slow.iter().max_by_key(|(from, to)| delay(from, to))?;
-    // Losses are random, so one member's links don't all become slow at the same time.
+    // Also count links with a few latency spikes. Packet loss is random, so one member's links don't all become slow at
+    // the same time.
     let spikes = |from: &MemberState, to: &MemberState| link(from, to).map_or(0, |it| it.spikes);
     let suspect = links(cluster, |from, to| {
         let has_spikes = spikes(from, to) >= HINT_SPIKES;

@@ -90,7 +90,7 @@ pub(super) fn quota(cluster: Cluster<'_>) -> Option<Finding> {
             Severity::Critical,
             format!("The {quota} quota is used up."),
         )
-    // History that is kept for undo can fill 75% of a healthy cluster's quota.
+    // The threshold is 80%, because the history that is kept for undo can fill 75% of a healthy cluster's quota.
     } else if used >= 80 && old >= Some(50) {
         (
             Kind::QuotaHistory,

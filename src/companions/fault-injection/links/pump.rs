@@ -109,7 +109,8 @@ fn hides(view: &View) -> Result<bool, Broken> {
     }
 }
 
-/// A thread sleeps for the last part. Rounding would add more to a round trip than a store does, and not the same for each.
+/// Waits until `due`. A thread sleeps for the last part, because tokio's rounding would add more to a round trip than
+/// the store under test does, and the error would differ between stores.
 async fn wait(due: Option<Instant>) {
     let Some(due) = due else {
         return pending().await;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The gateway holds a response as a message, and as JSON with base64.
+/// The extra copies of a response that the JSON gateway holds in memory: the message, and its JSON with base64.
 const GATEWAY_COPIES: usize = 3;
 
 /// A call in progress.
@@ -32,7 +32,7 @@ pub(in crate::api) struct Call {
     pub(in crate::api) caller: Caller,
     /// Set only for streams.
     pub(super) credentials: Option<Arc<Credentials>>,
-    /// Set only for a stream that its client wouldn't open again.
+    /// The request's headers. Set only for a stream that its client wouldn't reopen, and that must therefore be held.
     pub(super) headers_for_holding: Option<Arc<HeaderMap>>,
     /// The pending audit log entry of a call that can keep running long after its caller was authorized.
     pub(super) record: AuditEntry,
@@ -55,7 +55,8 @@ impl Call {
         &self.service.inner.limits
     }
 
-    /// The budget that a write's reply must fit. A relayed one passes through two members, so the smaller limit counts.
+    /// The memory budget that a write's reply must fit. The reply to a relayed write passes through two members, so the
+    /// smaller of their limits applies.
     pub(in crate::api) fn reply_budget(&self) -> Budget {
         let limits = [
             self.node().replica.memory.budget().limit,
@@ -186,7 +187,7 @@ impl Call {
         self.extended_deadline(Duration::ZERO)
     }
 
-    /// The same, with more time from the server.
+    /// Like `renewed_deadline`, but adds `extra` to the server's timeout.
     pub(in crate::api) fn extended_deadline(&self, extra: Duration) -> Deadline {
         let now = Instant::now();
         let left = self.info.client_deadline.map(|it| it - now);

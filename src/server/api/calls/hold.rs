@@ -17,11 +17,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
-/// A hold ends this long before the deadline. The rejection says that the call was not executed, and a timeout doesn't.
+/// A hold ends this long before the client's deadline, so that the client gets a rejection instead of a timeout. Only a
+/// rejection tells it that the call was not executed.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(150);
-/// Ours is shorter by default, because it follows the election timeout.
+/// etcd's default request timeout. Quorate's default is shorter, because it is derived from the election timeout.
 pub(in crate::api) const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// An estimate of a call's task, headers and stream.
+/// An estimate of the memory for a call's task, headers and stream.
 const CALL_BYTES: usize = 8 << 10;
 
 /// Whether a client's library passes a rejection on to the application, instead of trying again.
@@ -30,7 +31,7 @@ pub(in crate::api) fn gives_up(headers: &HeaderMap) -> bool {
     Library::of(headers) == Library::Other
         && !agent.is_some_and(|it| it.contains(quorate_client::USER_AGENT))
         && !headers.contains_key(HAS_ALTERNATIVES)
-        // The member that has the client decides.
+        // Only the member that the client is connected to decides whether to hold a relayed call.
         && !headers.contains_key(RELAYED_FOR)
 }
 
@@ -40,7 +41,7 @@ impl Call {
         self.hold_if(gives_up(headers), failure, since).await
     }
 
-    /// Like [`Self::hold`], if the caller knows whether the client would give up.
+    /// Like [`Self::hold`], but `gives_up` says whether the client would give up after a rejection.
     pub(super) async fn hold_if(&self, gives_up: bool, failure: &Status, since: Instant) -> bool {
         let node = self.node();
         let options = Options {
@@ -50,9 +51,9 @@ impl Call {
         if route(Situation::Failed(status::reason(failure)), options) != Route::Hold {
             return false;
         }
-        // The next attempt reserves its own.
+        // Release the response's memory, because the next attempt makes its own reservation.
         self.info.memory.release();
-        // A larger message has been counted since it arrived.
+        // Count at most `SMALL_BYTES` for the message, because a larger message has been counted since it arrived.
         let bytes = CALL_BYTES + self.message_bytes().min(SMALL_BYTES);
         let mut memory = node.replica.memory.reserve_if_limited(Pool::Requests);
         if memory.as_mut().is_some_and(|it| !it.try_resize(bytes)) {
@@ -127,7 +128,8 @@ impl Call {
         );
         match relayed.await.map_err(|_| status::connection_lost())? {
             Ok(answer) => Answer::decode(answer.0).map_err(|_| status::connection_lost()),
-            // Losing the leader needn't end the stream.
+            // Return the original failure, so that the message can be held and losing the leader needn't end the
+            // stream.
             Err(status) if status.code() == tonic::Code::Unavailable => Err(failure),
             Err(status) => Err(status),
         }

@@ -22,20 +22,22 @@ impl Call {
         headers: &HeaderMap,
         message: &Bytes,
     ) -> bool {
-        // The member that has the client decides.
+        // Only the member that the client is connected to decides whether to hold a relayed login.
         if headers.contains_key(RELAYED_FOR) {
             return false;
         }
         let is_go = Library::of(headers) == Library::Go;
         if is_go && is_temporary(failure) {
-            // A login is safe to repeat, even if it may have been executed.
+            // Report the login as not served. It is safe to repeat, even if it may have been executed.
             *failure = status::not_serving(failure.message());
         }
         let (availability, begun) = (&self.node().availability, self.info.begun);
-        // A member that is starting sends streams elsewhere, and never reports a missing leader.
+        // A starting member ignores `require_leader`, because it sends streams to other members instead of reporting a
+        // missing leader.
         let needs_leader = Metadata::read(headers).is_ok_and(|it| it.require_leader)
             && availability.now().has_started();
-        // The Go client first gets a chance to find a member that serves, because its leases may be about to expire.
+        // Hold a Go client's login only if it is a retry. The client must first get a chance to find a member that
+        // serves, because its leases may be about to expire.
         let has_no_other_member = || !is_go || self.service.is_retry(self.rpc.path, message, begun);
         let must_wait =
             gives_up(headers) || is_sent_once(headers) || (needs_leader && has_no_other_member());
@@ -55,7 +57,8 @@ fn is_temporary(failure: &Status) -> bool {
     failure.code() == Code::Unavailable || status::reason(failure) == Reason::TooManyRequests
 }
 
-/// Before 3.5, etcd's Go client sends a login to each endpoint only once. Later ones need at least gRPC 1.38.
+/// Whether this is etcd's Go client before 3.5, which sends a login to each endpoint only once. The gRPC version
+/// identifies it, because later clients need at least gRPC 1.38.
 fn is_sent_once(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
     let version = agent.and_then(|it| it.split_once("grpc-go/1."));

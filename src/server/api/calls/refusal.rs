@@ -7,8 +7,9 @@
 //!
 //! Retries carry no marker. We treat a call as a retry if it closely follows a refusal, with the same request and the
 //! same deadline. A busy loop can look like that too, so refusals become immediate again as soon as any refused call is
-//! not retried here. But a call can also stay away because other members are holding it. Once that has happened, calls that
-//! have a deadline and have come back often are held, whatever happens to the others.
+//! not retried here. But a retry can also fail to arrive because another member is holding the call. Once we have seen
+//! that happen, we hold every call that has a deadline and has come back often, even if other calls aren't retried
+//! here.
 
 use super::service::EtcdService;
 use crate::api::messages::status::Library;
@@ -28,10 +29,10 @@ const REFUSALS_MAX: usize = 16_384;
 
 /// How much the estimates of one call's deadline can differ.
 const JITTER_MAX: Duration = Duration::from_millis(25);
-/// A call that comes back this often within `RETURN_WINDOW` finds no member that serves.
+/// If a call comes back this many times within `RETURN_WINDOW`, we assume that it finds no member that serves.
 const RETURNS_MAX: u32 = 4;
 const RETURN_WINDOW: Duration = Duration::from_secs(2);
-/// Long enough for two members to hold a call in turn.
+/// How long `held_elsewhere` stays valid. This is long enough for two members to hold a call in turn.
 const EVIDENCE_LIFETIME: Duration = Duration::from_secs(15);
 
 /// How often each call has come back, however long it was away.
@@ -60,7 +61,7 @@ impl Returns {
             return None;
         };
         let age = now - *since;
-        // Any sooner, it could be a new call with the same timeout.
+        // A very early arrival doesn't count as a return, because it could be a new call with the same timeout.
         *returns += u32::from((JITTER_MAX * 2..RETURN_WINDOW).contains(&age));
         (*returns >= RETURNS_MAX).then_some(age)
     }
@@ -132,7 +133,8 @@ impl RefusedCalls {
         if age.is_some() && closest.is_none_or(|(difference, _)| difference > JITTER_MAX) {
             self.held_elsewhere = Some(now);
         }
-        // Without that evidence, it could be a loop under one deadline.
+        // Use the age only if another member has recently held a call. Without that evidence, the returns could be a
+        // loop of new calls that share one deadline.
         let age = age.filter(|_| {
             self.held_elsewhere
                 .is_some_and(|at| now - at < EVIDENCE_LIFETIME)

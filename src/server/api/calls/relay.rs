@@ -38,7 +38,8 @@ use tonic_prost::ProstCodec;
 
 /// The header that carries the common name from the client's certificate.
 const COMMON_NAME: &str = "quorate-common-name-bin";
-/// The header with the relaying member's memory limit in bytes, so that the leader refuses a write whose reply would kill it.
+/// The header with the relaying member's memory limit in bytes. The leader refuses a write whose reply would make the
+/// relaying member run out of memory.
 const MEMORY_LIMIT: &str = "quorate-memory-limit";
 /// The client's headers that are relayed. All others are dropped, because the leader trusts headers from a peer.
 const CLIENT_HEADERS: [&str; 6] = [
@@ -180,7 +181,7 @@ impl EtcdService {
         question: &Bytes,
     ) -> Result<Encoded, Status> {
         match self.ask_once(path, headers, question, None).await {
-            // A read has no effect, so it can be rejected or held like one that never left.
+            // A read has no effect, so it can be rejected or held as if it had never been relayed.
             Err(status) if path == RANGE && status::reason(&status) == Reason::ConnectionLost => {
                 Err(self.not_relayed())
             }
@@ -210,7 +211,8 @@ impl EtcdService {
             self.inner.node.availability.note_relayed();
             answer.ok_or_else(status::connection_lost)
         };
-        // A paused peer may still report the outcome of a write, so only calls that can be repeated give up on it.
+        // A paused peer may still report the outcome of a write, so we stop waiting for it only if the call is safe to
+        // repeat.
         let can_repeat = matches!(path, RANGE | KEEP_ALIVE | LOGIN);
         tokio::select! {
             biased;

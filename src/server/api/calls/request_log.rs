@@ -35,7 +35,7 @@ pub(in crate::api) struct RequestInfo {
     pub(in crate::api) client_deadline: Option<Instant>,
     /// Whether the client wants an error instead of a partial result.
     pub(in crate::api) reports_partial: bool,
-    /// Whether a login wants a token that it can end.
+    /// Whether a login asks for a token that no other client shares, so that it can log out.
     pub(in crate::api) wants_private_token: bool,
     pub(in crate::api) memory: ResponseMemory,
     pub(in crate::api) tab: Tab,

@@ -85,7 +85,8 @@ impl ResponseMemory {
             return response;
         }
         let mut reservation = reservation.unwrap_or_else(|| memory.reserve(Pool::Responses));
-        // A write's reservation was only an estimate. It can't wait for more, but it can make others wait.
+        // A write's reservation was only an estimate, so correct it. The write has already run and can't wait for more
+        // memory, but a larger reservation makes other calls wait.
         let is_estimate = !self.is_for_gateway && !(&message as &dyn Any).is::<RangeResponse>();
         if is_estimate || bytes > reservation.bytes() {
             reservation.resize(bytes + unencoded_bytes);
@@ -152,7 +153,7 @@ fn txn_pieces(mut txn: TxnResponse) -> impl Iterator<Item = Bytes> {
     merged(std::iter::once(Bytes::from(txn.encode_to_vec())).chain(responses))
 }
 
-/// Joins small pieces. Each would be a frame, and clients close a connection that sends many empty or tiny ones.
+/// Joins small pieces. Each piece becomes a frame, and clients close a connection that sends many empty or tiny frames.
 fn merged(pieces: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
     let is_small = |bytes: usize| bytes < CHUNK_BYTES / 2;
     let mut pieces = pieces.filter(|it| !it.is_empty()).peekable();

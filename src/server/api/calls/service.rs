@@ -72,7 +72,7 @@ pub struct EtcdService {
     pub(super) inner: Arc<Inner>,
 }
 
-/// What the member that has relayed a call asks for. Other calls have the default.
+/// The settings that a member sends along with a relayed call. Calls that weren't relayed have the default value.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Relayer {
     pub(super) budget: Budget,

@@ -136,7 +136,8 @@ impl EtcdService {
             let status = status::no_quorum();
             metered.end(status.code());
             let mut response = framing::refuse(&status);
-            // `KeepAliveOnce` retries without a pause, and gives up if the refusal overtakes its request.
+            // Delay the refusal, because the Go client's `KeepAliveOnce` retries without a pause, and gives up if the
+            // refusal arrives before it has sent its request.
             response
                 .extensions_mut()
                 .insert(Unserved::RefusedStream(FIXED_DELAY));
@@ -205,8 +206,9 @@ impl EtcdService {
         }
     }
 
-    /// Whether to refuse a stream of renewals so that gRPC for Go repeats it on the next member at once. After any other error,
-    /// etcd's client waits half a second. Its other calls share the round robin, and can bring it back here every time.
+    /// Whether to refuse a stream of renewals with `REFUSED_STREAM`, which gRPC for Go retries on the next member at
+    /// once. After any other error, etcd's client waits half a second. Its other calls advance the shared round robin
+    /// meanwhile, so the stream could come back to this member every time.
     fn sends_renewals_on(&self, path: &str, headers: &HeaderMap) -> bool {
         let node = &self.inner.node;
         path == relay::KEEP_ALIVE
@@ -237,7 +239,8 @@ impl EtcdService {
             Availability::Relaying => Situation::Lagging,
             _ => Situation::Normal,
         };
-        // These renewals are relayed one by one, so that their stream outlasts the peer that answers them.
+        // If the client wouldn't reopen the stream, its renewals are relayed one by one, so that the stream survives
+        // the loss of the peer that answers them.
         let relays_messages = rpc.names().1 == "LeaseKeepAlive" && can_be_held(headers, metadata);
         let options = Options {
             can_relay: relay::is_possible(rpc.path, headers),

@@ -1,5 +1,5 @@
-//! Charges a call to its client's [account](quorate_node::Accounts). Every kind of call is charged here, for the bytes that it
-//! has brought and taken.
+//! Charges a call to its client's [account](quorate_node::Accounts). Every kind of call is charged here, for the bytes
+//! that its client has sent and received.
 
 use super::rpc::{Kind, Rpc};
 use super::service::EtcdService;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::time::Instant;
 
-/// The queues count as long above these levels. For writes, that is a full batch.
+/// The queues count as long above these levels. `MANY_WRITES` is one full batch.
 const MANY_WRITES: u64 = 1024;
 const MANY_QUEUED_BYTES: usize = 1 << 20;
 const MANY_LONG_READS: u64 = 8;
 
-/// A connection's account, and what the queues need to know of it.
+/// A connection's account, and whether it shows a flood of reads.
 #[derive(Default)]
 pub(super) struct Standing {
     /// Only this connection takes the lock, so it is never contended.
@@ -31,7 +31,8 @@ impl Standing {
     }
 }
 
-/// A unary call is charged when this is dropped, so one whose client has left counts too. A stream is charged as it runs.
+/// Records what a call costs. A unary call is charged when this value is dropped, so it counts even if its client has
+/// disconnected. A stream is charged as it runs.
 pub(in crate::api) struct Tab {
     service: EtcdService,
     rpc: &'static Rpc,
@@ -43,7 +44,7 @@ pub(in crate::api) struct Tab {
 struct State {
     caller: Caller,
     load: Load,
-    /// The member that answers a relayed call charges it.
+    /// A relayed call is charged by the member that answers it, not by this member.
     is_relayed: bool,
 }
 
@@ -150,7 +151,7 @@ impl Drop for Tab {
             calls: 1,
             ..state.load
         };
-        // Reading the clock would be a noticeable part of what a small write costs.
+        // A small write reuses its start time, because reading the clock would add noticeably to its cost.
         let now = match is_small_write(load) {
             true => self.begun,
             false => Instant::now(),
@@ -160,7 +161,7 @@ impl Drop for Tab {
 }
 
 impl EtcdService {
-    /// The address and the name that a caller's account has.
+    /// The address and the user name that identify a caller's account.
     pub(super) fn names<'s>(&'s self, caller: &'s Caller) -> (&'s str, &'s str) {
         let user = caller.name().or(self.inner.common_name.as_deref());
         (

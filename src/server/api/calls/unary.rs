@@ -207,7 +207,7 @@ impl Call {
             answer => answer,
         };
         let answer = answer.and_then(|answer| self.check_response().map(|()| answer));
-        // A held call makes many attempts.
+        // Don't log a failure after which the call may be held, because a held call makes many attempts.
         if !(answer.as_ref().is_err_and(status::is_unserved) && gives_up(headers)) {
             request_log::answered(self, &answer);
         }

@@ -13,7 +13,7 @@ use quorate_store::state_machine::command::FILLED;
 use tonic::Status;
 
 impl Rpc {
-    /// Whether a response can show keys, values or their hashes. A new service does, until it is listed here.
+    /// Whether a response can show keys, values or their hashes. This is true for any service that isn't listed here.
     /// `LeaseTimeToLive` shows keys only on request, so its handler decides.
     pub(super) fn shows_data(&self) -> bool {
         match self.names() {
@@ -37,7 +37,8 @@ impl Rpc {
 }
 
 impl Call {
-    /// Call this between reading data and sending it. Before the read, this member may not know of the alarm yet.
+    /// Fails while `adopt` is filling the cluster. Call this between reading data and sending it, because before the
+    /// read this member may not have applied the `FILLED` alarm yet.
     pub(in crate::api) fn check_not_filling(&self) -> Result<(), Status> {
         match self.node().replica.alarms().contains(FILLED) {
             true => Err(Status::failed_precondition(
@@ -64,7 +65,8 @@ impl Call {
             return Ok(());
         }
         match node.availability.now().has_started() {
-            // At a voter, a client makes the member catch up with a linearizable read. A learner rejects those.
+            // A client can make a voter catch up with a linearizable read before the backup. A learner rejects such
+            // reads, so it must catch up here.
             true if node.replica.is_learner() && node.replica.has_leader() => {
                 let deadline = self.next_deadline();
                 let caught_up = node.reads.barrier(deadline.at).await;
@@ -90,7 +92,8 @@ impl Call {
             || !node.replica.is_auth_enabled()
             || service.is_frozen()
             || node.replica.is_stuck_alone();
-        // A certificate is the only way to rescue a survivor's data from another machine.
+        // Allow a stale backup without a token, because a client certificate is the only way to fetch a surviving
+        // member's data from another machine.
         let is_rescue =
             self.rpc.path == SNAPSHOT && self.accepts_stale_backup && shown.token.is_none();
         if is_checked || is_rescue || service.inner.is_operator || !self.rpc.shows_data() {

@@ -113,7 +113,8 @@ impl Rewriter {
         bytes.len() - rest.len()
     }
 
-    /// Assumes the longest padding if its length hasn't arrived, because refunding too little would stall the stream.
+    /// Returns a frame's padding to the stream's window. If the padding's length hasn't arrived yet, this assumes the
+    /// maximum, because refunding too little would stall the stream.
     fn refund_padding(&self, head: FrameHead, length: Option<u8>) {
         if let Some(windows) = &self.windows
             && head.kind == DATA

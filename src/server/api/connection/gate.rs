@@ -255,7 +255,7 @@ impl Entrance {
 
     async fn current_port(&self, waits: bool, is_held: bool) -> Port {
         if is_held {
-            // The API holds calls itself once it runs.
+            // Hold the request only until the API is running, because the API then holds calls itself.
             let mut states = self.gate.state.subscribe();
             let has_api = states.wait_for(|it| it.admission != Admission::None);
             timeout(ETCD_REQUEST_TIMEOUT, has_api).await.ok();

@@ -21,7 +21,7 @@ impl Label {
 
     /// Removes the header, and returns the stream. Returns `None` for a request that arrived in one piece.
     pub(super) fn take<B>(self, request: &mut Request<B>) -> Option<u32> {
-        // Ours is the last, if the client has sent this header too.
+        // Take the last value, because ours comes last if the client has sent this header too.
         let value = request.headers().get_all(HEADER).iter().next_back()?;
         let (secret, stream) = value.to_str().ok()?.split_once('-')?;
         if u64::from_str_radix(secret, 16) != Ok(self.secret) {

@@ -42,14 +42,15 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 /// The read buffer of an HTTP/1.1 connection. It limits the size of a request's head, and of each read of a body.
 const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
-/// A busy connection lets the others on its thread run after this much, which is about fifty small calls.
+/// After this many bytes, a busy connection yields to the other connections on its thread. That is about fifty small
+/// calls.
 const TURN_READ_BYTES: usize = 16 * 1024;
 const TURN_WRITTEN_BYTES: usize = 128 * 1024;
 /// How much of one response HTTP/2 buffers. This is hyper's default.
 const SEND_BUFFER_BYTES: usize = 400 * 1024;
 /// How many requests a client can cancel before this member has accepted them. Exceeding this is treated as an attack
 /// (CVE-2023-44487), and closes the connection with all its calls. The default of 20 is too low: a normal client soon
-/// exceeds it if its deadlines expire while the member stalls. One turn can't read this many.
+/// exceeds it if its deadlines expire while the member stalls. This many requests don't fit in `TURN_READ_BYTES`.
 const CANCELLED_MAX: usize = 4096;
 /// At shutdown, requests that are still running after this time are aborted.
 const STOP_GRACE: Duration = Duration::from_secs(5);
@@ -153,7 +154,7 @@ async fn serve_connection(
     timeouts: Timeouts,
 ) {
     if gate.budget.limit.is_some() {
-        // cgroups count socket buffers too.
+        // Keep socket buffers small, because they count against a cgroup's memory limit too.
         stream.limit_unsent_bytes();
     }
     let client = HttpClient {
@@ -272,7 +273,8 @@ async fn serve_http2(
     }
     connection.as_mut().graceful_shutdown();
     let ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)).await;
-    // A call that crossed the GOAWAY may still be arriving. Its client must read that frame to know that the call never ran.
+    // A call that was sent before the client saw our GOAWAY may still be arriving. Keep the connection open briefly,
+    // because the client must read the GOAWAY to know that the call never ran.
     tokio::time::timeout(LINGER, buffer.drain()).await.ok();
     ended
 }
@@ -289,8 +291,8 @@ fn http2_settings(gate: &Gate, has_own_windows: bool) -> http2::Builder<seat::Ex
         .max_concurrent_streams(gate.streams_max)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
-        // h2 counts every refused stream, and every frame that was on its way when we ended its stream. By default, it
-        // closes the connection after 1,024 of them, however long that takes.
+        // Disable this limit. h2 counts every refused stream, and every frame that was in flight when we ended its
+        // stream. By default, it closes the connection after 1,024 of them, over any length of time.
         .max_local_error_reset_streams(None)
         .keep_alive_interval(gate.keepalive.map(|it| it.interval))
         .keep_alive_timeout(gate.keepalive.unwrap_or_default().timeout)

@@ -75,7 +75,7 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
 }
 
 impl Opening {
-    /// Call this before the first request is read. The handlers of labelled requests must report to the result.
+    /// Call this before the first request is read. The handlers of labelled requests must report to the returned value.
     pub(super) fn track_streams(
         &mut self,
         label: Label,

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
-/// h2 takes a frame's bytes beyond 256 off its count. So a frame of this size also pays for a small one before it.
+/// The size at which merged payloads are passed on. h2 subtracts a frame's bytes beyond 256 from its overhead count, so
+/// a frame of this size also offsets the cost of a small frame before it.
 const FULL_BYTES: usize = 1024;
 
 /// Whether a frame can be merged. Padding counts against the windows, so h2 must see it.
@@ -62,7 +63,7 @@ impl Merger {
         }
     }
 
-    /// Decides which payloads can't wait for more. Wakes `connection` when there may be others.
+    /// Finds the streams whose payloads must be written now. Wakes `connection` when further streams may be due.
     pub(super) fn find_due(&mut self, connection: &Waker) {
         self.readers.connection.register(connection);
         let mut readers = self.readers.inner.lock();
@@ -77,7 +78,7 @@ impl Merger {
                     *state = State::Busy;
                     self.due.push(stream);
                 }
-                // No handler will ask for it.
+                // The stream has no handler that would ask for the payload later.
                 None => self.due.push(stream),
             }
         }
@@ -164,7 +165,7 @@ impl Reader {
 }
 
 impl Drop for Reader {
-    /// The held bytes have used up some of the connection's window, which only h2 can refill.
+    /// Releases the held bytes to h2. They have used up part of the connection's window, which only h2 can refill.
     fn drop(&mut self) {
         self.ask(|states| states.remove(&self.stream));
     }

@@ -51,7 +51,7 @@ impl Windows {
         })
     }
 
-    /// Padding uses up a window, but never reaches the request's body.
+    /// Grants the bytes of a frame's padding again. Padding uses up the window, but never reaches the request's body.
     pub(super) fn refund_padding(&self, stream: u32, bytes: u32) {
         if self.unsent.lock().updates.len() < PADDED_STREAMS_MAX {
             self.grant(stream, bytes);

@@ -80,7 +80,8 @@ impl Editor {
     }
 }
 
-/// Must be flushed whenever its task wakes, which the write buffer does. Without windows, it changes nothing.
+/// Writes our windows into the outgoing frames. It must be flushed whenever its task wakes, and the write buffer does
+/// that. If `windows` is `None`, it changes nothing.
 pub(super) struct WindowWriter<S> {
     stream: S,
     windows: Option<Arc<Windows>>,

@@ -71,12 +71,12 @@ struct State {
     /// Whether a slice of that frame would keep much memory or a reservation alive.
     must_copy: bool,
     reservation: Option<Arc<Reservation>>,
-    /// When the client must have taken the last chunk. `None` while it waits for the member.
+    /// When the client must have read the last chunk. `None` while the client is waiting for the member.
     due: Option<Instant>,
 }
 
 impl Evictable {
-    /// Keeps `reservation` until the body is sent. It can be empty if the body's frames have their own.
+    /// Keeps `reservation` until the body is sent. The reservation can be empty if each frame of the body has its own.
     pub fn new(
         body: impl Body<Data = Bytes, Error = Infallible> + Send + 'static,
         reservation: Arc<Reservation>,
@@ -112,7 +112,7 @@ async fn watch(
         let Some(state) = state.upgrade() else { return };
         let mut state = state.lock();
         let is_late = state.due.is_some_and(|due| due < Instant::now());
-        // Look twice, because it may have been this member that was paused.
+        // The client must be late twice in a row, because a pause of this member can also make it look late.
         if !(std::mem::replace(&mut was_late, is_late) && is_late) {
             continue;
         }
@@ -170,7 +170,7 @@ impl Body for Evictable {
             false => std::mem::take(&mut state.rest),
         };
         let now = Instant::now();
-        // Time that was lost long ago is forgiven, so that a client that speeds up is soon safe again.
+        // The client never counts as more than `CHECK_INTERVAL` behind, so that it is soon safe again if it speeds up.
         let earned = state
             .due
             .map(|due| due.max(now - CHECK_INTERVAL) + time_for(chunk.len()));

@@ -11,16 +11,17 @@ use tonic::Status;
 pub(in crate::api) struct Widen(pub(in crate::api) Arc<dyn Fn(usize) + Send + Sync>);
 
 tokio::task_local! {
-    /// The window of the request that this task serves. Handlers accept any type of body, so they can't ask the body.
+    /// Widens the window of the request that this task serves. It is task-local because handlers accept any type of
+    /// body, so they can't get it from the body.
     pub(in crate::api) static WINDOW: Option<Widen>;
 }
 
-/// The memory of one request, until this is dropped.
+/// Holds the memory for one request until it is dropped.
 #[derive(Default)]
 pub struct Upload {
     /// `None` if the request isn't counted.
     reservation: Option<Reservation>,
-    /// When the request must have arrived, if others are waiting.
+    /// The deadline for receiving the request. It applies only while other requests are waiting for memory.
     due: Option<Instant>,
 }
 

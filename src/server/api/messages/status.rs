@@ -385,8 +385,8 @@ pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
     })
 }
 
-/// The command was executed, but this member's feature level is too low to build its response, and the leader had no room
-/// for it. The text begins like grpc-go's.
+/// The error for a command that was executed, but whose response is unavailable: this member's feature level is too low
+/// to build it, and the leader had no room for it. The text begins like grpc-go's.
 pub(in crate::api) fn answer_too_long(bytes: u64) -> Status {
     Status::resource_exhausted(format!(
         "grpc: trying to send message larger than max: the write was applied, but the leader cannot \

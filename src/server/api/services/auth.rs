@@ -73,7 +73,8 @@ pub(in crate::api) async fn authenticate(
     call: Call,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    // A login needs a quorum, and the admin socket needs neither. etcd's clients continue without a token after this error.
+    // The admin socket needs no login, and must work without the quorum that a login needs. After this error, etcd's
+    // clients continue without a token.
     if call.is_on_admin_socket() {
         return Err(refuse(Refusal::AuthNotEnabled));
     }

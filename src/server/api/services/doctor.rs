@@ -27,7 +27,8 @@ pub(in crate::api) async fn bundle(
     call: Call,
     _request: BundleRequest,
 ) -> Result<BundleResponse, Status> {
-    // A silent member must not use up the time for the response.
+    // Wait for the other members for only half of the remaining time, so that a silent one can't make the call time
+    // out.
     let now = Instant::now();
     let deadline = now + call.deadline.at.duration_since(now) / 2;
     let members = call.node().replica.members();

@@ -15,9 +15,9 @@ use tonic::Status;
 
 const LIMIT: u32 = 200;
 const LIMIT_MAX: u32 = 1000;
-/// The default size of a mass deletion.
+/// By default, a deletion of at least this many keys counts as a mass deletion.
 const DELETED_KEYS_MIN: u64 = 100;
-/// The default number of a prefix's largest children.
+/// How many of a prefix's largest children are listed by default.
 const CHILDREN: usize = 10;
 const WRITERS_MAX: usize = 20;
 const HEAVIEST_MAX: usize = 5;

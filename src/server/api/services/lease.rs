@@ -53,7 +53,8 @@ pub(in crate::api) async fn grant(
     })
 }
 
-/// A lease without keys needs no permission, and a certificate outlives its user. etcd lets it go on using leases.
+/// Fails if the caller's certificate names a user that doesn't exist. A certificate outlives its user, and a lease
+/// without keys needs no permission, so etcd lets a deleted user go on using leases.
 async fn user_exists(call: &Call, deadline: Deadline) -> Result<(), NodeError> {
     let name = match &call.caller {
         Caller::User(identity) if identity.given_at.is_none() => &identity.name,
@@ -189,7 +190,7 @@ pub(in crate::api) async fn keep_alive(
                 }
             }
             message = messages.next::<LeaseKeepAliveRequest>(), if is_open && !waiting.is_full() => match message? {
-                // With room for more, none is waiting.
+                // If `asked` has room, then `waiting` is empty, so this renewal overtakes no other.
                 Some(request) if asked.len() < KEEP_ALIVES_MAX => asked.push_back(begin(request.id, 1)),
                 Some(request) => waiting.push(request.id),
                 None => is_open = false,

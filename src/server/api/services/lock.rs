@@ -47,7 +47,8 @@ pub(in crate::api) async fn unlock(
     let revision = if may_read {
         lock_queue::release(&call, &request.key, None).await?
     } else {
-        // As in etcd, the permission to write is enough. Such a caller can't take the lock, so it has no retry to protect.
+        // As in etcd, write permission is enough to unlock. A caller without read permission can't take the lock, so a
+        // plain delete is safe: it can't remove a lock that the caller acquires later.
         let prev_kv = false;
         let command = Command::DeleteRange(DeleteRange { range, prev_kv });
         lock_queue::execute(&call, command).await?.0

@@ -22,8 +22,8 @@ pub(super) enum Unsent {
     Gone,
 }
 
-/// Sends fragments if their size limit is given. Otherwise the events are read twice, because a message begins with its
-/// length.
+/// Sends the events, in fragments if `fragment_bytes` is set. Without fragments, the events are read twice, because a
+/// message begins with its length.
 pub(super) async fn send(
     mut reader: EventReader<'_>,
     head: &WatchResponse,

@@ -56,8 +56,8 @@ pub(in crate::api) fn status(
     }))
 }
 
-/// Waits for the defragmentation for half of the call's time. A longer one continues in the background, because it
-/// blocks no request. As in etcd, the response has no header.
+/// Defragments, and waits for up to half of the call's time. After that, the defragmentation continues in the
+/// background, because it blocks no request. As in etcd, the response has no header.
 pub(in crate::api) async fn defragment(
     call: Call,
     _request: DefragmentRequest,
@@ -75,7 +75,7 @@ pub(in crate::api) async fn defragment(
             "the work continues in the background; use a longer --command-timeout to wait for it",
         ),
     };
-    // etcd's tools take any error for a sick member.
+    // Report unfinished work only on request, because etcd's tools treat any error as a sign of an unhealthy member.
     match unfinished.filter(|_| call.info.reports_partial) {
         Some(why) => Err(Status::aborted(why)),
         None => Ok(DefragmentResponse { header: None }),

@@ -37,8 +37,8 @@ pub(in crate::api) struct Winner {
     pub(in crate::api) won_at: Revision,
 }
 
-/// Joins the queue `name`, waits for the call's turn, and sends the response. Fails as soon as the key is gone. A `value`
-/// replaces that of an existing key.
+/// Joins the queue `name`, waits for the call's turn, and sends the response. Fails as soon as the key is gone. If the
+/// key already exists and `value` is set, the key's value is replaced.
 pub(in crate::api) async fn acquire<Response: Message>(
     call: &Call,
     name: Bytes,
@@ -92,7 +92,8 @@ pub(in crate::api) async fn acquire<Response: Message>(
     }
 }
 
-/// A member's rejection promises that the call had no effect, which is no longer true once its key is in the queue.
+/// Rewords a "not served" error. Such an error promises that the call had no effect, which is no longer true once the
+/// call's key is in the queue.
 fn after_joining(error: Status) -> Status {
     let reason = status::reason(&error);
     if !reason.is_unserved() {
@@ -102,7 +103,7 @@ fn after_joining(error: Status) -> Status {
     status::because(reason, Status::unavailable(text))
 }
 
-/// A call's key and the one before it, at one revision.
+/// A call's key and the key ahead of it in the queue, at one revision.
 #[derive(Clone, Default)]
 struct View {
     revision: Revision,
@@ -129,7 +130,8 @@ impl View {
     }
 }
 
-/// Dropping it withdraws the key as far as the claim allows, because the client has disconnected or got an error.
+/// A call's key in the queue. It is dropped early if the client disconnects or gets an error, and then withdraws the
+/// key if `claim` allows that.
 struct QueuedKey {
     node: Arc<Node>,
     caller: Caller,
@@ -140,7 +142,7 @@ struct QueuedKey {
 }
 
 impl QueuedKey {
-    /// Reads the key before the one created at `create_revision`, and then this call's key.
+    /// The operations that read the key ahead of the one created at `create_revision`, and then this call's key.
     fn reads(&self, create_revision: Option<Revision>) -> Vec<Operation> {
         let own = RangeQuery::latest(KeyRange::single(self.key.clone()));
         let ahead = lock_queue::before(&self.name, create_revision);
@@ -158,7 +160,8 @@ impl QueuedKey {
         let value = value.or_else(|| before.is_none().then(Bytes::new));
         let reads = self.reads(before.map(|it| it.create_revision));
         let mut then = reads.clone();
-        // A new key comes after all others, so it must not exist yet when the one before it is read.
+        // Put the key between the two reads. For a new key, the first read finds the last key in the queue, which must
+        // not be the new key itself.
         then.insert(1, lock_queue::put(&self.key, value, self.lease));
         let unchanged = CompareTarget::Mod(before.map_or(0, |it| it.mod_revision));
         let txn = Txn {
@@ -222,7 +225,7 @@ impl Drop for QueuedKey {
         };
         let (node, caller, key) = (self.node.clone(), self.caller.clone(), self.key.clone());
         spawn_on(&runtime, async move {
-            // A key that stayed would block the queue for as long as its lease is renewed.
+            // Keep trying, because a leftover key would block the queue for as long as its lease is renewed.
             while let Err(error) = withdraw(&node, &caller, &key, claim, withdrawal).await {
                 let is_final =
                     matches!(error, NodeError::Refused(why) if why != Refusal::LeaseNotFound);
@@ -235,7 +238,7 @@ impl Drop for QueuedKey {
     }
 }
 
-/// Safe to repeat, and to apply at any later time.
+/// Withdraws a key from the queue. This is safe to repeat, and safe to apply at any later time.
 async fn withdraw(
     node: &Node,
     caller: &Caller,

@@ -33,7 +33,7 @@ pub(in crate::api) async fn range_stream(
     if query.sort_target != SortTarget::Key {
         let node = call.node();
         let mut turn = node.replica.memory.reserve_if_limited(Pool::Streams);
-        // The response will count against the streams' pool, and can fill it.
+        // Wait for the streams' whole pool, because the response will count against that pool and can fill it.
         if let (Some(turn), Some(all)) =
             (&mut turn, node.replica.memory.budget().pool(Pool::Streams))
         {

@@ -28,7 +28,7 @@ pub(in crate::api) async fn snapshot(
         BackupFailure::Disk(_) => Status::internal(format!("quorate: {failure}")),
     };
     call.check_backup_is_current().await?;
-    // The first check saves the work. The second covers an import that began meanwhile.
+    // The first check avoids starting a useless backup. The second catches an import that began in between.
     call.check_not_filling()?;
     let mut backup = call.node().backups.begin(format).await.map_err(failed)?;
     call.check_not_filling()?;

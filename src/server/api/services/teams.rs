@@ -14,12 +14,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// A silent member must not use up the time for the response.
+/// How long to wait for the other members, so that a silent one can't make the call time out.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const CLIENTS_MAX: usize = 1000;
 /// How long a count can take if the client has no deadline.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// What a call, a watcher and a lease weigh in the order of the clients, in bytes a second.
+/// The weights for ranking clients, in bytes per second: of a call, and of a watcher or a lease.
 const CALL_BYTES: f64 = 1024.0;
 const HOLDING_BYTES: f64 = 64.0;
 
@@ -43,7 +43,7 @@ pub(in crate::api) async fn top(
     let listed = node.leases.list(&call.caller, call.deadline.at).await;
     let mut leases = match listed {
         Ok((_, leases)) => BTreeSet::from_iter(leases),
-        // A member that lags doesn't know which of them have been revoked.
+        // A lagging member doesn't know which leases have been revoked, so count all that the members report.
         Err(_) => BTreeSet::from_iter(rows.iter().flat_map(|it: &ClientUse| it.leases.clone())),
     };
     let clients = summed(rows, &mut leases);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// A silent member must not use up the time for the response.
+/// How long to wait for the other members, so that a silent one can't make the call time out.
 const BUILD_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(in crate::api) async fn status(
@@ -19,7 +19,7 @@ pub(in crate::api) async fn status(
     _request: UpgradeRequest,
 ) -> Result<UpgradeResponse, Status> {
     let node = call.node();
-    // The last release tells its commit only in its part of a bug report.
+    // Fetch the members' parts of a bug report, because the last release reports its commit nowhere else.
     let (levels, parts) = tokio::join!(
         node.upgrade.supported_levels(),
         node.inspector.bundle_parts(Instant::now() + BUILD_TIMEOUT)

@@ -31,7 +31,8 @@ use tonic::Status;
 
 /// How often a postponed request is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// After half a minute, the client is better off with a new stream, which the leader would serve.
+/// The limit on retries, which add up to half a minute. After that, the client is better off with a new stream, which
+/// the leader would serve.
 const RETRIES_MAX: u32 = 120;
 /// The ID in a response to a failed create request, or in a progress notification for all watchers.
 const NO_ID: WatchId = -1;
@@ -369,7 +370,8 @@ impl Session {
             Err(Unsent::Compacted) => (self.call.node().replica.compact_revision(), String::new()),
             Err(Unsent::TooLong) => {
                 let error = "quorate: the events of one revision exceed gRPC's limit of 2 GiB; watch with fragment";
-                // Without a revision, etcd's Go client reports no error, and its users resume at the same place forever.
+                // Set a compact revision. Without one, etcd's Go client reports no error, and applications resume from
+                // the same revision forever.
                 (revision + 1, reason(&Status::resource_exhausted(error)))
             }
         };
@@ -466,7 +468,7 @@ async fn admit(call: &Call, range: &KeyRange) -> Result<Caller, Status> {
             judged.map_err(|error| status::failed(error, deadline))
         }
     };
-    // A postponed request gets its entry when it is decided.
+    // A postponed request gets its audit log entry later, when it is allowed or denied.
     if !(call.must_stay_open() && admitted.as_ref().is_err_and(status::is_unserved)) {
         call.audit(&|| audited::key_range(range), admitted.as_ref().err());
     }

@@ -26,7 +26,7 @@ const DISCARDED_FACTOR: usize = 4;
 const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A JSON request can be this many times the message size limit, to allow for base64 and field names.
 const JSON_PER_MESSAGE: usize = 2;
-/// A watch response is encoded in parts unless this many of its size would fit in memory.
+/// A watch response is encoded in parts, unless this many responses of its size would fit in memory.
 const WHOLE_WATCH_RESPONSES: usize = 16;
 /// How long the body of a unary call may take to arrive.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,7 +64,8 @@ impl Gateway {
         };
         let client = request.extensions().get::<HttpClient>();
         let client = client.cloned().unwrap_or_default();
-        // A browser can't leave its certificate out. The page logs in with a password, and never expects the name to count.
+        // The member's own page is exempt, because a browser can't omit its certificate. The page logs in with a
+        // password, and never relies on the certificate's name.
         if client.common_name.is_some() && !is_own_page && self.service.is_auth_enabled() {
             // The text is etcd's. See `HttpClient::common_name` for why certificates can't authenticate here.
             return response::error(
@@ -130,7 +131,7 @@ impl Gateway {
                     response::whole(StatusCode::OK, response::JSON, json),
                 ),
             };
-            // The length lets the client notice an eviction.
+            // With `Content-Length`, the client notices if an eviction cuts the response short.
             whole.headers_mut().insert(CONTENT_LENGTH, length.into());
             whole.map(|body| match extensions.remove() {
                 Some(it) => Box::pin(Evictable::new(body, it, Some(client.address))),
@@ -263,7 +264,7 @@ fn lines(
         let line: Vec<u8> = match lines.next().await? {
             Ok(line) => line,
             Err(status) => {
-                // The unfinished line stays invalid, because half a revision must not look complete.
+                // Leave an unfinished line as invalid JSON, because half of a revision must not look complete.
                 let mut last = Vec::from_iter(is_inside_line.then_some(b'\n'));
                 last.extend(Bytes::from(refusal::last_line(&status)));
                 return Some((last.into(), None));

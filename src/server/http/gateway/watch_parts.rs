@@ -51,7 +51,7 @@ impl Splitter {
                 let has_more = bytes < self.left;
                 if has_more {
                     bytes = whole_fields(&self.held);
-                    // That is more than the header, so every part has an event.
+                    // `SMALL_BYTES` is more than the size of the header, so every part has an event.
                     if bytes < SMALL_BYTES {
                         break;
                     }

@@ -21,7 +21,7 @@ pub(super) fn write(page: &mut Page, node: &Node, calls: &CallMeters) {
     let me = HexId(node.replica.identity.member_id).to_string();
     let members = node.replica.members();
     let known = node.peer_meters().all().into_iter();
-    // The table also has this member, and those that have been removed.
+    // Filter the meters, because they also include this member and removed members.
     let is_peer =
         |id| id != node.replica.identity.member_id && members.iter().any(|member| member.id == id);
     let known = known.filter(|(peer, _)| is_peer(*peer));

@@ -53,7 +53,7 @@ const OF_USERS: [Series<ClientUse, f64>; 4] = [
     ),
 ];
 
-/// The page needs no login, so it has prefixes and user names only if it `shows_names`.
+/// `/metrics` needs no login, so it includes prefixes and user names only if `shows_names` is set.
 pub(super) fn write(page: &mut Page, node: &Node, shows_names: bool) {
     let quotas = node.replica.with_quotas(Quotas::clone);
     page.gauge(

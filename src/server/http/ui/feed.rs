@@ -66,9 +66,9 @@ pub struct Feed {
 
 #[derive(Default)]
 struct Published {
-    /// The last one is always the newest.
+    /// The recent frames. The last one is always the newest, even if it won't be kept.
     frames: VecDeque<Message>,
-    /// The time of the last frame that stays in `frames`.
+    /// The time of the last frame in `frames` that isn't temporary.
     kept_at: u64,
     /// Whether the next frame replaces the newest.
     is_newest_temporary: bool,

@@ -175,7 +175,7 @@ pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
     let rows = request.number::<usize>("rows")?.clamp(ROWS, ROWS_MAX);
     let member = Member::of(request);
     if plan.seen <= 0 {
-        // A comparison of one key is the cheapest call that needs no further permission.
+        // Find the latest revision with a diff of one key, which is the cheapest call that needs no extra permission.
         let probe = DiffRequest {
             key: plan.key.clone(),
             keys_only: true,

@@ -46,7 +46,7 @@ enum Step {
     Expect(String),
 }
 
-/// The last failure. Until `retry_at`, the member only asks the others.
+/// The last failure. Until `retry_at`, the member does nothing but poll the other members.
 struct Failure {
     cause: String,
     retry_at: Instant,
@@ -239,7 +239,7 @@ impl<'a> Attempt<'a> {
         }
         let (offered, is_due) = (offered_plan(&answers), self.take_turn());
         if offered.is_none() && is_due && !self.has_timelines().await? {
-            // A share that is no longer mounted looks like this too.
+            // An unmounted network share also looks like an empty archive.
             ensure!(
                 !self.has_seen_timelines,
                 "the archive's timelines have disappeared: restart this member if you deleted them to start empty"
@@ -336,7 +336,7 @@ impl<'a> Attempt<'a> {
         let (env, point) = (self.start.env, rebuilt.filled.what.point);
         let mut members = vec![self.me.clone()];
         for (peer, answer) in answers {
-            // The members' own names and URLs, because the archive and the flags can be outdated.
+            // Use the name and URLs that each member reports, because the archive and the flags can be outdated.
             if let Answer::Empty(status) = answer
                 && !peer.is_among(&rebuilt.learners)
                 && !status.member.is_among(&members)
@@ -377,7 +377,8 @@ impl<'a> Attempt<'a> {
             (matches!(answer, Answer::Empty(_)) && answer.plan() != Some(plan))
                 .then(|| format!("{peer} has not finished its restore"))
         });
-        // Once a member has moved on, the plan is final.
+        // The plan can be dropped only while all members are still empty. Once one has installed its data, the plan is
+        // final.
         if are_all_empty(&answers) && (late.is_none() || self.take_turn()) {
             if let Some(wait) = self.recent_failure() {
                 return Ok(wait);

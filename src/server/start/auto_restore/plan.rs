@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// A member of the old cluster, of the flags or of a plan. Only its peer URLs identify it, because its ID changes.
+/// A member, as the old cluster, the flags or a plan list it. Only its peer URLs identify it, because its ID changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Peer {
     pub name: String,

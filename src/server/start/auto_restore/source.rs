@@ -22,7 +22,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A member doesn't ask the others while it lists the timelines, so a stalled bucket must not hold it for long.
+/// A member doesn't poll the other members while it lists the timelines, so a stalled bucket must not block it for
+/// long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a leader gets to answer a request, in upload intervals and within these limits. It polls every ten
 /// intervals, and at least every ten seconds (`src/node/archive/requests.rs`).
@@ -151,8 +152,8 @@ impl Source<'_> {
         self.on_own_thread(Box::pin(work)).await
     }
 
-    /// A rebuild blocks on the disk between its requests. On this thread, that would stall the peer port, the health
-    /// checks and a stop. Dropping the returned future cancels the work.
+    /// Runs a rebuild on a separate thread, because it blocks on the disk between its requests. On the current thread,
+    /// it would stall the peer port, the health checks and shutdown. Dropping the returned future cancels the work.
     async fn on_own_thread(
         &self,
         work: BoxFuture<'static, anyhow::Result<Rebuilt>>,
@@ -173,7 +174,8 @@ impl Source<'_> {
             sender.send(result).ok();
         };
         threads.runtime("restore", Box::pin(work))?;
-        // A stopping member waits briefly for its worker. This extends that wait to the rebuild's open files.
+        // A stopping member waits briefly for its worker. Block the worker until the rebuild ends, so that the member
+        // also waits for the rebuild to close its files.
         self.start
             .worker
             .post(move || ended.recv().unwrap_or_default());

@@ -1,7 +1,7 @@
 //! An automatic restore's files in the [staging](crate::start::staging) directory.
 //!
-//! The plan's file is written first and removed last. It tells an interrupted automatic restore, which can be redone,
-//! from an interrupted manual one, whose operator may have wanted another moment.
+//! The plan's file is written first and removed last, so it marks an interrupted restore as automatic. An automatic
+//! restore can be redone, but a manual one can't, because its operator may have wanted another point in time.
 
 use super::plan::{Peer, Plan};
 use crate::start::Start;
@@ -17,7 +17,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// It is empty until there is a plan, and stays in the member's directory afterward.
+/// The plan's file. It is empty until there is a plan, and stays in the member's directory after the restore.
 const PLAN: &str = "auto-restore.json";
 const MEMBER: &str = "member";
 

@@ -162,7 +162,8 @@ async fn fetch_base(
     Ok(false)
 }
 
-/// A base with a damaged header looks like one for another key. It is damaged if the keys decrypt its chapter's log.
+/// The error for a base that can't be decrypted. A damaged header looks the same as a wrong key, so the base counts as
+/// damaged if our keys decrypt the log of its chapter.
 async fn undecrypted(
     bucket: &Bucket,
     line: ArchiveLine,
@@ -217,8 +218,9 @@ fn unpack_base(
     }
 }
 
-/// Until a restored cluster has a timeline, only the order of the restores shows that an earlier one hasn't replaced it. That
-/// one's clock may have been ahead.
+/// The ordering time of the last restore that the archive records. A new restore must sort after it, even if the
+/// earlier restore's clock was ahead. Until the new cluster has a timeline, only this order shows that the earlier
+/// restore hasn't replaced it.
 async fn last_restore_ms(bucket: &Bucket) -> Result<Option<u64>, BucketError> {
     let mut last = None;
     for line in bucket.lines().await? {
@@ -248,7 +250,7 @@ pub async fn fill_reporting(
     env: &Env,
     report: Report<'_>,
 ) -> Result<Filled<Reached>, RestoreError> {
-    // Only a wrong clock makes this matter, so another timeline that can't be read must not stop the restore.
+    // `previous_ms` matters only if a clock was wrong, so an unreadable timeline must not stop the restore.
     let previous_ms = Box::pin(last_restore_ms(bucket))
         .await
         .unwrap_or_else(|error| {

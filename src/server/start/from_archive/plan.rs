@@ -11,7 +11,8 @@ use std::cmp::Reverse;
 pub(super) struct Target {
     pub(super) line: ArchiveLine,
     pub(super) goal: Goal,
-    /// Where a time was found. A clock may have been stepped, so a time alone doesn't say what comes before it.
+    /// If the goal is a time, its position in the log. A clock may have been stepped, so the time alone doesn't say
+    /// which entries come before the goal.
     place: Option<Place>,
     /// The restore must reach at least this entry, because the bucket is known to have had it.
     pub(super) entry_min: u64,

@@ -39,7 +39,8 @@ pub(crate) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
 }
 
 impl Source {
-    /// A rebuild blocks on the disk, and other damaged members may need this one's peer port meanwhile.
+    /// Runs a rebuild on a separate thread, because it blocks on the disk, and other damaged members may need this
+    /// member's peer port meanwhile.
     async fn on_own_thread(
         self: Arc<Self>,
         me: SelfIdentity,
@@ -62,8 +63,8 @@ impl Source {
 
     async fn rebuild(&self, me: SelfIdentity, dir: Option<PathBuf>) -> anyhow::Result<()> {
         let bucket = Bucket::open(&self.archive.url, self.archive.uses_machine_role, &self.env)?;
-        // A failed download can delay the next one by a day, so one lost request must not fail it. A check stays quick, because
-        // the member doesn't ask its peers meanwhile.
+        // A download (`dir` is set) retries for minutes, because its failure can delay the next download by a day. A
+        // mere check gives up quickly, because the member doesn't ask its peers meanwhile.
         let bucket = if dir.is_some() {
             bucket.patient()
         } else {
@@ -97,7 +98,7 @@ impl Source {
         };
         let (machine, _) =
             rebuild_reporting(&bucket, line, Goal::Newest, &dir, &self.env, &report).await?;
-        // A restored cluster has the same IDs, but other data directories.
+        // A restored cluster has the same IDs but different data directories, so compare the incarnation too.
         ensure!(
             machine.store().members().claim(me.node) == Some(me.incarnation),
             "timeline {line} doesn't know this data directory"

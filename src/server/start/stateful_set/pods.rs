@@ -61,7 +61,8 @@ impl Pods {
     }
 }
 
-/// The peer URLs in `--initial-cluster`, and those of the first pods, because the chart lists no members.
+/// The likely peer URLs: those in `--initial-cluster`, and those of the set's first pods, because the Helm chart lists
+/// no members.
 pub(crate) fn likely_peers(config: &Config) -> Vec<String> {
     const FIRST_PODS: u32 = 5;
     let pods = config

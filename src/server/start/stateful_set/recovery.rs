@@ -23,7 +23,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const SIZE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The check that a pod of `cluster` must pass before it applies `--force-new-cluster`, if it has that flag. All pods
-/// share the flag, so each one that took another's silence for its loss would force a cluster of its own.
+/// share the flag, so if they treated a silent pod as lost, each could force a cluster of its own.
 pub(in crate::start) fn check_before_forcing(
     start: &Start<'_>,
     cluster: ClusterId,
@@ -98,7 +98,7 @@ pub async fn advise_on_size(
         .stateful_set
         .as_ref()
         .context("there is no StatefulSet")?;
-    // Most starts are over by then.
+    // Wait before asking Kubernetes, because most members finish starting within this time.
     sleep(SIZE_INTERVAL).await;
     let (pods, kubernetes) = (Pods::of(set, &config)?, Kubernetes::new(set, &env)?);
     loop {
