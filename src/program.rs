@@ -109,7 +109,7 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
             }
         }
         (_, Some("help")) if let Some(command) = word(1).filter(|it| !it.starts_with('-')) => {
-            // Pass on nothing but names, so that asking for help never runs a command.
+            // Pass on only command names, so that asking for help never runs a command.
             let below =
                 word(2).filter(|it| !it.starts_with('-') && !matches!(command, "dev" | "serve"));
             let words = [Some(command), below, Some("--help")].into_iter().flatten();
@@ -207,7 +207,8 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         }
     }
     private::restrict_umask();
-    // Root may run a service's member by hand, for example with `--force-new-cluster`.
+    // Give the files back to the directory's owner on exit. Root may run a service's member by hand, for example with
+    // `--force-new-cluster`.
     let _handovers = ["member", "fixtures"].map(|name| Handover::of(&config.data_dir.join(name)));
     let env = Env::real();
     let log = match telemetry::start(&config, &env) {

@@ -36,7 +36,8 @@ pub struct ArchiveStatus {
     pub oldest_ms: Option<u64>,
     /// Why this member's last request to the bucket failed, or else `key_error`.
     pub error: Option<String>,
-    /// Why this member's key file is unusable, or that it lacks one although the archive is encrypted.
+    /// Why this member's key file is unusable, or a message that the archive is encrypted and the member has no key
+    /// file.
     pub key_error: Option<String>,
     /// Whether the cluster has turned encryption on.
     pub is_encrypted: bool,
@@ -113,7 +114,7 @@ impl ArchiveMonitor {
         }
     }
 
-    /// Returns the index of the last applied entry.
+    /// Records the applied position with the current time, and returns the index of the last applied entry.
     pub(super) fn take_note(&self) -> u64 {
         let store = self.replica.store();
         let mut known = self.known.lock();

@@ -1,8 +1,9 @@
 //! Joins a response's small chunks while its connection is busy.
 //!
-//! h2 makes a frame of every chunk, and sends one frame of each stream in turn. Beside a list, every renewal and every
-//! watch event would wait for 16 KiB of that list. So h2 gets only two short chunks of a stream at a time, and the rest
-//! gather here. Nothing is copied, so shared events stay shared, and memory reservations last until their bytes are sent.
+//! h2 makes a frame of every chunk, and sends one frame of each stream in turn. On a connection that is also sending a
+//! large list, each lease renewal and watch event would wait for another 16 KiB of that list. So h2 gets only two short
+//! chunks of a stream at a time, and later ones are joined here while they wait. Nothing is copied, so shared events
+//! stay shared, and memory reservations last until their bytes are sent.
 
 use bytes::{Buf, Bytes};
 use futures_util::task::AtomicWaker;
@@ -18,7 +19,8 @@ use std::task::{Context, Poll};
 
 /// HTTP/2's default frame size.
 const FULL_BYTES: usize = 16 * 1024;
-/// With only one, a stream would miss its next turn while its task wakes up.
+/// How many short chunks of a stream h2 can hold. With only one, the stream would miss its next turn while its task
+/// wakes up.
 const SHORT_CHUNKS_MAX: usize = 2;
 
 /// A stream's short chunks that h2 hasn't sent yet.
@@ -98,7 +100,8 @@ impl Drop for Chunk {
     }
 }
 
-/// A body for h2 alone. A reader that keeps the chunks would wait forever for the third short one.
+/// A body that joins small chunks. Only pass it to h2: it yields a third short chunk only after an earlier one is
+/// dropped, so a reader that keeps its chunks would wait forever.
 pub struct Coalesced<B: Body> {
     body: B,
     gathered: Chunk,

@@ -1,11 +1,11 @@
-//! Tells the operator of two histories, and how to keep either one.
+//! Explains to the operator that members have two conflicting histories, and how to keep either one.
 
 use quorate_base::shell::{Target, command};
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer::HistoryConflict;
 use quorate_raft::{Conflict, Member};
 
-/// `allies` are this member, and those that answer it.
+/// `allies` are this member and the peers that answer it, which share its history.
 pub(crate) fn explain(
     conflict: &Conflict,
     members: &[Member],
@@ -47,7 +47,7 @@ fn keep(kept: &[&Member], is_majority: bool, given_up: &[&Member]) -> String {
             names(&kept[..kept.len().min(1)])
         );
     }
-    // Both sides know these IDs, so only the endpoints decide which history is kept.
+    // Both sides of the conflict have the same member IDs, so the endpoints decide which history is kept.
     let side = Target::endpoints(kept.iter().flat_map(|it| &it.client_urls));
     let remove = |id| command(&side, ["member", "remove", &HexId(id).to_string()]);
     let commands = given_up.iter().map(|it| format!("`{}`", remove(it.id)));

@@ -1,4 +1,4 @@
-//! What looks after a member: an operator, or Kubernetes. Each method is one decision that depends on that.
+//! Whether a member is managed by an operator or by Kubernetes. Each method is one decision that depends on this.
 
 use quorate_base::config::{Config, StatefulSet};
 
@@ -22,7 +22,7 @@ impl<'a> Deployment<'a> {
         }
     }
 
-    /// Whether `--initial-cluster` says who the members are. Pods can be added or removed at any moment.
+    /// Whether `--initial-cluster` lists the members. It doesn't for pods, which can be added or removed at any moment.
     pub fn has_fixed_list(self) -> bool {
         matches!(self, Self::ByHand)
     }
@@ -42,7 +42,7 @@ impl<'a> Deployment<'a> {
         matches!(self, Self::Pod(_))
     }
 
-    /// Chooses the advice that the operator can follow.
+    /// Picks the advice that fits this kind of deployment.
     pub fn advice<T>(self, by_hand: T, pod: T) -> T {
         match self {
             Self::ByHand => by_hand,

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Request, Status};
 
-/// A member's report is still useful if it takes this long.
+/// How long to wait for a member's report. It is generous because a late report is still useful.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reports that the server adds.
@@ -36,7 +36,7 @@ pub trait Reporter: Send + Sync {
     fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String>;
     /// This member's part of a bug report, as JSON.
     fn bundle_part(&self) -> String;
-    /// The certificates that its clients have shown.
+    /// The certificates that this member's clients have presented.
     fn certificate_uses(&self) -> Vec<CertificateUse>;
 }
 
@@ -55,7 +55,7 @@ pub struct Observation {
     pub round_trip: Option<Duration>,
     /// The member's response. If it wasn't asked, this holds what is known locally, without an incarnation or counters.
     pub response: Option<InspectResponse>,
-    /// How far its clock is at least ahead of this member's. A slow answer makes that smaller, never larger.
+    /// A lower bound on how far its clock is ahead of this member's. A slow answer can only lower this value.
     pub clock_offset_ms: Option<i64>,
 }
 
@@ -64,7 +64,8 @@ pub struct Inspector {
     leases: Arc<Leases>,
     hub: Arc<Hub>,
     availability: Arc<AvailabilityWatch>,
-    /// Used for nothing else, so that a large report on a bad link can't delay a request or cause a handover.
+    /// Separate connections for reports, so that a large report on a bad link can't delay a request or cause a
+    /// handover.
     links: Links,
     mtu_checks: Mutex<BTreeMap<NodeId, MtuCheck>>,
     reporter: OnceLock<Weak<dyn Reporter>>,
@@ -153,7 +154,7 @@ impl Inspector {
         })
     }
 
-    /// Set if other members have another history than this one.
+    /// Describes the conflict if other members have a different history from this member's.
     pub fn history_conflict(&self) -> Option<HistoryConflict> {
         let (found, replica) = (self.links.conflict()?, &self.replica);
         let (me, members) = (replica.identity.member_id, replica.members());
@@ -309,7 +310,7 @@ impl Inspector {
             let is_reachable = self.links.peers().of(probed.member).is_reachable();
             return if is_reachable { probed } else { answer };
         };
-        // `Inspect` checks no identities, so any process at the member's address answers it.
+        // Check who answered. `Inspect` verifies no identities, so any process at the member's address can answer it.
         if (response.cluster_id, response.member_id) != expected {
             return probed;
         }

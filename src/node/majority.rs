@@ -104,7 +104,8 @@ pub(super) fn witnesses(
     }
 }
 
-/// The member that stands for all copies of one state. Members can have copied from each other in a circle.
+/// The member that represents all copies of the state of `node`. If members have copied from each other in a cycle, it
+/// is the lowest ID in the cycle.
 fn first_source(node: NodeId, sources: &Sources) -> NodeId {
     let chain =
         |from| successors(Some(from), |it| sources.get(it).copied()).take(sources.len() + 1);
@@ -112,8 +113,8 @@ fn first_source(node: NodeId, sources: &Sources) -> NodeId {
     chain(last).min().unwrap_or(last)
 }
 
-/// Compares the hashes that members reported. A learner can be found to differ, but doesn't count towards a majority. A copy
-/// is no second opinion on its source, so the two count once.
+/// Compares the hashes that members reported. A learner can be found to differ, but doesn't count towards a majority. A
+/// copy isn't independent of its source, so the two count as one vote.
 pub(super) fn agreement(
     reported: &Hashes,
     voters: &BTreeSet<NodeId>,

@@ -43,7 +43,7 @@ pub struct NodeMeters {
 }
 
 impl NodeMeters {
-    /// A failure can be much faster or slower than a write, so it would distort the latency.
+    /// Records the latency of a successful write. Failures can be much faster or slower, and would distort it.
     pub fn time_write(&self, took: Duration, has_succeeded: bool) {
         if has_succeeded {
             self.writes.observe(took);

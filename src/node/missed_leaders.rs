@@ -3,10 +3,11 @@
 
 use quorate_raft::LeaderHint;
 
-/// An ordinary failover can cost two: the old leader, and a new one that isn't ready yet.
+/// A member gives up after missing this many leaders in a row. An ordinary failover can account for two: the old
+/// leader, and a new one that isn't ready yet.
 const MISSED_MAX: u32 = 3;
 
-/// The leaders in a row that didn't answer this member.
+/// Counts the consecutive leaders that didn't answer this member.
 #[derive(Clone, Copy, Default)]
 pub(super) struct MissedLeaders {
     count: u32,
@@ -14,7 +15,7 @@ pub(super) struct MissedLeaders {
 }
 
 impl MissedLeaders {
-    /// Records a failed call. Returns whether it counts, which is once per term, and only for another member.
+    /// Records a failed call, and returns whether it was counted. Only calls to another member count, once per term.
     pub(super) fn note(&mut self, leader: &LeaderHint, term: u64) -> bool {
         let counts =
             matches!(leader, LeaderHint::Other(..)) && self.last_term.replace(term) != Some(term);

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 /// The number of small polls between two padded ones on a healthy link.
 const SMALL_POLLS: u32 = 4;
-/// The same while nothing is written. Padding would otherwise be most of an idle cluster's traffic.
+/// Like `SMALL_POLLS`, but for an idle cluster, where padding would otherwise be most of the traffic.
 const SMALL_POLLS_IDLE: u32 = 120;
-/// Random packet loss can explain fewer failures than this.
+/// How many padded polls must be lost in a row. Fewer losses could be random packet loss.
 const LOSSES_MIN: u32 = 3;
-/// A faster failure is a rejection, for example by a proxy.
+/// A poll counts as lost only if it takes this long to fail. A faster failure is a rejection, for example by a proxy.
 const LOST_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 pub struct PrefixQuotas {
     pub(crate) writes: Arc<Writes>,
-    /// A count can take as long as a hash, so it runs on the same thread.
+    /// Counting a prefix's usage can take as long as hashing the state, so it runs on the hashing thread.
     pub(crate) hashes: Hashes,
     /// Whether this member would compact on a schedule if it led.
     pub compacts: bool,
@@ -42,7 +42,8 @@ impl PrefixQuotas {
         Ok(reads.replica.store().with_quotas(Quotas::clone))
     }
 
-    /// Returns the quota with its usage. `timeout` is for each step but the count, which can take until `deadline`.
+    /// Sets a quota, and returns it with its usage. `timeout` limits each step except counting the usage, which can
+    /// take until `deadline`.
     pub async fn set(
         &self,
         caller: &Caller,
@@ -60,7 +61,8 @@ impl PrefixQuotas {
                 return Err(QuotaError::Conflict(conflict));
             }
             let counted = match quotas.get(&wanted.prefix) {
-                // Apply keeps the usage of an existing quota. If that is removed first, it refuses this count as too old.
+                // No count is needed, because the state machine keeps the usage of an existing quota. If the quota is
+                // removed first, the command is refused because this revision is too old.
                 Some(existing) => Ok(Counted {
                     quota: existing.clone(),
                     revision: Revision::MIN,
@@ -72,7 +74,7 @@ impl PrefixQuotas {
                 Err(error) => Err(error),
             };
             match outcome {
-                // A compaction or another quota came first.
+                // Retry, because a compaction or another quota change came first.
                 Err(NodeError::Refused(Refusal::Compacted | Refusal::QuotaConflict)) => {}
                 outcome => return Ok(outcome?),
             }
@@ -84,7 +86,8 @@ impl PrefixQuotas {
         let hashes = &self.hashes;
         let counting = hashes.hash(move |view, stop| Ok(Counted::of(view, &wanted, stop)?));
         let mut counted = counting.await?;
-        // Each pass covers the writes during the one before, so little is left for apply.
+        // Each pass counts the writes made during the previous pass, so that little is left to count when the command
+        // is applied.
         for _ in 0..2 {
             counted = hashes
                 .hash(|view, stop| counted.advance(view, stop))
@@ -116,7 +119,8 @@ impl PrefixQuotas {
         prefix: Bytes,
         deadline: Instant,
     ) -> Result<bool, NodeError> {
-        // This also keeps the command out of a log below its feature level.
+        // Propose nothing if there is no such quota. This also keeps the command out of the log while the feature level
+        // is too low for it.
         if self.current(deadline).await?.get(&prefix).is_none() {
             return Ok(false);
         }

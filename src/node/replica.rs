@@ -102,7 +102,7 @@ impl Replica {
         self.consensus.status().leader == Some(self.identity.member_id)
     }
 
-    /// How much of a long entry has been worked through. It is 0 between entries.
+    /// How many bytes a slow entry, such as a range delete, has processed so far. It is 0 between entries.
     pub fn applying_bytes(&self) -> u64 {
         self.store().in_hand()
     }
@@ -193,7 +193,7 @@ impl Replica {
         known.1
     }
 
-    /// The restore that this cluster began with, for a day after it.
+    /// The restore that this cluster began with, if that was within the last day.
     pub fn recent_restoration(&self) -> Option<Restoration> {
         self.restoration().filter(|it| it.is_recent(self.unix_ms()))
     }

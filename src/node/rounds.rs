@@ -2,7 +2,8 @@
 //!
 //! Queries that arrive during a round wait for the next one, so every query is answered by a round that began after it
 //! arrived. Linearizable reads and lease renewals depend on that. All queries are safe to repeat, so a failed round is
-//! retried with the next leader while a caller is waiting, unless this member keeps missing them ([`MissedLeaders`]).
+//! retried with the next leader while a caller is waiting, unless leader after leader fails to answer
+//! ([`MissedLeaders`]).
 
 use super::NodeError;
 use super::missed_leaders::MissedLeaders;
@@ -113,7 +114,8 @@ impl<R: Round> Rounds<R> {
                         waiting.answer.send(Ok(answer)).ok();
                     }
                 } else if missed.note(&leader, term) && missed.are_too_many() {
-                    // The count stays, so a client that picks this member again loses only one more round.
+                    // Don't reset `missed`, so that a client that picks this member again is rejected after only one
+                    // more round.
                     self.gather(&mut group);
                     for waiting in group.drain(..) {
                         waiting.answer.send(Err(NodeError::NoQuorum)).ok();

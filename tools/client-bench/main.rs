@@ -1,4 +1,4 @@
-//! Gives both clients the same work on the cluster in `ETCDCTL_ENDPOINTS`, in alternating rounds.
+//! Gives `quorate-client` and `etcd-client` the same work on the cluster in `ETCDCTL_ENDPOINTS`, in alternating rounds.
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,

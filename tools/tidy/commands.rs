@@ -1,8 +1,10 @@
-//! A printed command that contains a value comes from `src/base/shell.rs`, which quotes it and names its endpoints.
+//! Checks that any printed command that contains a value is built by `src/base/shell.rs`, which quotes the value and
+//! adds the endpoints.
 
 use crate::source::{code, production};
 
-/// The labels of messages, and commands that reach no cluster and contain only our own words and numbers.
+/// Exceptions: message prefixes that only look like commands, and commands that contact no cluster and contain no text
+/// from users.
 const HARMLESS: [&str; 4] = [
     "dev: ",
     "init: ",
@@ -10,7 +12,7 @@ const HARMLESS: [&str; 4] = [
     "snapshot restore URL --line",
 ];
 
-/// Whether a text starts a command of ours, and fills something in before that command ends.
+/// Whether a line of code contains a `quorate` command with a format placeholder in it.
 fn formats_a_command(line: &str) -> bool {
     let starts = [
         "format!(\"quorate ",

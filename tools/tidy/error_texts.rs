@@ -1,4 +1,5 @@
-//! Decisions read an error's type. Where only a text arrives, one file parses it.
+//! Checks that code decides by an error's type, not by its text. Where only a text is available, a single file parses
+//! it.
 
 use crate::source::{code, production, root};
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ const ADVISERS: &[&str] = &[
     "server/next_step.rs",
 ];
 
-/// Goes by the usual names, so it catches a habit, but not every disguise.
+/// Whether the code searches an error's text. It only recognizes the usual variable names, so it can miss cases.
 fn reads_an_error_text(code: &str) -> bool {
     let code: String = code.split_whitespace().collect();
     let texts = [

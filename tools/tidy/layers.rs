@@ -84,7 +84,7 @@ fn io_and_system_apis_are_used_only_in_their_designated_modules() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// A member inside another program learns of a panic only from `env::tasks`.
+/// A member that is embedded in another program notices a task's panic only if `env::tasks` started the task.
 #[test]
 fn members_start_their_tasks_in_one_place() {
     let crates =

@@ -9,7 +9,7 @@ const OLD_RULES: &str = "store/mvcc/cluster/old_rules.rs";
 
 const DECODERS: &[&str] = &["store/mvcc/store/head.rs"];
 
-/// These mean a level of RocksDB, of a cgroup or of pacing.
+/// Files in which "level" refers to RocksDB, a cgroup or pacing, and not to a feature level.
 const OTHER_LEVELS: &[&str] = &[
     "base/env/cgroup.rs",
     "node/pacing/flood.rs",
@@ -20,7 +20,7 @@ const OTHER_LEVELS: &[&str] = &[
 /// What can stand between a level and a number. Longer ones come first.
 const OPERATORS: &[&str] = &["<=", ">=", "==", "!=", "<", ">", "=", ":", "("];
 
-/// Goes by the usual names, so it catches a habit, but not every disguise.
+/// Whether the code mentions a feature level below the floor. It only recognizes the usual names, so it can miss cases.
 fn names_an_old_level(code: &str) -> bool {
     let code = String::from_iter(code.split_whitespace()).to_lowercase();
     let starts_with_old = |text: &str| {

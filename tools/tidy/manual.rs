@@ -39,7 +39,8 @@ fn group(name: &str) -> BTreeSet<String> {
     linked_pages(rest.split("\n## ").next().unwrap())
 }
 
-/// The pages that `text` names, in the repository or as installed. A heading is an anchor, or is quoted before the page.
+/// The manual pages that `text` refers to, by their path in the repository or as installed. A heading is included if it
+/// is given as an anchor, or quoted before the path, as in `"Heading" in PATH`.
 fn printed_links(text: &str) -> Vec<String> {
     let text = text
         .replace("/usr/share/doc/quorate/", "docs/")

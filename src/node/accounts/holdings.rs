@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Further leases have no known holder.
+/// The maximum number of leases whose holders are tracked. Further leases have no known holder.
 const LEASES_MAX: usize = 100_000;
-/// How often expired leases are forgotten, while new ones arrive.
+/// How often expired leases are forgotten. The sweep only runs when a lease is granted or renewed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
-/// A lease outlives its TTL while the cluster has no leader.
+/// A holder is remembered this long after the TTL, because a lease outlives its TTL while the cluster has no leader.
 const GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Default)]

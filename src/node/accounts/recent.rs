@@ -18,16 +18,17 @@ const OTHERS: &str = "others";
 /// The number of users that one connection caches counters for. A proxy can call for several users over one
 /// connection.
 const USERS_PER_CONNECTION_MAX: usize = 16;
-/// What a call costs apart from its data. A batch is full at 1,024 commands or 1 MiB.
+/// The fixed cost of a call, in bytes. It is 1 KiB because a batch is full at either 1,024 commands or 1 MiB.
 const CALL_BYTES: u64 = 1024;
 /// A member is saturated if its queues were long in this many of the last [`RECENT_SECONDS`], so a burst doesn't count.
 const BUSY_SECONDS: usize = 4;
 const RECENT_SECONDS: u64 = 6;
-/// A client can read this much each second without ever being a flood.
+/// A client can read this much each second without its reads ever counting as a flood.
 const FREE_BYTES_PER_SECOND: u64 = 4 << 20;
-/// Beyond that, it can read the whole store twice, and this much more. A restarted API server reads everything once.
+/// On top of its free rate, a client can read a burst of twice the store's size plus this much. This allows for a
+/// restarted API server, which reads everything once.
 const BURST_BYTES: u64 = 32 << 20;
-/// After this many seconds without reads, it can do so again.
+/// After this many seconds without reads, a client is allowed a new burst.
 const PAUSE_SECONDS: u64 = 2;
 /// A connection isn't part of its client's flood if it reads less than this fraction of the average connection's bytes.
 const BYSTANDER_FRACTION: u64 = 4;
@@ -43,7 +44,7 @@ pub struct Load {
     pub writes: u64,
     pub written_bytes: u64,
     pub returned_bytes: u64,
-    /// The part of those that `KV` returned, whatever the kind of call.
+    /// The part of `returned_bytes` that came from any call of the `KV` service.
     pub listed_bytes: u64,
 }
 
@@ -76,7 +77,7 @@ struct Counter {
 struct Reading {
     /// The bytes beyond its free rate, since its last pause.
     excess: u64,
-    /// The bytes for each connection, in the last second in which it read.
+    /// The average bytes per connection, in the last second in which the client read.
     average: u64,
 }
 
@@ -89,7 +90,7 @@ impl Counter {
         excess > BURST_BYTES && excess > BURST_BYTES + 2 * store_bytes()
     }
 
-    /// The bytes that each connection has read, in the last second, or in this one if the client has only begun.
+    /// The average bytes read per connection in the previous second, or in this second if the client had no excess yet.
     fn average(&self) -> u64 {
         match self.before.excess {
             0 => self.reading_at_end().average,
@@ -102,7 +103,7 @@ impl Counter {
         let listed = listed.load(Ordering::Relaxed);
         Reading {
             excess: match listed < FREE_BYTES_PER_SECOND {
-                // A client that has calmed down shouldn't pay for a long flood for hours.
+                // Halve the excess, so that a client that has slowed down isn't penalized for hours after a long flood.
                 true => self.before.excess / 2,
                 false => self.before.excess + listed - FREE_BYTES_PER_SECOND,
             },
@@ -125,7 +126,7 @@ pub struct Recent {
 pub struct ConnectionAccount {
     second: u64,
     users: Vec<(Arc<Client>, Arc<Counter>)>,
-    /// What it has read in this second, and in the one before.
+    /// The bytes that the connection has read in this second, and in the one before.
     listed_bytes: [u64; 2],
 }
 

@@ -23,14 +23,15 @@ const SURVEY_INTERVALS: u32 = 300;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// A persistent error is logged this often.
 const ERROR_PAUSE: Duration = Duration::from_secs(60);
-/// A member that led this recently doesn't rely on its successor, which may not have taken over the archive yet.
+/// A member that was the leader within this time doesn't rely on its successor, which may not have taken over the
+/// archive yet.
 const RECENTLY: Duration = Duration::from_secs(30);
 
 pub(super) struct Archiver {
     pub(super) node: Arc<Node>,
     pub(super) bucket: Bucket,
     pub(super) settings: ArchiveSettings,
-    /// The codes of `--keep-own-data`.
+    /// The codes from `--keep-own-data`, which identify the histories that the operator has given up.
     pub(super) given_up: Vec<String>,
     /// The timeout of a proposal.
     pub(super) time_limit: Duration,
@@ -47,11 +48,12 @@ pub(super) struct Archiver {
     logged_retention: Mutex<Option<Instant>>,
 }
 
-/// Decides whether this member uploads the rest when it stops.
+/// This member's recent role in Raft, which decides whether it uploads the remaining entries when it stops.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Role {
     led: Option<Instant>,
-    /// The term of the other member that has been the leader since this one began to stop.
+    /// The term in which this member follows another one. `None` if the term has changed since this member began to
+    /// stop.
     followed: Option<u64>,
     pub(super) is_stopping: bool,
 }
@@ -69,7 +71,7 @@ impl Role {
         self.led.is_some_and(|at| at.elapsed() < RECENTLY)
     }
 
-    /// Whether this member can leave the rest to its leader.
+    /// Whether this member can leave the upload of the remaining entries to its leader.
     pub(super) fn relies_on_leader(self) -> bool {
         self.followed.is_some() && !self.has_led()
     }
@@ -79,7 +81,8 @@ impl Role {
             self.led = Some(Instant::now());
         }
         if self.is_stopping {
-            // When all members stop at once, this one can lead, commit writes and hand over between two calls.
+            // Distrust any change of term. When all members stop at once, this member can become the leader, commit
+            // writes and hand over between two calls of this method.
             self.followed = self.followed.filter(|followed| *followed == term);
         } else {
             self.followed = (has_leader && !leads).then_some(term);
@@ -139,8 +142,8 @@ impl Archiver {
         *self.held.lock() = Some(held);
     }
 
-    /// The chapter that starts with a base of the state at `head`. Each chapter's announcement is a log entry, so the
-    /// next one gets a new name even in an idle cluster whose clock stands still.
+    /// The chapter that starts with a base of the state at `head`. Announcing a chapter advances the log index, so
+    /// chapter names are unique even in an idle cluster whose clock stands still.
     pub(super) fn chapter_at(&self, head: &Head) -> Point {
         Point {
             index: head.applied.map_or(0, |applied| applied.index),

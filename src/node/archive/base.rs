@@ -39,7 +39,8 @@ impl Upload {
         self.is_urgent && self.is_running()
     }
 
-    /// Waits for the size of the uploaded base. Returns `None` if none is being uploaded. Safe to cancel.
+    /// Waits for the upload to end, and returns the base's size. Returns `None` if no upload is running. Safe to
+    /// cancel.
     pub(super) async fn ended(&mut self) -> Option<anyhow::Result<u64>> {
         let joined = self.task.join_next().await?;
         Some(joined.unwrap_or_else(|error| Err(error.into())))

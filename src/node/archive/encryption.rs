@@ -55,8 +55,8 @@ impl Archiver {
         archived.is_some_and(|it| it.is_encrypted)
     }
 
-    /// Returns the keys for the next upload. If the key file has become unusable, they are the last ones that it had,
-    /// because a backup with those is better than none.
+    /// Returns the keys for the next upload. If the key file has become unusable, returns the last valid keys, because
+    /// a backup with old keys is better than no backup.
     pub(super) fn keys(&self) -> Keys {
         let problem = match self.key_file.as_ref().map(|file| file.read_if_changed()) {
             Some(Ok(Some(keys))) if keys != self.bucket.keys() => {

@@ -13,8 +13,8 @@ use tokio::time::{Instant, timeout};
 /// How long a majority gets to confirm that this member still leads.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Uploads the origin of `line`, whose first base will be at `start`. It must be the timeline's first object, and come
-/// before the timeline is announced, because the state still names the previous one.
+/// Uploads the origin of `line`, whose first base will be at `start`. The origin must be the timeline's first object.
+/// Call this before announcing the timeline, while the state still names the previous timeline.
 pub(super) async fn record(
     archiver: &Archiver,
     line: ArchiveLine,
@@ -63,7 +63,8 @@ pub(super) async fn record(
     }
     origin.restoration = replica.restoration();
     if is_confirmed {
-        // Until then, the description doesn't tell this leader's term from a clone's.
+        // Until the term is signed, `history` can't distinguish this leader's term from the same term in a cloned
+        // cluster.
         timeout(CONFIRM_TIMEOUT, replica.consensus.sign_term())
             .await
             .ok();
@@ -82,7 +83,8 @@ pub(super) async fn record(
     }
     let bytes = origin.encode()?;
     bucket.put(&names::origin(line), bytes.into()).await?;
-    // An idle cluster looks like a lost one. If it still runs, its answer shows that this timeline doesn't replace it.
+    // Ask the other timelines for a base, because an idle cluster looks like a lost one in the bucket. If such a
+    // cluster still runs, its new base shows that this timeline doesn't replace it.
     for other in descent::current(&existing) {
         if !other.chapters.is_empty() {
             let request = bucket.request_base(other, Reason::Successor, line.random);
@@ -94,8 +96,8 @@ pub(super) async fn record(
     Ok(())
 }
 
-/// Whether the log shows that this cluster lacks the last entries of `parent`. It only leads to a warning, so errors
-/// count as no.
+/// Whether the log shows that this cluster lacks the last entries of `parent`. Returns false on errors, because the
+/// result only leads to a warning.
 async fn lacks_end_of(archiver: &Archiver, parent: &Timeline) -> bool {
     let Some(name) = parent.last_log else {
         return false;

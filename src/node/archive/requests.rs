@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The bucket is asked once per this many upload intervals, within the limits below. An operator waits for the answer,
-/// but an idle cluster pays for each listing.
+/// The bucket is polled once per this many upload intervals, within the limits below. A longer pause keeps operators
+/// waiting, and a shorter one makes an idle cluster pay for more listings.
 const POLL_INTERVALS: u32 = 10;
 const POLL_PAUSE_MIN: Duration = Duration::from_secs(1);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const PROOF_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 pub(super) enum Wanted {
     /// A new base, for this reason.
     Base(&'static str),
-    /// Any new entry, which shows a proof where the cluster is.
+    /// Any new log entry, so that a running proof can see how far the cluster has come.
     Entry,
 }
 
@@ -62,7 +62,7 @@ impl Requests {
         match self.poll.join_next().await?.ok()? {
             Ok(listed) => self.accept(listed, Instant::now()),
             Err(error) => {
-                // Uploads and surveys report a bucket that is down.
+                // No warning is needed, because uploads and surveys already report a bucket that is down.
                 tracing::debug!(%error, "cannot list the requests for a base");
                 None
             }
@@ -95,7 +95,8 @@ impl Requests {
         Some(Wanted::Base(reason))
     }
 
-    /// A proof can fail for a reason that no new base fixes, so each further failure has to wait longer.
+    /// Whether a failed proof can trigger a new base now. A proof can fail for a reason that no base fixes, so the
+    /// pause grows with each failure.
     fn admit_proof(&mut self, now: Instant) -> bool {
         let pause = match self.last_proof {
             Some((at, pause)) if now < at + pause => return false,

@@ -49,7 +49,7 @@ pub(super) struct Sender {
     base: Base,
     /// The keys of the newest base that was started.
     base_keys: Keys,
-    /// Whether the next base is more than routine: the first one, a requested one, or one for new keys.
+    /// Whether the next base is urgent: it is the first one, was requested, or is needed for new keys.
     is_base_urgent: bool,
     requests: Requests,
     retention: TaskSet<()>,
@@ -167,8 +167,9 @@ impl Sender {
         Ok(())
     }
 
-    /// Checks that the current chapter's base still exists, and is the newest one. Otherwise entries would still upload,
-    /// but a restore wouldn't find them. The bucket may have been emptied, or a member that stopped may have added a base.
+    /// Checks that the current chapter's base still exists, and is the newest one. The bucket may have been emptied, or
+    /// a stopping member may have added a base. In both cases entries would still upload, but a restore wouldn't find
+    /// them.
     async fn check_base(&mut self) -> anyhow::Result<()> {
         let is_due = self.base.check.is_some_and(|due| Instant::now() >= due);
         if let Some(Archived { line, chapter, .. }) = self.archived.filter(|_| is_due) {
@@ -182,7 +183,7 @@ impl Sender {
         Ok(())
     }
 
-    /// An announcement is a log entry, so even an idle cluster has something to send afterward.
+    /// Commits an announcement and uploads it. The announcement is a log entry, so this works even in an idle cluster.
     async fn send_new_entry(&mut self) -> anyhow::Result<()> {
         let Archived { line, chapter, .. } = self.archived.context("no timeline has begun")?;
         self.announce(self.progress(line, chapter)).await?;
@@ -203,7 +204,8 @@ impl Sender {
     /// Records the applied position with the current time, and returns the index of the last entry to upload.
     async fn applied(&mut self) -> anyhow::Result<u64> {
         let mut applied = self.archiver.node.archive.take_note();
-        // A leader whose disk hung applies its successor's entries in a rush. Its timestamps for them are too late.
+        // Fail if entries of a later term were applied. A leader whose disk hung applies its successor's entries all at
+        // once, and would give them timestamps that are too late.
         let last = self.archiver.node.replica.store().applied();
         ensure!(
             last.is_none_or(|last| last.term <= self.term),

@@ -1,4 +1,4 @@
-//! Uploads the rest when a member stops.
+//! Uploads the remaining entries when a member stops.
 //!
 //! This runs after the member has handed over leadership and left consensus, so no client waits for the bucket. It
 //! needs no quorum: applied entries are committed, so any member can upload them, and readers tolerate overlaps.
@@ -147,7 +147,8 @@ async fn attempt(archiver: &Archiver, upload: &mut Upload) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Only a leader without a successor can start a timeline, because two at once would make a restore ambiguous.
+/// Whether this member still leads. Only then can it start a timeline, because two concurrent timelines would make a
+/// restore ambiguous.
 fn is_last_leader(archiver: &Archiver) -> bool {
     let replica = &archiver.node.replica;
     replica.consensus.leads(replica.term())
@@ -161,7 +162,8 @@ fn holds_everything(archiver: &Archiver) {
     });
 }
 
-/// Unlike a new leader, a member that stops can find the bucket ahead of it, because its successor uploads too.
+/// Finds where the bucket's copy of the log ends. Unlike a new leader, a stopping member can find the bucket ahead of
+/// its own log, because its successor uploads too.
 async fn find_end(
     archiver: &Archiver,
     archived: Archived,

@@ -87,7 +87,7 @@ pub(super) async fn position(
         _ if chapters.last() > Some(&chapter) => Some(AHEAD),
         _ if !reaches_back(log, sent.index) => Some(PURGED),
         Some(name) => compare(archiver, archived, name).await?,
-        // A base is uploaded only after the chapter's first entries.
+        // Entries are missing if the chapter has a base, because a base is uploaded only after its first entries.
         None if base.is_some() || archived.sent > chapter.index => Some(MISSING),
         None => None,
     };
@@ -127,8 +127,8 @@ async fn must_record_choice(archiver: &Archiver, line: ArchiveLine) -> anyhow::R
     Ok(!succession::to_give_up(&archiver.given_up, Some(line), restoration, &all).is_empty())
 }
 
-/// The age of a chapter. `written_ms` is for how long it was written to, by the bucket's clock. A member's clock can
-/// have jumped, so in doubt the chapter counts as older: an early base costs little, but a late one lengthens restores.
+/// The age of a chapter. `written_ms` is the time from its base to its newest object, by the bucket's clock. A member's
+/// clock may have jumped, so the larger age is used: an early base costs little, but a late one lengthens restores.
 fn age(chapter: Point, now_ms: u64, written_ms: u64) -> Duration {
     match chapter.unix_ms > now_ms.saturating_add(CLOCK_SLACK_MS) {
         true => Duration::MAX,

@@ -86,7 +86,7 @@ async fn leadership(node: &Node) -> u64 {
         if node.replica.consensus.leads(term) {
             return term;
         }
-        // A majority's first answers don't wake this loop.
+        // Poll after an election, because nothing wakes this loop when a majority first acknowledges the new leader.
         let is_elected = leader == LeaderHint::Me;
         leaders
             .changed(if is_elected { TICK } else { Duration::MAX })

@@ -1,7 +1,7 @@
 //! Recognizes a timeline that this cluster's last leader started while it was stopping, and so couldn't announce.
 //!
-//! The next timeline must name it as its parent, or a restore couldn't tell which of the two is newer. So its ID comes
-//! from the log entries that lead up to its base, which every member has.
+//! The next timeline must name the unannounced one as its parent, or a restore couldn't tell which of the two is newer.
+//! So the unannounced timeline's ID is a hash of the log entries just before its base, which any member can compute.
 
 use crate::replica::Replica;
 use quorate_archive::ArchiveLine;
@@ -21,7 +21,7 @@ pub(super) fn id(replica: &Replica, index: u64) -> Option<u64> {
     (entries.len() as u64 == end - first).then_some(hash)
 }
 
-/// The newest such timeline, unless the cluster has announced a chapter since.
+/// The newest unannounced timeline of this cluster, unless the cluster has announced a chapter since.
 pub(super) fn find(replica: &Replica, timelines: &[Timeline]) -> Option<ArchiveLine> {
     let announced = replica.store().archived().map(|it| it.chapter.index);
     let own = timelines.iter().filter_map(|timeline| {

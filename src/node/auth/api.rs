@@ -140,14 +140,14 @@ impl Authenticator {
             Tokens::None => return Err(refused),
         }
         let id = tokens::id(token).ok_or(refused)?;
-        // The cache doesn't learn of logouts.
+        // A logout doesn't update the cache, so check that a private token is still in the state.
         if tokens::is_private(token) && !self.is_stored(&id)? {
             self.in_use.forget(&id);
         }
         if let Some(caller) = self.known(&id)? {
             return Ok(caller);
         }
-        // Another member may have issued it a moment ago.
+        // Catch up, because another member may have issued the token a moment ago.
         let deadline = deadline.min(Instant::now() + CATCH_UP);
         match self.reads.barrier(deadline).await {
             Ok(()) => {}
@@ -226,10 +226,10 @@ impl Authenticator {
         Ok(())
     }
 
-    /// Issues a token for a name and its password. Logins of one user can share a token, unless it `is_private`.
+    /// Issues a token for a name and its password. Logins of one user can share a token, unless `is_private` is set.
     ///
-    /// The wait for the password's turn postpones `deadline`, so that the right password gets in however long the queue
-    /// is. The caller must limit the whole call.
+    /// The time spent waiting for the password check is added to `deadline`, so that a correct password is accepted
+    /// however long the queue is. The caller must put its own time limit on the whole call.
     pub async fn authenticate(
         &self,
         login: Login<'_>,
@@ -262,7 +262,8 @@ impl Authenticator {
                     if !is_private && let Some(token) = self.last_issued.last(name, rounds.round)
                         && let Some(id) = tokens::id(&token)
                         && self.known(&id)?.is_some()
-                        // Otherwise the token could belong to a password that was set during the comparison.
+                        // Don't reuse the token if the password changed during the comparison, because it could belong
+                        // to the new password.
                         && self.replica.auth().user(name).map(|now| now.password_at)
                             == Some(user.password_at)
                     {
@@ -308,7 +309,7 @@ impl Authenticator {
         let Some(id) = tokens::id(token).filter(|_| tokens::is_private(token)) else {
             return Ok(false);
         };
-        // The token or the level may be newer than this member's state.
+        // Catch up first, because the token or the feature level may be newer than this member's state.
         self.reads.barrier(deadline).await?;
         if !self.is_stored(&id)? {
             return Ok(true);
@@ -323,7 +324,7 @@ impl Authenticator {
         Ok(true)
     }
 
-    /// Returns the user if the login has its password.
+    /// Returns the user if the login's password is correct.
     async fn verify<'u>(
         &self,
         login: Login<'_>,

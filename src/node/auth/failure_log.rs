@@ -1,7 +1,7 @@
 //! Logs failed logins at a bounded rate.
 //!
-//! The log's general limit would let one program that keeps failing hide all others. So here each user and address gets
-//! one line in each interval.
+//! Under the log's general rate limit, one client that keeps failing would hide the failures of all other clients. So
+//! this module logs one line per interval for each pair of user and address.
 
 use super::login_throttle::Login;
 use parking_lot::Mutex;
@@ -56,7 +56,8 @@ impl Recent {
     }
 }
 
-/// Anyone can send a name, and JSON leaves some characters unescaped that a terminal would act on.
+/// Truncates and escapes a user name for the log. Anyone can send a name, and JSON leaves some characters unescaped
+/// that a terminal would act on.
 fn shown(name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARACTERS_MAX).collect();
     name.escape_debug().to_string()

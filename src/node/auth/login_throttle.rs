@@ -1,10 +1,11 @@
-//! Slows down a connection that sends wrong passwords, and no other.
+//! Slows down a connection that sends wrong passwords, without affecting other connections.
 //!
-//! A connection checks one password at a time. After a few wrong ones, it waits for each rejection, and can't try a new
-//! password until then. An address doesn't count, because many clients can share one.
+//! A connection checks one password at a time. After a few wrong ones, each rejection is delayed, and the connection
+//! can't try a new password meanwhile. Addresses aren't throttled, because many clients can share one.
 //!
-//! Clients can also share a connection, behind a proxy. So a password that is already known to be wrong only waits for
-//! its own rejection. It is no new guess, and a program with an outdated password then delays no other client.
+//! Clients can also share a connection, behind a proxy. So a password that is already known to be wrong gets a delayed
+//! rejection, but doesn't block the connection. That is safe because it isn't a new guess, and it keeps a program with
+//! an outdated password from delaying other clients.
 
 use super::passwords::{Attempt, Passwords, Share};
 use crate::NodeError;
@@ -22,9 +23,9 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of logins that wait on one connection. Further ones are rejected with "too many requests".
 const SLOTS: u32 = 1024;
-/// A login takes one more slot for each this many bytes of its name and password.
+/// A login takes one slot, plus one for every `SLOT_BYTES` bytes of its name and password.
 const SLOT_BYTES: usize = 1024;
-/// Maximum number of connections without a login in progress that are remembered.
+/// Maximum number of idle connections to remember. A connection is idle if it has no login in progress.
 const IDLE_MAX: usize = 4096;
 
 /// A client's request to log in.
@@ -101,7 +102,8 @@ impl LoginThrottle {
     fn connection(&self, remote: &str) -> Arc<Connection> {
         let mut all = self.0.lock();
         if all.by_remote.len() >= all.kept + IDLE_MAX {
-            // Forgetting helps a guesser no more than reconnecting would.
+            // Forgetting idle connections resets their failure counts, but an attacker could do the same by
+            // reconnecting.
             all.by_remote.retain(|_, it| Arc::strong_count(it) > 1);
             all.kept = all.by_remote.len();
         }
@@ -218,13 +220,13 @@ mod tests {
     async fn many_guessing_connections_get_one_share_of_the_hashing() {
         let guesses = |round| logins(30, |it| (format!("a:{it}"), format!("{round} {it}")));
         assert!(Scene::new().time_behind(&guesses(0), "b:1").await <= HASHING * 6);
-        // On their own address, they are recognized by their earlier failures.
+        // Guessers that share the client's address are recognized by their earlier failures.
         let scene = Scene::new();
         for (remote, password) in guesses(0) {
             scene.verify(&remote, &password).await.unwrap();
         }
         assert!(scene.time_behind(&guesses(1), "a:99").await <= HASHING * 6);
-        // A password that was verified before needs no share.
+        // A password that was verified before doesn't wait for a hashing thread.
         let strangers = logins(30, |it| (format!("c:{it}"), format!("2 {it}")));
         assert_eq!(scene.time_behind(&strangers, "c:99").await, Duration::ZERO);
     }

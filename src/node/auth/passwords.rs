@@ -2,7 +2,7 @@
 //!
 //! A comparison takes a tenth of a second by design. So that a thousand clients can reconnect at once, with the right
 //! password or an outdated one, its result is cached. The cache holds only hashes, keyed with a random secret of this
-//! process. Clients take turns at the threads, by their [`Share`].
+//! process. The threads are divided fairly between clients, according to their [`Share`].
 
 use crate::NodeError;
 use bytes::Bytes;
@@ -29,15 +29,16 @@ const CACHED_MAX: usize = 16_384;
 /// Identifies a password together with what it is compared with.
 type Digest = [u8; 32];
 
-/// A password that is to be compared with a user's.
+/// A submitted password, and the user's hash to compare it with.
 pub(super) struct Attempt {
     password: Vec<u8>,
     hash: Option<Bytes>,
     digest: Digest,
 }
 
-/// A place in the order of hashing. Three groups take turns: new passwords, logins from connections whose last attempt
-/// failed, and all other logins. Within a group, addresses take turns, and then the user names of each address.
+/// The key by which the hashing threads are shared fairly. Three groups take turns: new passwords, logins from
+/// connections whose last attempt failed, and all other logins. Within a group, addresses take turns, and then the user
+/// names of each address.
 #[derive(Clone, Copy)]
 pub(super) struct Share([u64; 3]);
 
@@ -62,7 +63,7 @@ pub(super) struct Passwords {
     cost: u32,
     workers: Vec<Worker>,
     next: AtomicUsize,
-    /// Its holder gets the next idle thread.
+    /// The queue for the threads. The holder of this lock gets the next idle thread.
     line: FairLock,
     idle_threads: Arc<Semaphore>,
     new_passwords: Semaphore,
@@ -110,7 +111,8 @@ impl Passwords {
         Ok(hash)
     }
 
-    /// Without a `hash`, the attempt fails, but takes just as long. So timing doesn't reveal which users exist.
+    /// Prepares a comparison. Without a `hash`, it fails but takes just as long, so timing doesn't reveal which users
+    /// exist.
     pub(super) fn attempt(&self, name: &str, hash: Option<Bytes>, password: &str) -> Attempt {
         let password = &password.as_bytes()[..password.len().min(PASSWORD_BYTES_MAX)];
         let subject = hash.as_deref().unwrap_or(name.as_bytes());
@@ -169,7 +171,7 @@ impl Passwords {
     ) -> Result<T, NodeError> {
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
         let done = self.workers[next].run(move || {
-            // The thread stays busy even if the client gives up.
+            // The job holds the permit, because the thread stays busy even if the client gives up.
             let _thread = thread;
             job()
         });

@@ -35,8 +35,8 @@ pub(super) fn draw(randomness: &dyn Randomness, number: u64) -> String {
     token + "." + &number.to_string()
 }
 
-/// Generates a token that no other login gets, so that its client can end it. A leading zero in the number marks it,
-/// which commit 6fea425 ignores.
+/// Generates a token that no other login gets, so that its client can end it. It is marked by a leading zero in the
+/// number. The older version at commit 6fea425 ignores that zero.
 pub(super) fn draw_private(randomness: &dyn Randomness, number: u64) -> String {
     draw(randomness, number).replace('.', ".0")
 }

@@ -12,8 +12,8 @@ use std::time::Duration;
 /// A member is cut off after this many election timeouts without a leader, in addition to the two that it takes to
 /// detect the loss. That is long enough for calls to wait out an ordinary election.
 const ELECTIONS_MAX: u32 = 2;
-/// A member that reaches no majority has no election to wait out. If its leader was cut off with it, heartbeats have also
-/// hidden the loss for one more timeout.
+/// The same limit for a member that can't reach a majority. It is lower because there is no election to wait for. Also,
+/// if the leader is in the same minority, its heartbeats have already hidden the loss for one more timeout.
 const ELECTIONS_MAX_IN_MINORITY: u32 = 1;
 /// A member that lags by more than this relays its calls to the leader. With less lag, calls are merely slow, as on
 /// etcd. The limit is low enough that calls which are already waiting can still be relayed before they time out.
@@ -33,7 +33,7 @@ pub(super) struct Observation {
     pub(super) others_have_leader: bool,
     /// Whether too few voters respond to make a majority with this member.
     pub(super) is_in_minority: bool,
-    /// Such a peer that votes, and to which all connections work, also for large calls.
+    /// A voter that has reported a leader, and to which all connections work, even for large calls.
     pub(super) detour: Option<NodeId>,
     /// Whether the connection that relays calls to the leader works.
     pub(super) can_relay: bool,
@@ -53,7 +53,7 @@ pub(super) struct DiskState {
 #[derive(Clone, Copy)]
 pub(super) struct ElectionTimes {
     pub(super) configured: Duration,
-    /// The timeout, as slow links have stretched it.
+    /// The election timeout in effect, which slow links increase.
     pub(super) timeout: Duration,
     /// How long an election can take with the current links and disks.
     pub(super) duration: Duration,
@@ -63,10 +63,11 @@ pub(super) struct ElectionTimes {
 pub(super) struct Health {
     verdict: Verdict,
     symptoms: Symptoms,
-    /// Whether the member has given up waiting for a leader that it can call. Only such a leader ends that. The time limit
-    /// grows with every slow write or round trip, and checking it again would take a working detour away.
+    /// Whether the member has given up waiting for a leader that it can call. This stays set until it has such a
+    /// leader. The wait's limit grows with every slow write or round trip, so checking it again could drop a working
+    /// detour.
     is_lost: bool,
-    /// Whether it has found a detour since then.
+    /// Whether the member has found a detour since `is_lost` was set.
     has_found_detour: bool,
     /// Whether the leader's entries don't arrive. The verdict may name another fault instead.
     is_starved: bool,
@@ -79,11 +80,12 @@ impl Health {
         self.verdict
     }
 
-    /// An older report that a peer has a leader could predate a cluster-wide loss of the leader.
+    /// The maximum age of a peer's report that it has a leader. An older report could predate a cluster-wide loss of
+    /// the leader.
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
         match self.symptoms.leaderless {
             _ if self.is_starved => Duration::MAX,
-            // The detour's report was recent enough, and stays so if the timeout grows.
+            // The detour's report was recent enough when it was chosen. A growing timeout must not invalidate it.
             _ if self.is_lost && self.has_found_detour => Duration::MAX,
             Duration::ZERO if self.seeks_detour() => Duration::MAX,
             leaderless => leaderless.saturating_sub(election_timeout * ELECTIONS_MAX),
@@ -127,8 +129,8 @@ impl Health {
         self.is_starved = self.starves(seen);
         self.verdict.fault = self.fault(seen, is_lost);
         self.verdict.stuck = self.stuck(seen);
-        // Standby ends when the other members are gone, but the entries that it skipped are still missing then. So it
-        // must leave a trace even while there is no leader.
+        // Record standby even while there is no leader. Standby ends when the other members are gone, but the entries
+        // that this member skipped are still missing then.
         self.verdict.has_relayed |= is_on_standby;
         let lag = self.symptoms.lag.waited;
         let next = match now {
@@ -140,9 +142,11 @@ impl Health {
             _ if is_on_standby => Relaying,
             Serving | Relaying | CutOff if self.shares_long_delete(seen) => Serving,
             Serving if lag > LAG_MAX.max(silence_max(seen)) => Relaying,
-            // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
+            // Relay earlier if this member's own disk is slow, because that rules out a silent leader as the cause of
+            // the lag. A call can have to wait for the lag twice.
             Serving if lag > LAG_MAX && seen.disk.write_delay > LAG_MAX / 4 => Relaying,
-            // The calls of a leader that was replaced for its hung disk have already waited for seconds.
+            // Relay earlier still if the disk hangs. If this member was replaced as leader for that reason, its calls
+            // have already waited for seconds.
             Serving if lag > LAG_MAX / 4 && seen.disk.write_delay > HUNG_AFTER => Relaying,
             Stranded => Starting,
             _ => now,
@@ -157,9 +161,11 @@ impl Health {
         self.has_found_detour |= self.verdict.detour.is_some();
     }
 
-    /// A linearizable read has succeeded. It must have begun in the current state, or it could end a newer outage.
+    /// Records that a linearizable read has succeeded. The read must have begun in the current state, because an older
+    /// one could end an outage that began after it.
     pub(super) fn probed(&mut self, took: Duration, seen: &Observation) {
-        // Writes have their own connection, which can return later than that of reads. Until then, only the detour takes them.
+        // Writes use a separate connection to the leader, which can recover later than the one for reads. Keep the
+        // detour until it does.
         if seen.leader == Leader::OnlyHeard && self.verdict.detour.is_some() {
             return;
         }
@@ -206,12 +212,12 @@ impl Health {
     }
 
     fn starves(&self, seen: &Observation) -> bool {
-        // After a full disk, the leader may just be slow to send a snapshot. So the member keeps relaying unless its calls have
-        // another way, or get lost too.
+        // After a full disk, the leader may just be slow to send a snapshot. So the member keeps relaying, unless it
+        // has a detour or its relayed calls get lost too.
         let loses_calls = seen.leader == Leader::Connected && !seen.can_relay;
         let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
             && (self.symptoms.starved <= LAG_MAX || (seen.detour.is_none() && !loses_calls));
-        // A longer timeout delays this verdict, but doesn't take it back.
+        // A stretched timeout delays the start of starvation, but must not end starvation that was already detected.
         let timeout = match self.is_starved {
             true => seen.election.configured,
             false => seen.election.timeout,
@@ -240,7 +246,7 @@ impl Health {
                 && !self.report_age_max(seen.election.timeout).is_zero()
                 && (self.verdict.fault != Some(WriteFault::Disconnected)
                     || self.symptoms.missed.waited > LAG_MAX);
-            // A member that can't send gets no reports. Its leader gives up on it a little later.
+            // A member that can't send gets no reports from its peers, and its leader soon stops contacting it.
             let is_given_up = self.symptoms.is_left_behind && seen.leader == Leader::Unknown;
             let is_stuck = is_left_out || is_given_up || self.verdict.is_starved();
             return is_stuck.then_some(NodeError::NoQuorum);

@@ -1,4 +1,4 @@
-//! No client that can try another member waits for one that cannot serve (invariant 13).
+//! A client that could try another member never waits for a member that cannot serve (invariant 13).
 //!
 //! This module decides which requests a member can serve, and rejects the others. The client ports and the relay to the
 //! leader follow its decision. [`monitor`] observes the member, and the pure rules in [`symptoms`] and [`health`] turn
@@ -32,7 +32,8 @@ use verdict::{Verdict, WriteFault};
 /// Delays each rejection, so that a task that retries in a loop doesn't spin. The API adds a further delay that suits
 /// each client.
 const REFUSAL_DELAY: Duration = Duration::from_millis(1);
-/// Slow links stretch the election timeout, but not a client's deadline. The client needs time to try another member.
+/// The longest wait for this member to catch up. Slow links stretch the election timeout, but not a client's deadline,
+/// and the client needs time left to try another member.
 const CATCH_UP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Election timeouts without a leader that a stream survives (etcd's `maxNoLeaderCnt`).
 const LEADERLESS_PERIODS_MAX: u32 = 3;
@@ -40,7 +41,8 @@ const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// machine or two may just be restarting. So we wait as long as etcd would before reporting a missing leader, even
 /// though our elections are faster.
 const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
-/// The extra wait while a peer has a leader. Finding a detour can take a probe longer than etcd's three periods.
+/// The extra wait while a peer has a leader. Finding a detour can take one probe longer than etcd's three election
+/// timeouts.
 const DETOUR_GRACE: Duration = Duration::from_secs(2);
 
 /// Counts the responses that this member relayed from the leader. They can reflect a newer revision than its own state.
@@ -58,7 +60,8 @@ pub struct AvailabilityWatch {
     relayed: watch::Sender<Relayed>,
     links: Links,
     detours: Detours,
-    /// How many checks have found a leader. A stream checks less often, and would miss leaders that come and go.
+    /// The number of health checks that have found a leader. Streams check less often, and use this counter to notice
+    /// short-lived leaders.
     leader_sightings: AtomicU64,
     reconnected: Mutex<Option<Instant>>,
     recovered: watch::Receiver<bool>,
@@ -101,7 +104,7 @@ impl AvailabilityWatch {
         let fault = self.verdict.borrow().fault;
         let is_usable = match fault {
             Some(WriteFault::Disconnected) => false,
-            // The entries may have arrived since the last check.
+            // The member may have caught up since the last health check found it starved.
             Some(WriteFault::Starved) => {
                 *consensus.applied().borrow() >= consensus.leader_applied()
             }
@@ -165,13 +168,13 @@ impl AvailabilityWatch {
         sleep(self.election()).await;
     }
 
-    /// Returns once a call has a chance, here or through another member.
+    /// Returns once a call could succeed, either on this member or through another one.
     pub async fn finds_a_way(&self) {
         let mut relayed = self.relayed.subscribe();
         tokio::select! {
             biased;
             _ = self.wait_for(|it| matches!(it.state, Serving | Relaying) || it.detour.is_some()) => {}
-            // A member that is cut off and frozen still tries the leader, and that has just worked.
+            // A call was just relayed successfully. Even a member that is cut off and frozen keeps trying the leader.
             _ = relayed.changed() => {}
         }
     }
@@ -240,7 +243,7 @@ impl AvailabilityWatch {
         let was_on_standby = match verdict.state {
             _ if self.replica.has_diverged() => return true,
             Serving => return false,
-            // Its clients would see another history than those of its peers.
+            // This member's history conflicts with its peers', so its clients would see different data.
             _ if self.links.conflict().is_some() => return true,
             // Planted bug, here and below: a member that lags trusts its own state.
             Relaying => return !planted(Canary::StaleAfterRelay),
@@ -250,7 +253,8 @@ impl AvailabilityWatch {
                     || verdict.detour.is_some()
                     || self.lags_relayed_responses()
             }
-            // Its state can be older than the responses that it has relayed, and may not even have the users yet.
+            // The local state can be older than the responses that this member has relayed, and may not even have the
+            // users yet.
             Starting | Stranded if verdict.has_detoured => return true,
             // If the disk is full now, it probably was before the restart too, so the member may have missed entries.
             Starting | Stranded => self.replica.consensus.disk_space() != DiskSpace::Enough,

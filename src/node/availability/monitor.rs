@@ -83,7 +83,7 @@ impl AvailabilityWatch {
             others_have_leader: !led.is_empty(),
             is_in_minority: status.voters.iter().filter(responds).count()
                 <= status.voters.len() / 2,
-            // A peer that lags would reject the calls.
+            // Pick the peer that has applied the most, because a lagging peer would reject the calls.
             detour: usable
                 .max_by_key(|(_, report)| report.applied)
                 .map(|(node, _)| *node),
@@ -181,7 +181,8 @@ impl AvailabilityWatch {
             tokio::select! {
                 biased;
                 () = leaders.changed(election / 10) => {}
-                // A new leader counts as one only once a majority has answered, which also commits its first entry.
+                // A new leader is usable only once a majority has answered it. That also commits its first entry, so
+                // wake up when an entry is applied.
                 Ok(()) = applied.changed() => {}
             }
         }

@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Time in which bytes arrive makes up for this many times as much silence.
+/// Time in which bytes arrive is multiplied by this factor and subtracted from the time spent starved.
 const ARRIVAL_WEIGHT: u32 = 3;
-/// A wait that has this many targets is far beyond every limit.
+/// The maximum number of targets that a `Wait` tracks. By the time it has this many, it has exceeded every time limit.
 const TARGETS_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Leader {
     Unknown,
-    /// Its heartbeats arrive, but this member's own connections to it fail.
+    /// The leader's heartbeats arrive, but this member's own connections to it fail.
     OnlyHeard,
     Connected,
     Me,
@@ -53,13 +53,13 @@ pub(super) struct Symptoms {
     pub(super) starved: Duration,
     /// How long this member has been applying the current delete. Reset to zero while there is no leader.
     pub(super) delete: Wait,
-    /// Whether a leader has gone on committing entries since this member could last call one.
+    /// Whether a leader has kept committing entries while this member has been unable to call any leader.
     pub(super) is_left_behind: bool,
     /// The last log index and the arrival counter, as of the previous update.
     intake: (u64, u64),
     /// The term and the leader's commit index, as of the previous update.
     reported: Option<(u64, u64)>,
-    /// What a lost leader had applied, until this member has caught up with that.
+    /// The applied index of the leader that was lost. It is cleared once this member has caught up with that index.
     lost_leader_at: Option<u64>,
 }
 
@@ -70,8 +70,8 @@ impl Symptoms {
             .take_if(|at| log.applied >= log.leader_applied.min(*at));
         let reported = (log.term, log.cluster_committed);
         let (term, cluster_committed) = self.reported.replace(reported).unwrap_or(reported);
-        // A dead leader's silence doesn't count against its successor. Later changes reset nothing, or a member would
-        // never notice its lag while leaders keep changing.
+        // Reset the lag, so that a dead leader's silence doesn't count against its successor. Reset it only once until
+        // this member has caught up, or the member would never notice its lag while leaders keep changing.
         if (leader == Leader::Unknown || log.term != term) && self.lost_leader_at.is_none() {
             self.lost_leader_at = Some(log.leader_applied);
             (self.lag, self.starved) = Default::default();
@@ -83,14 +83,16 @@ impl Symptoms {
             let deleted = log.applied + u64::from(log.is_deleting);
             self.delete.update(log.applied, deleted, passed);
         } else {
-            // The first report can be the last one of a dead leader.
+            // Ignore the first update without a leader, because it can show the last commit of a leader that has since
+            // died.
             self.is_left_behind |=
                 !self.leaderless.is_zero() && log.cluster_committed > cluster_committed;
             self.leaderless += passed;
             (self.commit, self.delete) = Default::default();
         }
-        // Entries come over the leader's connections. This member's own can fail and return in turn, so that it is
-        // neither leaderless nor connected for long.
+        // Measure the lag even if this member can't call the leader, because entries arrive over connections that the
+        // leader opens. This member's own connections can flap, so that it is neither leaderless nor connected for
+        // long.
         if leader != Leader::Unknown {
             self.update_lag(passed, log);
         }
@@ -101,7 +103,8 @@ impl Symptoms {
         self.lag.update(applied, leader_applied, passed);
         let intake = (last, log.arrivals);
         let before = std::mem::replace(&mut self.intake, intake);
-        // Not the end of its log, because a deposed leader keeps its uncommitted entries until new ones replace them.
+        // The end of the log isn't enough, because a deposed leader keeps uncommitted entries until new ones replace
+        // them.
         let applicable = log.committed.min(last);
         let is_waiting =
             before.0 == last && (applicable..leader_applied).contains(&applied) && !log.is_writing;

@@ -28,7 +28,8 @@ pub(super) async fn run(node: &Node, mode: AutoCompaction, time_limit: Duration)
         AutoCompaction::Revisions(count) => count.to_string(),
     };
     let started_ms = node.replica.unix_ms();
-    // Times from this run are left out, so that a clock that jumps ahead can't make its revisions look old.
+    // Ignore timestamps recorded since this process started, so that a clock that jumps ahead can't make recent
+    // revisions look old.
     let before_start = |age: Duration| {
         let then = node
             .replica
@@ -151,8 +152,8 @@ impl Schedule {
         }
     }
 
-    /// What is due although the samples don't yet cover a retention period, as after a restart. `newest_before` gives the
-    /// revision of that long ago, or 0.
+    /// The revision to compact to while the samples don't yet cover a retention period, as after a restart.
+    /// `newest_before(age)` returns the revision that was current `age` ago, or 0 if that is unknown.
     fn overdue(
         &self,
         now: Instant,

@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Sizes that RocksDB decides are rounded up to this.
+/// Sizes that depend on RocksDB vary slightly between runs, so they are rounded up to a multiple of this.
 const SIZE_STEP: u64 = 1 << 20;
 
 #[derive(Clone)]
@@ -55,7 +55,8 @@ impl DiskCheck {
                 self.compactor.hurry();
             }
         }
-        // A write that runs at the same moment could fail.
+        // Probing for room briefly takes space and could fail a concurrent write, so only probe when space is short and
+        // RocksDB isn't compacting.
         if plan.space.free < plan.space.wanted_for_recovery() && !facts.state.is_compacting {
             budget.disk.look_for_more_room();
         }
@@ -69,7 +70,7 @@ impl DiskCheck {
         let mut state = store.headroom().map_err(io::Error::other)?;
         if let Some(bytes) = self.disk.modeled_memtable_bytes() {
             state.flushes = bytes;
-            // Table sizes differ by a few bytes too.
+            // Like memtable sizes, table sizes vary by a few bytes between runs of a simulation.
             state.tables = state.tables.next_multiple_of(SIZE_STEP);
             state.compaction = state.compaction.next_multiple_of(SIZE_STEP);
         }
@@ -82,7 +83,7 @@ impl DiskCheck {
         let list = |dir: &Path| self.disk.list(dir).unwrap_or_default().into_iter();
         let snapshots = self.data_dir.join("member/snapshot");
         let names = list(&snapshots).filter(|name| name.starts_with(prefix));
-        // RocksDB stages a checkpoint under the second name.
+        // RocksDB builds a checkpoint in `data.tmp`, and then renames it to `data`.
         let dirs =
             names.flat_map(|name| ["data", "data.tmp"].map(|it| snapshots.join(&name).join(it)));
         let mut tables = BTreeMap::new();

@@ -36,9 +36,10 @@ const ABSENCE_MAX: Duration = Duration::from_secs(10);
 /// How long a majority must have space before the alarm is cleared. A member that has just started reports enough space
 /// until it has checked its disk.
 const RECOVERY_MIN: Duration = Duration::from_secs(3);
-/// An alarm is cleared at once if a full peer reports space this soon. That peer probably hadn't noticed the space yet.
+/// The alarm is cleared at once if a majority has space this soon after it seemed full. The peer that reported a full
+/// disk had probably not yet noticed that space was freed.
 const FALSE_ALARM_MAX: Duration = Duration::from_millis(1500);
-/// Writes use up the reserve while the peers are being asked.
+/// The time limit for asking full peers again. It is short because writes keep using up the reserve meanwhile.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Monitors the disk that holds the data directory.
@@ -67,7 +68,8 @@ impl DiskWatch {
             let mut progress = consensus.applied();
             let applied = *progress.borrow_and_update();
             let unapplied = match consensus.disk_space() {
-                // A deposed leader's last entries are never applied, and are removed only after standby has ended.
+                // Don't reserve space for unapplied entries. A deposed leader's last entries are never applied, and are
+                // removed only after standby has ended.
                 DiskSpace::Standby => 0,
                 DiskSpace::Enough | DiskSpace::LowButNeeded => consensus.log().bytes_after(applied),
             };
@@ -142,7 +144,8 @@ impl DiskWatch {
         let (before, others) = (consensus.disk_space(), Others::confirmed(node, space).await);
         consensus.set_backlog_room(space.backlog_room);
         consensus.set_spare_disk_bytes(space.free.saturating_sub(space.wanted_for_recovery()));
-        // A smaller value can start a snapshot, which must not race another program for the last bytes.
+        // Update the value only while space is steady and sufficient. Lowering it can start a snapshot, which must not
+        // compete with another program for the last free bytes.
         if space.is_steady && space.free >= space.wanted {
             consensus.set_usable_disk_bytes(space.usable);
         }
@@ -157,7 +160,8 @@ impl DiskWatch {
             _ => space.wanted_for_recovery().saturating_sub(space.free),
         });
         let step = streaks.step(space, plan, &others, Instant::now());
-        // The quorum may need this member at any moment, so nothing must keep it on standby for long.
+        // Clearing the alarm must not keep this member on standby for long, because the quorum may need it at any
+        // moment.
         let (is_on_standby, is_resuming) = (before == DiskSpace::Standby, plan != Plan::StandBy);
         if step == AlarmStep::Clear && alarm.is_raised() && !(is_on_standby && is_resuming) {
             let time_limit = if is_on_standby {
@@ -215,7 +219,8 @@ impl DiskWatch {
         Ok(())
     }
 
-    /// Without a leader, the alarm can wait for seconds. It must not stop a cluster that has recovered by then.
+    /// Raises the alarm, but gives up if space returns first. Without a leader the proposal can wait for seconds, and
+    /// it must not block writes in a cluster that has recovered by then.
     async fn raise(
         &self,
         node: &Node,
@@ -340,7 +345,8 @@ impl Streaks {
 }
 
 impl Others {
-    /// Asks the full peers again if their reports would keep this member from standby.
+    /// The state of the other voters. If peers with full disks would keep this member from going on standby, they are
+    /// asked again first.
     async fn confirmed(node: &Node, space: Space) -> Self {
         let (consensus, known) = (&node.replica.consensus, Self::of(node));
         if space.plan(consensus.disk_space(), &known).disk_space() != DiskSpace::LowButNeeded {

@@ -26,7 +26,8 @@ pub(super) async fn follow(replica: &Replica, worker: Worker) -> io::Result<()> 
         if has_changed {
             adopt(replica, budget);
         }
-        // A snapshot replaces the store with one that has the sizes from the start.
+        // Also resize a new store. Installing a snapshot replaces the store, and the new one has the sizes from
+        // startup.
         let store = Arc::downgrade(&replica.store());
         if has_changed || !store.ptr_eq(&resized) {
             resized = store.clone();
@@ -41,7 +42,7 @@ pub(super) async fn follow(replica: &Replica, worker: Worker) -> io::Result<()> 
     }
 }
 
-/// Resizes everything but the store, which can block.
+/// Applies the budget to everything except the store, because resizing the store can block.
 fn adopt(replica: &Replica, budget: Budget) {
     match budget.limit {
         Some(bytes) => tracing::info!(bytes, "the memory limit has changed"),

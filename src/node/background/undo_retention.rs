@@ -25,8 +25,8 @@ const TICK: Duration = Duration::from_secs(1);
 /// step costs every member a flush.
 const STEPS_PER_PERIOD: u32 = 12;
 const STEP_MAX: Duration = Duration::from_secs(300);
-/// A machine can boot with a wrong clock. Its member drops no history by age for this long, or for one retention period
-/// if that is shorter.
+/// After startup, a member drops no history by age for this long, or for one retention period if that is shorter. The
+/// machine may have booted with a wrong clock.
 const CLOCK_SETTLES: Duration = Duration::from_secs(3600);
 /// The clock has jumped if it gains more than this between two checks.
 const JUMP_MIN: Duration = Duration::from_secs(1);
@@ -117,12 +117,12 @@ impl CautiousClock {
         (self.now, self.unix_ms) = (now, unix_ms);
     }
 
-    /// A time such that all timestamps up to it are at least `ago` old, if the clock can be trusted yet.
+    /// The latest timestamp that is certainly at least `ago` old. `None` if the clock can't be trusted yet.
     fn before(&mut self, ago: Duration) -> Option<u64> {
         if self.now - self.started < ago.min(CLOCK_SETTLES) {
             return None;
         }
-        // Everything from before an old jump is old enough anyway.
+        // Forget jumps that are older than `ago`, because everything recorded before them is old enough anyway.
         self.jumped = self.jumped.filter(|(at, _)| self.now - *at < ago);
         let skipped = self.jumped.map_or(Duration::ZERO, |(_, sum)| sum);
         self.unix_ms.checked_sub(in_ms(ago.saturating_add(skipped)))

@@ -11,9 +11,11 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 const TICK: Duration = Duration::from_secs(1);
-/// A shorter alarm costs no history. Members also get this long to free the files of one cut before the next.
+/// No history is dropped for an alarm that lasts less than this. It is also the pause between two cuts, in which
+/// members can delete the files that the first one freed.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
-/// A search that finds no cut may have read all events, so the next one waits this many times as long as it took.
+/// The next search waits this many times as long as the last one took, because a search that finds no cut may read all
+/// events.
 const SEARCH_PAUSES: u32 = 10;
 
 pub(super) struct UndoSpace {
@@ -128,7 +130,7 @@ pub async fn wait_for_room(node: &Node, compacted: i64) {
     let has_room = |_: &u64| {
         node.replica.store().compact_revision() >= compacted && over_quota(node).is_none()
     };
-    // The compaction has succeeded either way.
+    // Ignore a timeout, because the compaction itself has succeeded.
     timeout(3 * TICK, applied.wait_for(has_room)).await.ok();
 }
 
@@ -161,8 +163,9 @@ fn over_quota(node: &Node) -> Option<u64> {
     )
 }
 
-/// How much of the `retained` history must go, so that it doesn't get a write rejected. It can fill the quota to 75%,
-/// and always gets an eighth of what the other data leaves. Freeing less than 1% of the quota wouldn't help.
+/// How much of the `retained` history must be dropped, so that it doesn't cause writes to be rejected. History can grow
+/// until 75% of the quota is in use, and can always take an eighth of the space that other data leaves free. Freeing
+/// less than 1% of the quota wouldn't help.
 fn excess(quota: u64, in_use: u64, retained: u64) -> Option<u64> {
     let other = in_use - retained;
     let allowed = (quota / 4 * 3)

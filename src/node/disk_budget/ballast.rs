@@ -1,8 +1,9 @@
 //! A file that only holds disk space, in case another program takes all the rest.
 //!
 //! RocksDB must write before it can open or drop anything. So the file is removed when a member with a full disk starts
-//! or compacts. Removing it earlier would just feed the other program. Once that program has stopped, the file
-//! also shrinks to make room for a flush, for missed entries that the quorum needs, or for undo history.
+//! or compacts. If it were removed earlier, the other program would just take that space too. Once that program has
+//! stopped writing, the file also shrinks to make room for a flush, for missed entries that the quorum needs, or for
+//! undo history.
 
 use quorate_base::env::Disk;
 use quorate_base::env::disk::is_full;
@@ -44,7 +45,7 @@ impl Ballast {
         };
         match file.len()? {
             held if held < bytes => match file.allocate(bytes) {
-                // On ext4, a refused allocation keeps everything up to the quota.
+                // Undo the attempt. On ext4, a failed allocation keeps the blocks that it got before it hit the quota.
                 Err(error) if is_full(&error) => file.set_len(held).and(Err(error)),
                 grown => grown,
             },

@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicU64;
 const GAIN_PER_BYTE_MAX: u64 = 4;
 
 pub(crate) struct DiskBudget {
-    /// Its free space respects a quota that the member has met.
+    /// The free space that this disk reports accounts for a file system quota, once the member has run into one.
     pub(crate) disk: Arc<dyn Disk>,
     ballast: Ballast,
     /// The bytes that deletes in flight are going to write.
@@ -47,8 +47,8 @@ impl DiskBudget {
         self.ballast.release_if(Ballast::looks_full);
     }
 
-    /// Call this when a write has found no room, and the member exits. If the file system still reports free space, a
-    /// quota was in the way, and the next start wouldn't notice that by itself.
+    /// Call this when the member exits because a write found no room. If the file system still reports free space, the
+    /// write hit a file system quota. This records that, because the next start wouldn't notice it.
     pub(crate) fn prepare_start_after_full_disk(&self, data_dir: &Path) {
         if self.ballast.looks_full().is_ok_and(|it| !it) {
             self.ballast.release_if(|_| Ok(true));

@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Even without room, deletes can copy this much after each compaction, so that the operator can make a start. The
-/// ballast covers it.
+/// Even without room, deletes can copy this much after each compaction, so that the operator can begin to free space.
+/// The ballast covers this amount.
 const OVERDRAFT_BYTES: u64 = 2 << 20;
-/// Copies leave room for another log segment.
+/// The space that the copies must leave free, for another log segment.
 const MARGIN_BYTES: u64 = 16 << 20;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,7 +23,8 @@ pub(crate) struct Shortage {
     is_compacting: bool,
 }
 
-/// Repeats `attempt` if a rewrite is in its way. That is common, because deleting in parts starts one after each part.
+/// Retries `attempt` if it lacks space while RocksDB is rewriting files. That is common, because when keys are deleted
+/// in parts, each part triggers a rewrite.
 ///
 /// The space returns only some time after the rewrite, when the snapshot is replaced. The wait ends halfway to the
 /// `deadline`, so that the client gets advice instead of a timeout.
@@ -105,7 +106,8 @@ impl DiskBudget {
         }
         self.claimed.fetch_add(bytes, Ordering::Release);
         drop(overdrawn);
-        // The delete's tombstones would start a compaction before the next check of the reserve, which resumes them.
+        // If there is no room for a compaction, pause compactions now. The delete's tombstones could start one before
+        // the next check of the reserve. That check resumes them.
         if bytes + needs.compaction > room + running + MARGIN_BYTES
             && let Err(error) = store.pause_compactions(true)
         {

@@ -7,7 +7,7 @@ use quorate_base::disk_space::CATCH_UP_MARGIN_BYTES;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_store::storage::Headroom;
 
-/// A value is written to the log, under its key, and as an event.
+/// A value is written three times: to the log, under its key, and as an event.
 const COPIES: u64 = 3;
 /// The log's next segment is zero-filled at twice the rate of the current one, up to this size.
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -41,7 +41,7 @@ pub(crate) struct Load {
     /// What deletes in flight are going to copy.
     pub(crate) claimed: u64,
     pub(crate) log: u64,
-    /// The member has no room for the entries or the snapshot that it needs, and nothing may commit without it.
+    /// Whether this member lacks room for the entries or the snapshot that it needs, while the quorum may depend on it.
     pub(crate) blocks_quorum: bool,
 }
 
@@ -128,8 +128,9 @@ fn backlog_room(spare: u64) -> u64 {
     (spare.saturating_sub(SEGMENT_BYTES) / COPIES).max(spare / (COPIES + 2))
 }
 
-/// Whether to flush the memtables into the ballast's space. Otherwise the next delete could start a flush that doesn't
-/// fit, which stops the member. With almost nothing free, another program is probably waiting to take that space.
+/// Whether to flush the memtables into the ballast's space. Without that, the next delete could start a flush that
+/// doesn't fit, which stops the member. Returns false if almost nothing is free, because another program is then
+/// probably waiting to take the released space.
 fn flushes_early(free: u64, memtables: u64, ballast: u64) -> bool {
     let needed = memtables + FLUSH_MARGIN_BYTES;
     memtables > FLUSH_MARGIN_BYTES

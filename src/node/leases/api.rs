@@ -24,8 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Our default election timeout. It is shorter than etcd's, but with this timeout we still use etcd's default minimum
-/// TTL.
+/// Quorate's default election timeout. It is shorter than etcd's, but the minimum TTL stays at etcd's default with it.
 const DEFAULT_ELECTION: Duration = Duration::from_millis(300);
 const ETCD_TTL_MIN: i64 = 2;
 
@@ -37,7 +36,7 @@ pub struct TimeToLive {
     pub left: Option<(i64, i64)>,
     /// The attached keys in order, if they were requested.
     pub keys: Vec<Bytes>,
-    /// Covers the keys. Keep it until they are sent.
+    /// The memory reserved for `keys`. Keep it until they are sent.
     pub memory: Option<Reservation>,
 }
 
@@ -181,7 +180,8 @@ impl Leases {
         if self.replica.is_auth_enabled() {
             self.may_renew(caller, id, deadline).await?;
         }
-        // Only the leader keeps leases, and this is much cheaper than Raft's status.
+        // Only the leader keeps leases, so `kept()` shows whether this member leads. That is much cheaper than asking
+        // for Raft's status.
         let seen = self.situation(self.keeper.kept() > 0);
         let mut longest = self.renewal_wait.lock().limit(seen, Instant::now());
         let mut limit = longest;
@@ -190,7 +190,7 @@ impl Leases {
             if let Ok(answer) = timeout_at(limit.next_review(Instant::now()), &mut answer).await {
                 break answer?;
             }
-            // A new leader keeps no leases before its first commit.
+            // Use the leader hint here, because `kept()` is still 0 on a new leader before its first commit.
             let seen = self.situation(self.replica.leader_watch().hint() == LeaderHint::Me);
             let now = Instant::now();
             if self

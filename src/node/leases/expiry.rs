@@ -20,8 +20,8 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Maximum number of small leases' revokes in flight. They share the queue and the batches with all writes, so a mass expiry delays a
-/// write by the time it takes to apply this many.
+/// Maximum number of revokes of small leases that are in flight. They share the queue and the batches with all writes,
+/// so a mass expiry delays a write by the time it takes to apply this many.
 pub(super) const REVOKES_MAX: usize = 128;
 /// Maximum number of keys that revokes delete at a time, apart from small leases. Other writes get their turn in between.
 /// Kubernetes attaches up to this many events to one lease.
@@ -37,9 +37,10 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// How a piece of the lease task's work has ended.
 enum Done {
-    /// One of the [`REVOKES_MAX`] places is free again.
+    /// A small lease was revoked, which frees one of the [`REVOKES_MAX`] slots.
     Small,
-    /// So is this lease's place, but the lease still has to wait for its turn with this many keys.
+    /// The lease is large, with this many keys. Its slot is free again, but it must still wait for its turn to be
+    /// revoked.
     Weighed(Ended, u32),
     Other,
 }
@@ -228,7 +229,8 @@ impl Expiry {
         }
     }
 
-    /// The keys that a lease counts toward [`KEYS_MAX`]. It is 0 after an error, which applying the revoke will report.
+    /// The number of keys that a lease counts toward [`KEYS_MAX`]. Returns 0 for a small lease. It also returns 0 after
+    /// a read error, because applying the revoke will report that error.
     async fn weight(&self, id: LeaseId) -> u32 {
         let store = self.shared.consensus.store();
         let glance = || {

@@ -225,8 +225,9 @@ impl Keeper {
         })
     }
 
-    /// Builds the answers. Call this only after a quorum has confirmed the term since the questions were asked. The lease
-    /// time advances only if the round `is_fresh`: all its votes are from after `receive`.
+    /// Builds the answers. Call this only after a quorum has confirmed the term since the questions were asked. The
+    /// lease time advances only if `is_fresh` is set, which means that every confirmation in the round came after
+    /// `receive`.
     pub(super) fn answers(
         &self,
         questions: &[Question],
@@ -246,7 +247,8 @@ impl Keeper {
             let now = term.time.at(real);
             let answer =
                 |(question, renewal): (&Question, &Option<Renewal>)| match (question, renewal) {
-                    // A follower can acknowledge a grant before this member has applied it.
+                    // The lease has appeared since the renewal arrived, so the caller must ask again. A follower can
+                    // acknowledge a grant before this member has applied it.
                     (Question::Renew(id), Some(Renewal::Unknown))
                         if term.clock.end(*id).is_some() =>
                     {
@@ -278,8 +280,9 @@ impl Keeper {
         Ok(answers)
     }
 
-    /// Like [`Self::answers`], while committed entries are still unapplied. Only a successful renewal doesn't depend on
-    /// them. The lease time stays stopped, because other renewals may be held up.
+    /// Like [`Self::answers`], but for use while committed entries are still unapplied. Only successful renewals are
+    /// answered, because any other answer depends on those entries. The lease time stays stopped, because other
+    /// renewals may be held up.
     pub(super) fn early_answers(&self, received: &Received) -> Vec<LeaseStatus> {
         let answer = |renewal: &Option<Renewal>| match *renewal {
             Some(Renewal::Renewed { ttl, mark: None }) => {

@@ -16,7 +16,8 @@ const LEASES_MAX: usize = 10_000;
 const QUESTIONS_PER_CHUNK: usize = 1000;
 /// Maximum number of keys to list for a lease.
 const KEYS_MAX: usize = 20;
-/// Keys of at least `LONG_KEY_BYTES` are left out once they add up to this. The limits above are enough for shorter ones.
+/// The total size allowed for keys of at least `LONG_KEY_BYTES`. Further long keys are left out. Shorter keys are
+/// bounded by the limits above.
 const LONG_KEYS_BYTES_MAX: usize = 4 << 20;
 const LONG_KEY_BYTES: usize = 256;
 
@@ -46,7 +47,7 @@ fn queue_of(key: &Bytes, lease: LeaseId) -> Option<Bytes> {
 }
 
 impl Leases {
-    /// Leaves out the leases with a key that the caller can't read.
+    /// Summarizes the `limit` leases that expire first. Leaves out any lease with a key that the caller can't read.
     pub async fn overview(
         &self,
         caller: &Caller,

@@ -25,8 +25,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 const QUESTIONS_MAX: usize = 16_384;
 /// Maximum number of other members' batches that can be queued, and that are answered concurrently.
 const PEER_BATCHES_MAX: usize = 64;
-/// A larger round may not fit in one packet, and could hold up votes and reads on a faulty link. It avoids the batches'
-/// connection too, so that renewals don't wait behind a large write.
+/// The largest round that uses the connection for votes and reads. A larger round may not fit in one packet, and could
+/// hold those up on a faulty link. It doesn't use the connection for write batches either, so that renewals don't wait
+/// behind a large write.
 const SMALL_ROUND_MAX: usize = 48;
 /// Pause before asking again about a lease that is being revoked.
 const ENDING_PAUSE: Duration = Duration::from_millis(20);
@@ -146,8 +147,8 @@ impl Shared {
 
     /// Returns a position that a quorum has confirmed since the questions were asked, and that this member has applied.
     ///
-    /// The asker counts toward that quorum, as for a read. Any later leader was then elected after the client had sent
-    /// its renewal, and starts the lease's timer later still.
+    /// The asking member counts toward that quorum, as it does for a read. That is safe because any later leader is
+    /// then elected after the client sent its renewal, and restarts the lease's timer after that.
     async fn confirm(&self, asker: Option<Asker>) -> Option<Position> {
         let deadline = Instant::now() + self.time_limit;
         if asker.is_none() {
@@ -159,7 +160,8 @@ impl Shared {
         timeout_at(deadline, reached).await.ok()?.ok().map(|_| at)
     }
 
-    /// Asks the quorum once a huge delete holds up the barrier. Clients would give up their leases before it ends.
+    /// Confirms leadership without waiting for entries to be applied, if a huge delete holds up the barrier. Otherwise
+    /// clients would give up their leases before the delete ends.
     async fn confirm_beside_delete(&self) -> Option<Position> {
         loop {
             tokio::time::sleep(DELETE_PATIENCE).await;

@@ -1,16 +1,19 @@
-//! How long a renewal waits for the leader. Its client must move on to another member while the lease lasts, even if this one
-//! doesn't count as cut off: its links may keep failing and returning, or its election timeout may be long.
+//! How long a renewal waits for the leader. The client must be able to try another member before the lease expires,
+//! even if this member doesn't count as cut off. That happens if its links keep flapping, or if its election timeout is
+//! long.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A renewal rarely writes anything, so one that takes this long has probably met a broken link.
+/// The normal wait. A renewal rarely writes anything, so one that takes this long has probably hit a broken link.
 const FULL: Duration = Duration::from_secs(3);
-/// A rejected client can pick this member again, and a lease of 10 s doesn't last for two full waits.
+/// The wait just after a full wait has run out. A rejected client can pick this member again, and a lease of 10 s
+/// wouldn't survive two full waits.
 const BRIEF: Duration = Duration::from_millis(500);
-/// A new leader answers only after its first commit, which may have to wait for a follower to catch up.
+/// The minimum wait after this member is elected. A new leader answers only after its first commit, which may have to
+/// wait for a follower to catch up.
 const AFTER_ELECTION: Duration = Duration::from_secs(1);
-/// How often a waiting renewal checks whether its limit still fits.
+/// How often a waiting renewal recomputes its time limit.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy)]
@@ -23,7 +26,8 @@ pub(super) struct Situation {
 }
 
 impl Situation {
-    /// A long election timeout makes a follower slow to notice a broken link, but it makes no lease longer.
+    /// Whether this is a follower whose long election timeout makes it slow to notice a broken link. Its wait must not
+    /// grow with that timeout, because leases don't last any longer.
     fn notices_late(self) -> bool {
         self.configured * 3 > FULL && !self.is_leader
     }
@@ -44,7 +48,7 @@ pub(super) struct RestoredLink {
     pub(super) since: Instant,
     /// How long nothing has arrived from the leader. A link that is only busy still delivers something.
     pub(super) silence: Duration,
-    /// The usual time between two heartbeats. Unlike a timeout, a late response doesn't stretch it.
+    /// The usual time between two heartbeats. Unlike the election timeout, it doesn't grow after a late response.
     pub(super) pace: Duration,
 }
 
@@ -61,8 +65,8 @@ impl Limit {
         self.at.min(now + REVIEW_INTERVAL)
     }
 
-    /// The earlier limit that applies if the links have proved quicker than they seemed. One late response after a cut
-    /// stretches the election timeout only for a moment, and must not keep a renewal here for the rest of its lease.
+    /// Shortens the limit if the links have proved faster than they seemed. One late response after an outage briefly
+    /// stretches the election timeout, and that must not keep a renewal waiting here until its lease expires.
     pub(super) fn shortened(self, seen: Situation, now: Instant) -> Self {
         let is_leader = self.is_for_leader;
         let wait = Situation { is_leader, ..seen }.wait(self.is_brief);
@@ -70,14 +74,14 @@ impl Limit {
         Self { at, ..self }
     }
 
-    /// Whether the link has failed again soon after an outage. That outage has already used up part of the lease, so the
-    /// renewal can't wait for this one to be noticed.
+    /// Whether the link has failed again soon after an outage. The first outage has already used up part of the lease,
+    /// so the renewal can't wait until the second one is detected.
     pub(super) fn meets_relapse(self, link: RestoredLink) -> bool {
         self.began < link.since + FULL && link.silence > BRIEF + link.pace
     }
 
-    /// The later limit that applies if this member has been elected meanwhile. No other member could answer sooner, so
-    /// the renewal waits as long as if it had been sent to the leader, and at least until that leader has had a chance.
+    /// Extends the limit if this member has become the leader meanwhile, because no other member could answer sooner.
+    /// The renewal then gets a leader's full wait, and at least `AFTER_ELECTION` from now.
     pub(super) fn extended(self, seen: Situation, now: Instant) -> Option<Self> {
         let missing = (now + AFTER_ELECTION).saturating_duration_since(self.began + FULL);
         let again = RenewalWait::default().limit(seen, self.began + missing);
@@ -87,7 +91,8 @@ impl Limit {
 
 #[derive(Default)]
 pub(super) struct RenewalWait {
-    /// Brief waits must end, or a leader that is only slow could never answer in time.
+    /// Until when renewals get the brief wait. This period must end, or a leader that is merely slow could never answer
+    /// in time.
     brief_until: Option<Instant>,
 }
 

@@ -4,9 +4,10 @@
 //! the member first asks the other initial members. If one knows its id with a different incarnation, the start fails.
 //!
 //! The number of responses must be a majority of all initial members, *not counting the asker* (or all the others, in a
-//! cluster of one or two). Any earlier directory of this member had to be pinned by as many members before it could
-//! vote, and two such sets intersect. As a result, the very first start of a three-member cluster needs all three.
-//! Afterward two suffice, as usual. While it waits, the member reports which members are missing and why.
+//! cluster of one or two). Before any earlier directory of this member could vote, the same number of members had to
+//! record its incarnation, and any two such sets of members intersect. As a result, the very first start of a
+//! three-member cluster needs all three. Afterward two suffice, as usual. While it waits, the member reports which
+//! members are missing and why.
 //!
 //! A restore by hand needs [only a majority](super::restored). If one has begun without this member, it joins as a latecomer.
 //!
@@ -134,7 +135,7 @@ impl Awaited {
             .values()
             .map(|(place, why)| format!("{place} ({why})"));
         let each: Vec<String> = each.collect();
-        // The library has only a text for a response that isn't HTTP/2 or gRPC.
+        // Match on the text, because the library has no error type for a response that isn't HTTP/2 or gRPC.
         let is_garbled = |why: &str| {
             why.contains("frame with invalid size") || why.contains("invalid compression flag")
         };

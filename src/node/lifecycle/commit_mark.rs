@@ -41,7 +41,8 @@ pub(super) async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBu
     }
 }
 
-/// Marks an entry that no leader has committed, and that the next start must apply before it listens to any.
+/// Durably marks an entry as committed although no leader has committed it. The next start then applies it before it
+/// accepts anything from a leader.
 pub(super) fn set(disk: &dyn Disk, member_dir: &Path, position: Position) -> io::Result<()> {
     write_file_durably(disk, &member_dir.join(FILE), &encode(position))
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 const FILE: &str = "repairs.json";
 const KEPT_MAX: usize = 20;
 const DAY_MS: u64 = 24 * 3600 * 1000;
-/// A member's report should fit into one packet.
+/// Texts are cut to this length, so that a member's report fits into one packet.
 const TEXT_CHARS_MAX: usize = 200;
 
 /// The member's files need a repair. Holds what is wrong.
@@ -79,7 +79,7 @@ impl Journal {
         }
     }
 
-    /// Leaves out the directory's path.
+    /// Removes the member directory's path from `damage`, and truncates the text.
     pub(super) fn shorten(&self, damage: &str) -> String {
         let relative = damage.replace(&format!("{}/", self.member_dir.display()), "");
         relative.chars().take(TEXT_CHARS_MAX).collect()
@@ -106,7 +106,7 @@ impl Journal {
         self.write(&log);
     }
 
-    /// An empty text clears the record.
+    /// Records damage that could not be repaired. An empty text clears the record.
     pub(super) fn set_unrepaired(&self, damage: &str) {
         let (log, unrepaired) = (self.read(), self.shorten(damage));
         if log.unrepaired != unrepaired {

@@ -48,8 +48,8 @@ const ETCD_GUARD_TEXT: &[u8] =
     b"This is a Quorate data directory. If etcd is started here by mistake, this file makes it \
 exit\ninstead of starting with an empty database.\n";
 
-/// The prefix of an empty file that is named after the incarnation. Copying one directory over another replaces the identity
-/// file, but leaves both of these.
+/// The prefix of an empty file that is named after the incarnation. Copying one directory over another replaces the
+/// identity file, but leaves two owner files, which reveals the mix-up.
 const OWNER_FILE: &str = "owner-";
 
 /// The directory next to `member` in which a restore is staged. The last step renames it to `member`.
@@ -70,7 +70,8 @@ pub struct IdentityFile {
     /// The member has learned that it was removed from the cluster, so the directory cannot be used again.
     #[serde(default)]
     pub removed: bool,
-    /// If set, the directory lacks data that its member had acknowledged, and must not vote like that. Holds the reason.
+    /// If set, the directory lacks data that its member had acknowledged, and must not vote until that is repaired.
+    /// Holds the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
     /// If set, the next start verifies and repairs the files. Holds what was noticed.
@@ -86,13 +87,15 @@ pub struct IdentityFile {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_log_end: Option<(u64, u64)>,
     /// Whether `--force-new-cluster` was set at the previous start. If so, the flag is ignored until the member has
-    /// started once without it. `None` if an older release wrote the file, because those only recorded an applied flag.
+    /// started once without it. `None` if an older release wrote the file, because older releases recorded the flag
+    /// only if they applied it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forced: Option<bool>,
     /// A hash of the last `--initial-cluster-token` that the member was accepted with.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
-    /// Set if the directory began its cluster, empty or with etcd's data. Holds the highest feature level of that release.
+    /// Set if this directory founded its cluster, empty or with etcd's data. Holds the highest feature level that the
+    /// founding release supported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founded_at_level: Option<u32>,
 }
@@ -185,7 +188,7 @@ impl DataDir {
         Ok(opened)
     }
 
-    /// The error for a directory that has files of two.
+    /// The error for a directory that contains files from two data directories.
     fn mixed(&self, found: &str) -> anyhow::Error {
         anyhow::anyhow!(
             "two data directories were mixed: {} has {found}; copying one over another doesn't replace it, so move it aside, \
@@ -194,7 +197,7 @@ impl DataDir {
         )
     }
 
-    /// A blank directory gets no such file, because nothing is lost if it is overwritten.
+    /// Creates the owner file. A blank directory gets none, because nothing is lost if such a directory is overwritten.
     fn note_owner(&self) {
         if !self.identity.is_blank()
             && let Err(error) = mark_owner(self.disk.as_ref(), &self.member_dir, &self.identity)
@@ -231,7 +234,7 @@ impl DataDir {
         )
     }
 
-    /// Adopts what a clone has stored.
+    /// Picks up the identity that a clone of this value has stored.
     pub(super) fn refresh(&mut self) {
         self.identity = self.stored.lock().clone();
     }
@@ -272,7 +275,7 @@ impl DataDir {
 
     pub(super) fn store(&mut self) -> io::Result<()> {
         let mut stored = self.stored.lock();
-        // Even if the write fails, the next one must not go back.
+        // Update the shared copy first, so that even if this write fails, the next one doesn't write the old identity.
         stored.clone_from(&self.identity);
         write_identity(self.disk.as_ref(), &self.member_dir, &self.identity)
     }
@@ -417,10 +420,10 @@ fn other_owners(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> 
     names
 }
 
-/// What shows that another directory was copied over this one, or this one over another.
+/// Describes the evidence, if any, that one data directory was copied over another.
 pub fn mixture(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> Option<String> {
     let Some(other) = other_owners(disk, member_dir, identity).pop() else {
-        // Released data has no file that names its owner.
+        // Data from earlier releases has no owner file, so also look for a used log next to an unstarted restore.
         let is_unstarted = identity.origin != 0 && !identity.bootstrapped;
         return (is_unstarted && quorate_raft::has_served(disk, member_dir))
             .then(|| "a restored backup, and the log of a member that has already run".to_owned());

@@ -18,11 +18,13 @@ use tokio::time::{Instant, sleep};
 
 /// The time between checks while the log is written to.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// A check takes about 50 system calls, and an idle member acknowledges nothing that it could lose.
+/// The time between checks while the member is idle. It is longer because a check takes about 50 system calls, and an
+/// idle member acknowledges nothing that it could lose.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-/// A lost file counts if it is still lost this much later, because the member also removes files itself.
+/// A file counts as lost only if a second check this much later agrees, because the member also removes files itself.
 const CONFIRM_AFTER: Duration = Duration::from_millis(100);
-/// Long enough that a member whose whole directory is being deleted stops before it builds a snapshot there.
+/// The delay before replacing a snapshot that has lost a file. If the whole directory is being deleted, this lets the
+/// member stop before it builds a snapshot there.
 const REPLACE_AFTER: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,13 +40,13 @@ pub(super) struct DirWatch {
     pub(super) member_dir: PathBuf,
     pub(super) consensus: Consensus,
     pub(super) pins: Pins,
-    /// The lock file stays open, so no other file can get its ID or its directory's.
+    /// The file IDs at startup. The lock file stays open, so the file system can't reuse its ID or its directory's.
     dir_id: Option<(u64, u64)>,
     lock_id: Option<(u64, u64)>,
 }
 
 impl DirWatch {
-    /// Returns `None` for a disk without file IDs, which only its member can change.
+    /// Returns `None` for a disk without file IDs, because no other program can change such a disk.
     pub(super) fn new(
         disk: Arc<dyn Disk>,
         member_dir: PathBuf,
@@ -94,7 +96,8 @@ impl DirWatch {
         }
     }
 
-    /// `written` is the log's count of bytes before the last check.
+    /// Waits until the next check is due. `written` is the number of bytes that the log had written before the last
+    /// check.
     async fn next_check(&self, written: u64) {
         let (ticker, log) = (self.consensus.ticker(), self.consensus.log());
         let latest = ticker.next(IDLE_INTERVAL);

@@ -17,7 +17,7 @@ pub(super) const ASIDE: &str = "diverged";
 pub(super) const DAMAGE: &str = "its state differs from the majority's";
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MARKS_TIMEOUT: Duration = Duration::from_secs(3);
-/// A comparison can read all data on every member, so the pauses between them grow to this.
+/// The longest pause between two comparisons. It is long because a comparison can read all data on every member.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const CONFIRM_PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -49,7 +49,7 @@ impl Scrubber {
                 (pause, due) = (ALARM_CHECK_INTERVAL, Instant::now());
                 if std::mem::take(&mut may_have_copy) {
                     let (disk, aside) = (self.disk.clone(), self.data_dir.member_dir.join(ASIDE));
-                    // There usually is none.
+                    // Ignore errors, because the directory usually doesn't exist.
                     self.worker
                         .run(move || disk.remove_dir_all(&aside).ok())
                         .await
@@ -123,7 +123,8 @@ impl Scrubber {
         against(&hashes.await.ok()?)
     }
 
-    /// Lets a copied state count as an opinion of its own, once it is confirmed. Runs until it is dropped.
+    /// Confirms a copied state against other members' states. After that, it counts as independent of its source when
+    /// members compare hashes. Runs until it is dropped.
     pub(super) async fn confirm_copy(&self) {
         let (mut pause, mut seen) = (ALARM_CHECK_INTERVAL, None);
         loop {

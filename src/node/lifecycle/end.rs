@@ -17,15 +17,15 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep};
 
-/// How long no forwarded batch must be open, so that the last responses have left.
+/// How long to wait with no forwarded batch in progress, so that the last responses have been sent.
 const QUIET: Duration = Duration::from_millis(10);
 
-/// Why Raft's side of a member has ended, unless it has failed. It has released the directory.
+/// Why Raft's side of a member has ended without an error. The data directory has been released by then.
 #[derive(Debug)]
 pub enum Ended {
     /// It was asked to stop, or was removed.
     Stopped,
-    /// Before or after a repair, or to wait because it was superseded. Holds the reason.
+    /// The member must start again: before or after a repair, or to wait because it was superseded. Holds the reason.
     StartAgain(String),
     ClusterExists(ClusterExists),
     DirectoryLost(LostFile),
@@ -74,7 +74,8 @@ impl End {
         }
     }
 
-    /// Whether the archive gets this member's last entries. Without a directory, they may have no other copy.
+    /// Whether to upload this member's last entries to the archive. If it has lost files, the archive may be their only
+    /// copy.
     pub(super) fn uploads_rest(&self) -> bool {
         matches!(self, Self::Asked | Self::Lost(_))
     }
@@ -165,8 +166,8 @@ impl End {
     }
 }
 
-/// A former leader learns the outcome of its last batches only from its successor. Closing the peer port before that would
-/// leave the followers' clients without one.
+/// Waits briefly for the batches that followers have forwarded. A former leader learns their outcome only from its
+/// successor. If it closed the peer port before that, the followers' clients would never learn the outcome.
 async fn answer_forwarded(consensus: &Consensus, links: &Links) {
     let until = Instant::now() + consensus.election_timeout().min(Duration::from_secs(1));
     let mut quiet_checks = 0;

@@ -24,7 +24,7 @@ pub(super) async fn run(
 ) -> anyhow::Result<()> {
     let checked = watch.clone();
     let check = worker.run(move || {
-        // The caller reports a log that has failed.
+        // Ignore errors, because the caller reports a failed log.
         checked.consensus.log().close().ok();
         checked.check()
     });
@@ -36,7 +36,8 @@ pub(super) async fn run(
     let saved = loop {
         let (watch, mut data_dir) = (watch.clone(), data_dir.clone());
         match worker.run(move || save(&watch, &mut data_dir)).await? {
-            // People delete files when a disk is full. Exiting would close the only copies.
+            // Keep trying, because exiting would close the last copies of the deleted files. A full disk is likely
+            // here, since it is a common reason for people to delete files.
             Err(error) if is_full_disk(&error) => {
                 tracing::error!(
                     "free up disk space so that this member can save its data; stopping it now loses that data"
@@ -68,7 +69,8 @@ fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {
         DiskBudget::new(watch.disk.clone(), dir).make_room();
     }
     let (lost_before, lost_segment) = (data_dir.identity.lost.clone(), log.check_files().err());
-    // Without its last segment, a log looks intact but shorter. A start from that must not vote.
+    // Mark the directory as incomplete until the log is rewritten. Without its last segment, a log looks intact but
+    // shorter, and a member that starts from it must not vote.
     data_dir.identity.lost = lost_before
         .clone()
         .or(lost_segment.as_ref().map(LostFile::to_string));

@@ -1,5 +1,5 @@
-//! Tries what a member will need from its file system. Much of it is first used by a snapshot or a restart, when a
-//! failure would strand the data that the member has accepted.
+//! Tests the file system operations that a member will need. Many are first used by a snapshot or a restart, and a
+//! failure that late would strand the data that the member has accepted.
 
 use super::data_dir::IDENTITY;
 use anyhow::Context;
@@ -22,7 +22,7 @@ pub(super) fn check(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<()> {
     let root = member_dir.join(PROBE);
     let dir = root.join("inner/dir");
     let (old, new) = (dir.join("old"), dir.join("new"));
-    // An interrupted start leaves it behind. If it can't be removed, a later step fails.
+    // An interrupted start can leave the probe directory behind. If it can't be removed, a later step fails.
     disk.remove_dir_all(&root).ok();
     disk.create_dir_all(&dir)
         .context(cannot("create a directory"))?;
@@ -48,7 +48,8 @@ pub(super) fn check(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<()> {
         .context(cannot("remove a directory"))
 }
 
-/// Whether snapshots can share the state's files. Every start asks, because a directory can be moved.
+/// Whether snapshots can share the state's files. This is tested at every start, because the directory may have moved
+/// to another file system.
 pub(super) fn has_hard_links(disk: &dyn Disk, member_dir: &Path) -> bool {
     let link = member_dir.join(LINK_PROBE);
     let linked = disk.hard_link(&member_dir.join(IDENTITY), &link);

@@ -66,7 +66,7 @@ pub(super) async fn is_due(
     }
     if before != Some(is_set) {
         match data_dir.mark_forced(is_set) {
-            // The first start after an upgrade must also work on a full disk.
+            // Only warn, because the first start after an upgrade must also work on a full disk.
             Err(error) if before.is_none() && !is_set => {
                 tracing::warn!(%error, "cannot update the data directory's identity file");
             }
@@ -89,7 +89,7 @@ fn reason_on_disk(identity: &IdentityFile, membership: &Membership) -> Option<&'
     } else if membership.nodes().next().is_none() {
         Some("this member has not received any data yet")
     } else if identity.forced.is_none() && !is_alone && (has_joined || identity.origin != 0) {
-        // Joins and restores are what follows a recovery, so that is when the flag is likely to be left over.
+        // Members are added or restored right after a recovery, so they are the most likely to have a leftover flag.
         Some(
             "an older release added or restored this member, and did not record whether the flag was already set",
         )
@@ -130,7 +130,8 @@ pub(super) async fn apply(
     let removal = make_single_member(log, machine, node, unlisted)
         .await
         .context("cannot force a new cluster")?;
-    // Until the removal is applied, a former leader that is still running could replace it.
+    // Mark the removal as committed. Otherwise a former leader that is still running could overwrite the entry before
+    // it is applied.
     commit_mark::set(disk, &data_dir.member_dir, removal).context(CANNOT_RECORD)?;
     tracing::warn!(
         member = %HexId(node),
@@ -205,7 +206,7 @@ impl Others<'_> {
             if present > voters.len() / 2 || (is_late && anyone(PeerStatus::HasLeader)) {
                 return Some("a majority of the cluster is running");
             }
-            // The writes still exist if that member goes down.
+            // Keep an objection even if that member stops responding, because its writes still exist.
             objection =
                 objection.or_else(|| answers.iter().find_map(|it| self.objection(config, it)));
             if let Some(objection) = &objection {
@@ -272,7 +273,8 @@ impl Others<'_> {
                 return Some(PeerStatus::Dismissed);
             }
             Seen::Rejected(Rejection::OtherCluster, _) => return None,
-            // Until Raft runs, a member rejects those that it knows only from its log. `Inspect` accepts any caller.
+            // Continue after a rejection. Until Raft runs, a member rejects peers that it knows only from its log, but
+            // `Inspect` accepts any caller.
             Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => None,
         };
         let seen = ask(CALL_TIMEOUT, client.inspect(inspect_history()))
@@ -281,7 +283,7 @@ impl Others<'_> {
         if seen.cluster_id != self.links.me().cluster {
             return None;
         }
-        // This also counts if the responder has replaced the member that this directory knows.
+        // A reported leader counts even if the responder has replaced the member that this directory knows.
         if seen.leader != 0 {
             return Some(PeerStatus::HasLeader);
         }
@@ -296,7 +298,7 @@ impl Others<'_> {
         if seen.member_id != node || known.is_some_and(|known| known != incarnation) {
             return None;
         }
-        // So does a member that can't repair its files.
+        // A member that can't repair its files counts as absent too.
         if seen
             .repairs
             .as_ref()

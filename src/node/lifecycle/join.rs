@@ -40,7 +40,8 @@ impl Joining {
         time_limit: Duration,
     ) -> anyhow::Result<()> {
         let mut time_limit = time_limit * 6;
-        // Any of them may lead, and need this member to open connections for it.
+        // Connect to all other members. Any of them may be the leader, which may depend on connections that this member
+        // opens.
         let mut clients = Vec::new();
         for member in self.members.iter().filter(|member| member.id != self.node) {
             let node = MemberNode {
@@ -65,7 +66,8 @@ impl Joining {
     }
 }
 
-/// Sends a new member's claim, and returns whether it succeeded. The member then belongs to the leader's restore, if any.
+/// Sends a new member's claim, and returns whether it succeeded. If the leader's cluster began with a restore, the
+/// member joins that restore attempt.
 pub(super) async fn claim_and_join(
     client: Client,
     pins: &Pins,
@@ -102,7 +104,7 @@ async fn ask_claim(
     }
 }
 
-/// Claims a latecomer's ID from the leader of the member `node`. That leader may have been added since the restore.
+/// Claims a latecomer's ID from whichever leader `node` follows. That leader may have been added since the restore.
 pub(super) async fn claim_late(
     (node, member): (NodeId, &MemberNode),
     links: &Links,
@@ -141,7 +143,8 @@ pub(super) async fn claim_late(
     }
     let is_founder = attempt.members.get(&pins.me().node) == Some(&pins.me().incarnation);
     let is_admitted = is_founder || claim_and_join(client, pins, time_limit * 6).await?;
-    // A founder sends no claim, and the leader's data may predate attempts.
+    // Join the attempt if no claim has done so. A founder sends no claim, and a leader with older data reports no
+    // attempt.
     if is_admitted && pins.attempt().is_none() {
         pins.join(attempt)
             .await

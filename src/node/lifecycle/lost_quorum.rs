@@ -13,7 +13,7 @@ const ELECTIONS_MAX: u32 = 100;
 /// How often the message is repeated.
 const LOG_EVERY: Duration = Duration::from_secs(300);
 
-/// Runs until it is dropped. `own` leads to this member's admin socket.
+/// Runs until it is dropped. `own` is this member's admin socket, for the commands in the message.
 pub(super) async fn log_when_lost(consensus: Consensus, links: Links, own: Target, is_pod: bool) {
     let election = consensus.timers().election;
     let mut leader_heard = Instant::now();
@@ -25,7 +25,7 @@ pub(super) async fn log_when_lost(consensus: Consensus, links: Links, own: Targe
         if leader_heard.elapsed() < election * ELECTIONS_MAX {
             continue;
         }
-        // The members of another history aren't gone, and have their own message.
+        // Say nothing if histories conflict. The other members aren't gone then, and the conflict has its own message.
         if links.conflict().is_none()
             && let Some(text) = loss(&consensus, &links, &own, is_pod).await
         {

@@ -1,5 +1,5 @@
-//! Finds a member's files in a place where they don't belong, so that a member neither serves a mixture nor starts empty
-//! beside them.
+//! Detects a member's files in the wrong place, so that the member neither serves mixed data nor starts empty next to
+//! them.
 
 use super::data_dir::{IDENTITY, LOCK, read_identity};
 use anyhow::bail;
@@ -7,7 +7,7 @@ use quorate_base::env::Disk;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// How operators and the manual name data that was moved aside on purpose.
+/// The name prefixes that operators and the manual use for data that was moved aside on purpose.
 const ASIDE: &[&str] = &["member.", "member-", "member_", "old-", "."];
 /// A directory with more entries than this is probably shared, like `/tmp`, so its subdirectories aren't searched.
 const NAMES_MAX: usize = 100;
@@ -57,7 +57,8 @@ fn holds_member(disk: &dyn Disk, dir: &Path) -> bool {
         || exists("snap/db")
 }
 
-/// A running member is a neighbor, and not this member's lost data.
+/// Whether another process has locked `dir`. It then belongs to a neighboring member, and isn't this member's lost
+/// data.
 fn is_running(disk: &dyn Disk, dir: &Path) -> bool {
     let lock = dir.join(LOCK);
     disk.exists(&lock).unwrap_or(false)

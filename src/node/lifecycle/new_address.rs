@@ -1,4 +1,4 @@
-//! A member that starts at other peer URLs than its registered ones. It has moved, or it is a clone.
+//! Handles a member whose peer URLs differ from its registered ones. Such a member has either moved or been cloned.
 //!
 //! People who clone machines give the clones new addresses and a new `--initial-cluster-token`. Either change alone is ordinary.
 //! With both, the member waits until the cluster has registered its new URLs.
@@ -28,12 +28,13 @@ fn hash(token: &str) -> u64 {
     first_eight(&Sha1::digest(token))
 }
 
-/// The default token is no change, because people remove the flag once their cluster runs.
+/// Whether the token has changed. The default token doesn't count, because people remove the flag once their cluster
+/// runs.
 fn is_new_token(recorded: Option<u64>, token: &str) -> bool {
     token != DEFAULT_TOKEN && recorded.is_some_and(|it| it != hash(token))
 }
 
-/// Fails if the original of this data directory is running.
+/// Checks whether this member has moved. Fails if this directory is a copy, and the original is running.
 pub(super) async fn locate(
     config: &Config,
     data_dir: &mut DataDir,
@@ -52,7 +53,8 @@ pub(super) async fn locate(
     match located.map_err(|duplicate| anyhow::anyhow!("{}", duplicate.message()))? {
         Location::Registered => {}
         Location::Alone { .. } if Deployment::of(config).registers_own_url() => {}
-        // People remove the flag once their member has data, and its default is no move.
+        // The default URL doesn't mean that the member has moved, because people remove the flag once their member has
+        // data.
         Location::Alone { .. } if advertised == PEER_URL => {}
         Location::Alone { registered } => tracing::warn!(
             registered = registered.join(","),
@@ -85,7 +87,7 @@ pub(super) fn record_token(config: &Config, data_dir: &mut DataDir) {
     let (recorded, token) = (data_dir.identity.token, &config.initial_cluster_token);
     if recorded.is_none() || is_new_token(recorded, token) {
         data_dir.identity.token = Some(hash(token));
-        // The first start after an upgrade must also work on a full disk.
+        // Only warn, because the first start after an upgrade must also work on a full disk.
         if let Err(error) = data_dir.store() {
             tracing::warn!(%error, "cannot update the data directory's identity file");
         }

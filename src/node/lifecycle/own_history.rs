@@ -1,7 +1,8 @@
 //! What a data directory says about its history while consensus isn't running.
 //!
-//! The state has the description, but it is flushed rarely and can be damaged. So `member/history` repeats it after each
-//! election. Like the commit mark, the file is never synced, and is ignored if it is missing or damaged.
+//! The state holds a description of the history, but the state is rarely flushed and can be damaged. So the description
+//! is copied to `member/history` after each election. Like the commit mark, the file is never synced, and is ignored if
+//! it is missing or damaged.
 
 use super::commit_mark;
 use quorate_base::env::disk::read_file;
@@ -20,7 +21,7 @@ const FILE: &str = "history";
 /// The shortest time between two checks.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// For a member whose log and state are open. Blocks.
+/// The history of a member whose log and state are open. Blocks.
 pub(super) fn of_open(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -32,7 +33,7 @@ pub(super) fn of_open(
     account_with_log(known.unwrap_or_default(), committed, log)
 }
 
-/// For files that may be damaged. Returns `None` if no description is left. Blocks.
+/// The history of a member whose files may be damaged. Returns `None` if no description of it is left. Blocks.
 pub fn surveyed_history(disk: &dyn Disk, member_dir: &Path, survey: &Survey) -> Option<Account> {
     let known = newest(disk, member_dir, survey.history())?;
     let committed = commit_mark::read(disk, &member_dir.join(commit_mark::FILE));

@@ -61,7 +61,8 @@ pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService,
     }
 }
 
-/// Serves the connections that this member opens for peers, under the rules of its listeners, which have `handshakes`.
+/// Serves the connections that this member opens on behalf of peers. Each one goes through the handshake of a matching
+/// listener, from `handshakes`.
 pub(super) async fn serve_reversed(
     mut opened: mpsc::Receiver<Reversed>,
     handshakes: Vec<Option<Handshake>>,
@@ -119,7 +120,7 @@ async fn serve_connection(stream: Stream, service: PeerService, budget: Budget) 
             false => server.clone().call(request),
             true => Box::pin(service.clone().answer_relayed(request).map(Ok)),
         };
-        // A member's relayed streams and lists share one connection.
+        // Join small chunks, because a member's relayed streams share one connection with its large lists.
         Either::Right(response.map_ok(|it| it.map(Coalesced::new)))
     });
     let mut builder = http2::Builder::new(Executor);

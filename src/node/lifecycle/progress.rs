@@ -15,14 +15,14 @@ const LOG_AFTER: Duration = Duration::from_secs(2);
 /// Together with [`TEXT_CHARS_MAX`], this limits the log output to about 20 MB a day.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 const TEXT_CHARS_MAX: usize = 1000;
-/// A process repairs this often in a day without a pause.
+/// How many repairs a process can run in a day before it has to pause between them.
 const PROMPT_REPAIRS: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// A cluster that has taken over the peer URLs of this member's cluster.
 pub(super) struct Successor {
     pub heir: Heir,
-    /// The peer that showed it, or `None` for the archive.
+    /// The peer that revealed the successor, or `None` if the archive did.
     pub peer: Option<String>,
 }
 
@@ -36,20 +36,23 @@ impl Successor {
 #[derive(Clone)]
 pub struct Progress {
     stage: watch::Sender<String>,
-    /// The end of the stage that the log leaves out.
+    /// A suffix of the stage's text that is left out of the log.
     unlogged: Arc<Mutex<String>>,
     /// When this process has repaired its files.
     repairs: Arc<Mutex<Vec<Instant>>>,
-    /// The members from which the next repair replaces a diverged state. After a crash, they are compared again.
+    /// The members from which the next repair copies a replacement for a diverged state. A crash loses this, and the
+    /// states are then compared again.
     majority: Arc<Mutex<Option<BTreeSet<NodeId>>>>,
-    /// Why the member has stopped serving. Its next start must not depend on a quick answer to learn that again.
+    /// The cluster that superseded this member. It is kept so that the restart doesn't depend on a peer or the bucket
+    /// answering quickly again.
     successor: Arc<Mutex<Option<Successor>>>,
-    /// The last repair has found no intact state.
+    /// Whether the last repair found no intact state.
     lacks_copy: Arc<Mutex<bool>>,
     failed_download: Arc<Mutex<Option<Instant>>>,
-    /// When the archive is worth another try, and how many have failed in a row.
+    /// When to try the archive again, and how many tries have failed in a row.
     archive_retry: Arc<Mutex<Option<(Instant, u32)>>>,
-    /// A repair restarts the member within its process, and its clients must still read what it has acknowledged.
+    /// The count of relayed responses. It must survive the restart for a repair, so that clients still read the writes
+    /// that this member has acknowledged.
     pub(super) relayed: watch::Sender<Relayed>,
 }
 
@@ -86,7 +89,7 @@ impl Progress {
         }
     }
 
-    /// Keeps `advice` out of the log, where it would look like a call to action. An empty text ends that.
+    /// Keeps `advice` out of the log, where it would look like a call to action. Pass an empty text to undo this.
     pub fn set_unlogged(&self, advice: &str) {
         advice.clone_into(&mut self.unlogged.lock());
     }
@@ -147,14 +150,16 @@ impl Progress {
         *self.failed_download.lock() = (!has_helped).then(Instant::now);
     }
 
-    /// After a useless download, a serving member waits for the next day's base before it stops again.
+    /// Whether a serving member should stop to repair itself from the archive. After a download that didn't help, it
+    /// first waits for the next day's base.
     pub(super) fn is_archive_worth_a_stop(&self) -> bool {
         let failed = *self.failed_download.lock();
         self.is_archive_due()
             && failed.is_none_or(|at| at.elapsed() > Duration::from_secs(24 * 3600))
     }
 
-    /// A member doesn't serve while it reads the archive, so the pause after a failure grows with the time that it `took`.
+    /// Schedules the next try of the archive. The pause after a failure grows with `took`, because a member doesn't
+    /// serve while it reads the archive.
     pub(super) fn note_archive(&self, has_helped: bool, took: Duration) {
         let mut retry = self.archive_retry.lock();
         let failures = retry.map_or(0, |it| it.1).saturating_add(1);
@@ -172,7 +177,8 @@ impl Progress {
     }
 }
 
-/// Keeps a failing disk from drawing one copy after another from the healthy members.
+/// The pause before a repair. It keeps a member with a failing disk from fetching copy after copy from the healthy
+/// members.
 fn pause_before(repairs_in_last_day: u32) -> Duration {
     match repairs_in_last_day.checked_sub(PROMPT_REPAIRS + 1) {
         None => Duration::ZERO,

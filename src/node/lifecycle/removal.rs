@@ -15,8 +15,8 @@ use tokio::time::{Instant, timeout};
 
 /// Pause before asking a member again that has not responded since the start.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
-/// The shortest timeout after a prompt. A peer confirms a duplicate only after it has called the other process, which
-/// can take much longer than an election timeout.
+/// The minimum timeout for asking when a peer has prompted it. A peer confirms a duplicate only after it has called the
+/// other process, which can take much longer than an election timeout.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum Dismissal {
@@ -89,7 +89,8 @@ async fn ask(
     Ok(responded)
 }
 
-/// After `--force-new-cluster`, a removed member can have the only copy of acknowledged writes.
+/// Logs an error if this member has entries that the cluster lacks. After `--force-new-cluster`, a removed member can
+/// have the only copy of acknowledged writes.
 async fn warn_of_own_history(links: &Links, remover: NodeId) {
     if links.compare_with(remover).await
         && let Some(conflict) = links.conflict()

@@ -31,7 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// After this long, a member whose state still opens stops waiting for silent members. The scrubber notices their return.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The next write may meet the damage again at once.
+/// The pause before a member resumes with unrepaired damage, because its next write may hit the damage again at once.
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
 /// How long a repair waits for peers before it tries the archive. Copying from a peer is faster, and a peer that
 /// doesn't respond might still be starting.
@@ -90,7 +90,8 @@ impl Repair<'_> {
         let (mut mender, found) = self.survey(port, worker).await?;
         let damage = found.as_deref().unwrap_or(&cause);
         self.back_off(port, damage).await;
-        // After a crash or a failure, the files are only put in order. The member then compares itself again.
+        // If a diverged state isn't replaced, because of a crash or a failed copy, this run only tidies up the files.
+        // The member then compares its state with its peers' again.
         let is_repair = cause != divergence::DAMAGE || self.replace_diverged(&mut mender).await;
         let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
         let mut about_archive = String::new();
@@ -151,7 +152,7 @@ impl Repair<'_> {
                     if self.pause_unless_needed(failure_pause).await {
                         failure_pause = FAILURE_PAUSE_MAX.min(2 * failure_pause);
                     }
-                    // Its own files have changed since the survey.
+                    // This member's own files have changed since the survey.
                     if is_damage(&error) || error.kind() == ErrorKind::NotFound {
                         tracing::warn!(%error, "cannot read this member's own files, so the repair starts over");
                         self.progress.count_repair();
@@ -201,7 +202,7 @@ impl Repair<'_> {
                 Ok(false) => break,
                 Err(error) => {
                     tracing::warn!(%error, "cannot replace this member's diverged state");
-                    // The second transfer tolerates a slow link.
+                    // Try once more, because the second transfer tolerates a slow link.
                     if std::mem::replace(&mut has_failed, true) {
                         break;
                     }
@@ -259,7 +260,8 @@ impl Repair<'_> {
         Ok(())
     }
 
-    /// Returns false if it has ended early, because the others have no quorum without this member.
+    /// Pauses for `pause`. Returns false if the pause ended early, because the other members have no quorum without
+    /// this one.
     async fn pause_unless_needed(&self, pause: Duration) -> bool {
         let needed = async {
             sleep(QUORUM_CHECK_INTERVAL).await;
@@ -270,7 +272,7 @@ impl Repair<'_> {
         timeout(pause, Box::pin(needed)).await.is_err()
     }
 
-    /// Pauses only while the others have a quorum without this member.
+    /// Waits out the pause between repairs, but only while the other members have a quorum without this one.
     async fn back_off(&self, port: &Listening, damage: &str) {
         while let Some(left) = self.progress.repair_pause() {
             let reason = format!(
@@ -286,7 +288,7 @@ impl Repair<'_> {
         self.show(port, damage, None);
     }
 
-    /// Also returns the damage that it has found.
+    /// Verifies the member's files, and returns a mender for them along with the damage found.
     async fn survey(
         &mut self,
         port: &Listening,
@@ -346,7 +348,7 @@ impl Repair<'_> {
         force_new_cluster::is_due(self.config, &mut self.data_dir, &others, self.progress).await
     }
 
-    /// Empty unless a peer has another history.
+    /// A description of the conflict if a peer has a different history, and otherwise an empty text.
     fn about_conflict(&self, mender: &Mender) -> String {
         let (links, membership) = (&self.peers.links, mender.membership());
         let Some((found, membership)) = links.conflict().zip(membership) else {

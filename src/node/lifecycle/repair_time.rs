@@ -1,6 +1,6 @@
 //! Decides when a running member with a damaged state stops for its repair. No I/O.
 //!
-//! While it is stopped, it doesn't vote. So it stops only if that helps, and if the others can do without it.
+//! A stopped member doesn't vote. So it stops only if a repair would help, and if the other members can do without it.
 
 /// What the member can repair its state from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,14 +21,15 @@ pub(super) struct Quorum {
 }
 
 impl Quorum {
-    /// Whether waiting would keep writes going, until a moment at which the stop interrupts nothing.
+    /// Whether to postpone the repair: the quorum needs this member now, but won't once another voter returns.
     fn is_worth_waiting_for(self) -> bool {
         let majority = self.voters / 2 + 1;
         self.is_voter && self.others + 1 == majority && self.voters > majority
     }
 }
 
-/// `is_met` says that a read or a write has met the damage, and not only the scrubber. Calls then fail until the repair.
+/// Whether to stop for the repair now. `is_met` means that a read or a write has hit the damage, not just the scrubber.
+/// Calls then fail until the repair.
 pub(super) fn is_due(remedy: Remedy, is_met: bool, quorum: Quorum) -> bool {
     match remedy {
         Remedy::Known => is_met || !quorum.is_worth_waiting_for(),

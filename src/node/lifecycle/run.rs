@@ -157,7 +157,8 @@ async fn run_member(
         .as_ref()
         .is_err_and(|it| damage::behind(it).is_some_and(Failure::is_damage))
     {
-        // A failing disk often stalls too. Exiting wouldn't end the stall, and nothing may restart this process.
+        // Wait longer for the log before a repair, because a failing disk often stalls too. Exiting wouldn't end the
+        // stall, and there may be no supervisor to restart this process.
         let log = log.clone();
         timeout(STALL_BEFORE_REPAIR_MAX, closer.run(move || log.close()))
             .await
@@ -172,7 +173,7 @@ async fn run_member(
     };
     drop(data_dir);
     match outcome? {
-        // Only a new process can open the state then.
+        // The state is still in use, so only a new process can open it.
         Ended::StartAgain(why) if released.is_err() => {
             anyhow::bail!("this member must start again: {why}")
         }
@@ -283,7 +284,7 @@ impl OpenMember {
             .context("cannot open the Raft log")?;
         data_dir.reassign(me.cluster, me.node, !log.is_pristine())?;
         if log.is_pristine() && data_dir.identity.bootstrapped {
-            // Without this mark, the new, empty log would pass for a whole one.
+            // Without this mark, the new, empty log would be mistaken for a complete one.
             data_dir.mark_lost("the Raft log is missing")?;
         }
         if let Err(error) = log.start_sealing() {
@@ -326,14 +327,16 @@ impl OpenMember {
             let (disk, machine) = (self.env.disk.as_ref(), &state.machine);
             force_new_cluster::apply(&self.config, disk, data_dir, &self.log, machine).await?;
         }
-        // Until here, the vote could be the guess of a repair that has accepted a loss.
+        // Don't copy the vote any earlier. Before the checks above, it could be a guess by a repair that accepted data
+        // loss.
         self.log.start_copying_vote();
 
         self.progress.set_stage("replaying the log");
         let hub = Arc::new(Hub::within(&self.memory));
         let snapshots = state.snapshots.clone();
         let mark = data_dir.member_dir.join(commit_mark::FILE);
-        // A member with a damaged state replays once it runs, because it can then stop at an entry that it can't apply.
+        // With a damaged state, ignore the commit mark and replay after startup, when the member can stop at an entry
+        // that it can't apply.
         let committed = commit_mark::read(self.env.disk.as_ref(), &mark)
             .filter(|_| must_force || !self.progress.lacks_copy());
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
@@ -529,7 +532,7 @@ impl OpenMember {
         while must_force && let Some(objection) = lookout.objection_to_forcing(&self.config).await {
             self.progress.set_stage(&objection);
             sleep(FORCE_RETRY).await;
-            // Keep showing the objection meanwhile.
+            // Use a throwaway `Progress`, so that the real one keeps showing the objection.
             let unseen = Progress::default();
             must_force =
                 force_new_cluster::is_due(&self.config, data_dir, &others, &unseen).await?;
@@ -739,7 +742,8 @@ impl OpenMember {
         }
         let store = consensus.store().load_full();
         let finish = move || match store.finish().inspect_err(|it| store.record_damage(it)) {
-            // RocksDB accepts no flush after a compaction has met damage. The log has the unflushed entries.
+            // Tolerate the error: RocksDB refuses to flush after a compaction has hit damage, and the log still has the
+            // unflushed entries.
             Err(error) if store.damage().is_some() => {
                 tracing::warn!(%error, "stopping without flushing the damaged state");
                 Ok(())

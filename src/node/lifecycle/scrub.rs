@@ -24,11 +24,11 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 const BYTES_PER_SECOND: u32 = 4 << 20;
-/// A sync of the log can have to wait for one read.
+/// The size of one read. It is small because a sync of the log may have to wait for it.
 const PIECE_BYTES: usize = 128 << 10;
-/// A member that restarts every day must get its turn too.
+/// The first pass starts early, so that a member that restarts every day is scrubbed too.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
-/// Leaves the disk idle for a moment, however short the interval is.
+/// The minimum pause between two passes, so that the disk gets idle time however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
 const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How many times in a row a running member can fail to copy a peer's state before it stops for a repair, which has longer
@@ -37,7 +37,7 @@ const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 const COPY_FAILURES_MAX: u32 = 3;
 const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// Repairs leave the member's report a day after they were made.
+/// How often the report is refreshed, so that repairs drop out of it after a day.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
@@ -151,8 +151,8 @@ impl Scrubber {
         if remedy == Remedy::Known && self.is_met() {
             return true;
         }
-        // A peer that still needs a snapshot can't take this member's place in the quorum yet. But if the damage has been
-        // met, it may be what keeps that snapshot from arriving.
+        // A peer that still needs a snapshot can't take this member's place in the quorum yet. Skip this check if a
+        // call or a transfer has hit the damage, because the damage may be what keeps that snapshot from arriving.
         let purged = self
             .consensus
             .log()
@@ -193,7 +193,7 @@ impl Scrubber {
         }
     }
 
-    /// Returns the damage once the state needs the archive, and that seems able to help.
+    /// Returns the damage once the state needs a repair, and the archive seems able to provide it.
     async fn archived_damage(&self) -> String {
         let Some(archive) = &self.archive else {
             return pending().await;
@@ -213,8 +213,8 @@ impl Scrubber {
         }
     }
 
-    /// Whether the log reaches back to the start or to an intact snapshot. The next snapshot would share the damage, so
-    /// this reads at full speed.
+    /// Whether the log reaches back to the start or to an intact snapshot. This reads at full speed, because the next
+    /// snapshot could replace the intact one and would share the damage.
     async fn can_replay(&self) -> bool {
         let current = self.snapshots.current();
         let (disk, log_dir) = (self.disk.clone(), self.data_dir.member_dir.join("log"));
@@ -288,7 +288,7 @@ impl Scrubber {
     }
 
     async fn scrub_snapshot(&self, state_dir: PathBuf) -> io::Result<()> {
-        // Holding the snapshot would keep its files on the disk after it was replaced.
+        // Keep only the path. Holding the snapshot itself would keep its files on disk after it was replaced.
         let current = || self.snapshots.current().map(|it| it.snapshot.data_dir());
         if let Some(dir) = current()
             && let Some(damage) = self.damage_in(dir.clone(), Some(state_dir)).await?
@@ -317,7 +317,7 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Skips the files that are hard links to those in `verified`.
+    /// Reads the state files in `dir`, and returns the first damage found. Skips hard links to the files in `verified`.
     async fn damage_in(
         &self,
         dir: PathBuf,
@@ -330,7 +330,8 @@ impl Scrubber {
         let read_all = async {
             for file in list().await? {
                 let link = verified.as_ref().map(|it| it.join(file.name()));
-                // A compaction or a switch of MANIFEST may have removed it since it was listed.
+                // Ignore the error if the file is gone. A compaction or a new MANIFEST may have removed it since it was
+                // listed.
                 if let Err(error) = self.read(file.clone(), link).await
                     && list().await?.contains(&file)
                 {

@@ -78,8 +78,8 @@ impl StartMode {
         }
     }
 
-    /// The cluster whose first entry this member writes itself. An empty latecomer must not, because that entry would pass
-    /// for the restored data.
+    /// The cluster whose first entry this member writes itself. `None` for a latecomer that starts empty, because its
+    /// entry would be mistaken for the restored data.
     pub(super) fn first_entry(&self, pins: &Pins) -> Option<&NewCluster> {
         match self {
             Self::Bootstrap(_) if pins.attempt().is_some() && pins.origin() == 0 => None,

@@ -86,7 +86,7 @@ pub(super) fn state_dir(
     }
     options.step_bytes =
         usize::try_from(Knob::StepBytes.or(options.step_bytes as u64)).unwrap_or(usize::MAX);
-    // The disk's monitor resumes them once it knows that they fit.
+    // Start with compactions paused if space is short. The disk monitor resumes them once it knows that they fit.
     let free = env.disk.free_bytes(&data_dir.member_dir);
     options.engine.starts_paused =
         free.is_ok_and(|free| !Purpose::Rewrite.fits(COMPACTION_BYTES_MAX, free));

@@ -62,7 +62,7 @@ impl Membership {
             let links = self.links.to(peer, &MemberNode::default()).ok()?;
             return links.works(Lane::Relay).then(|| (peer, links.relay()));
         }
-        // The link that loses entries would lose calls too, and leave their outcome unknown.
+        // Don't relay over a link that loses entries. It would lose calls too, and leave their outcome unknown.
         if self.availability.is_starved() {
             return None;
         }
@@ -72,13 +72,15 @@ impl Membership {
             loop {
                 if let LeaderHint::Other(leader, member) = leaders.hint() {
                     let links = self.links.to(leader, &member).ok()?;
-                    // A call that has to dial would queue behind other dials, and miss the next leader.
+                    // Only use a working connection. A call that has to dial would queue behind other dials, and could
+                    // miss the next leader.
                     return links.works(Lane::Relay).then(|| (leader, links.relay()));
                 }
                 leaders.changed(election).await;
             }
         };
-        // If this member wins the election, no other leader will come. After slow links, the limit is several seconds.
+        // Stop waiting once this member serves again. If it wins the election itself, the wait would only end at the
+        // timeout, which slow links stretch to several seconds.
         let serves = || self.availability.now() == Availability::Serving;
         let recovery = async {
             while !serves() {

@@ -15,7 +15,8 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
     hand_over_among(consensus, |_| true).await;
 }
 
-/// [`hand_over`] for a member whose state is unusable. It keeps leading if every successor would only hand back.
+/// [`hand_over`] for a member whose state is unusable. It keeps leading if every successor would just hand leadership
+/// back.
 pub(crate) async fn hand_over_to_intact(consensus: &Consensus) {
     let peers = consensus.peers();
     hand_over_among(consensus, |node| {
@@ -65,7 +66,7 @@ async fn hand_over_among(consensus: &Consensus, is_able: impl Fn(NodeId) -> bool
     tracing::warn!("leadership handover timed out");
 }
 
-/// What a leader knows of a voter that could follow it. Of two, the greater is the better one.
+/// What a leader knows about a voter that could succeed it. A greater value is a better candidate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Candidate {
     has_space: bool,
@@ -73,10 +74,10 @@ struct Candidate {
     answers: bool,
     has_usable_state: bool,
     matched: Option<Position>,
-    /// A new leader has no match for a follower until an entry gets through, which on a broken link is never. Probes still show
-    /// how long that follower's log is.
+    /// The end of the voter's log, according to probes. A new leader has no `matched` for a follower until an entry
+    /// gets through, which never happens on a broken link.
     probed: Option<Position>,
-    /// It only breaks ties, because a member that lacks entries can lose the election, and so delay it.
+    /// The priority only breaks ties, because a member that lacks entries can lose the election and so prolong it.
     priority: Option<i32>,
     knows_damage: bool,
 }

@@ -7,8 +7,8 @@ use quorate_raft::{LeaderHint, MemberNode};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// openraft's transfer can fail silently, so it is repeated. But it also ends the heartbeats for the rest of the term,
-/// and each repeat postpones the election that must follow a failure.
+/// How often a transfer is requested in one term. It is repeated because openraft's transfer can fail silently. But a
+/// transfer stops heartbeats for the rest of the term, and each repeat postpones the election that follows a failure.
 const ASKS_PER_TERM: u32 = 2;
 /// The target may lag by this much, or by one election if that takes longer. etcd waits as long.
 const LAG_MAX: Duration = Duration::from_secs(1);

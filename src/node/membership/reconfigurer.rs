@@ -70,7 +70,8 @@ impl Reconfigurer {
             return Attempt::NotTaken;
         }
         let seen = self.consensus.effective_membership();
-        // A change that isn't committed can still be lost, so no refusal may depend on it.
+        // Don't judge against a membership that isn't applied yet. It could still be lost, so no refusal may depend on
+        // it.
         if seen.at.map_or(0, |at| at.index) > *self.consensus.applied().borrow() {
             return Attempt::NotTaken;
         }
@@ -87,7 +88,7 @@ impl Reconfigurer {
         }
         let what = to_raft_change(&change, &seen.membership);
         let (verb, id, peer_urls) = describe(&change);
-        // After a removal, the name is no longer known.
+        // Look up the name now, because it is no longer known after a removal.
         let name = Some(self.consensus.name_of(id)).filter(|name| !name.is_empty());
         let changed = self.consensus.change_membership(seen, what);
         match timeout_at(deadline, changed).await {
@@ -141,7 +142,7 @@ impl Reconfigurer {
             members: &self.consensus.members(),
             me: self.me,
             connected_for: &|node| self.consensus.peers().connected_for(node),
-            // Asking about this member would add it to its own peers, and so to their metrics.
+            // Skip this member, because the query would add it to its own peer table, and so to the peer metrics.
             has_hung_disk: &|node| node != self.me && self.consensus.has_hung_disk(node),
             is_ready: &|node| is_ready(&status, node),
         })

@@ -73,7 +73,7 @@ pub(super) struct Situation<'a> {
     pub me: NodeId,
     /// How long a member has been connected; `None` if it is not.
     pub connected_for: &'a dyn Fn(NodeId) -> Option<Duration>,
-    /// Such a member stays connected, but can't store an entry.
+    /// Whether a member's disk hangs. Such a member stays connected, but can't store an entry.
     pub has_hung_disk: &'a dyn Fn(NodeId) -> bool,
     /// Whether a learner has at least 90% of the leader's log.
     pub is_ready: &'a dyn Fn(NodeId) -> bool,
@@ -89,8 +89,9 @@ pub(super) struct RollCall {
 }
 
 impl Rules {
-    /// A change of the voters commits only with a majority of the new ones, and all later writes wait behind it. `voters`
-    /// are Raft's, so they lack the added members that are still catching up.
+    /// The roll call that `change` needs, if any. A change of the voters commits only with a majority of the new
+    /// voters, and all later writes wait behind it. `voters` comes from Raft, so it lacks added members that are still
+    /// catching up.
     pub(super) fn roll_call(
         self,
         change: &Reconfiguration,

@@ -8,23 +8,28 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A shorter write takes about as much work as one of this size.
+/// The minimum weight of a write, because a shorter one takes about as much work as one of this size.
 const WEIGHT_MIN: usize = 4 << 10;
-/// A connection is quiet if it has at most this many pending writes, and they cost at most one turn. It is also quiet
-/// if they weigh less than half of the average connection's, so that a short stall doesn't make it part of a flood.
+/// A connection is quiet if it has at most this many pending writes, and together they fit into one scheduler turn. It
+/// is also quiet if its writes weigh less than half of the average connection's, so that a short stall doesn't make it
+/// part of a flood.
 const QUIET_WRITES_MAX: usize = 4;
-/// A connection is also quiet once this many small writes have arrived `SPACED_BY` apart. A flood's come in bursts.
+/// A connection is also quiet once this many small writes have arrived `SPACED_BY` apart. A flood's writes come in
+/// bursts.
 const SPACED_WRITES: u32 = 8;
 const SPACED_BY: Duration = Duration::from_millis(5);
-/// By this time, a flood has used all of its connections.
+/// A flood uses all of its connections within this time, so a connection that starts later isn't part of it.
 const FLOOD_STARTS_WITHIN: Duration = Duration::from_millis(500);
-/// A flood has no pending writes at times, because a batch answers many at once.
+/// How long a connection stays marked as busy. Even a flood sometimes has no pending writes, because a batch answers
+/// many at once.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-/// Each time that the distance grows by this much, the same load keeps as many writes again pending.
+/// The same load keeps more writes pending over a longer distance. Each multiple of this latency adds the usual number
+/// of pending writes once more.
 const NEAR_MILLIS: u128 = 20;
 /// A write is delayed if it takes this long, beyond its time on the network.
 const DELAYED_AFTER: Duration = Duration::from_millis(10);
-/// Kubernetes' controllers renew their leadership every two seconds.
+/// How long a delayed connection is remembered. It must exceed the two seconds between the leadership renewals of
+/// Kubernetes' controllers.
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(3);
 
 /// The kind of connection that a write comes from.
@@ -63,7 +68,8 @@ struct Load {
     /// Rises with each well-spaced write, and falls with any other.
     spaced: u32,
     usual: UsualRate,
-    /// It keeps its usual rate while other connections flood the member. It counts as quiet, however high that rate is.
+    /// Whether the connection keeps its usual rate while other connections flood the member. It then counts as quiet,
+    /// however high that rate is.
     is_bystander: bool,
 }
 
@@ -113,7 +119,8 @@ impl Connections {
     pub(super) fn begin(&mut self, id: u64, cost: usize, now: Instant) -> Sender {
         if self.swept.is_none_or(|at| now - at > BUSY_FOR) {
             let period = now - self.swept.replace(now).unwrap_or(now);
-            // A usual rate can't be learned again while the queue is long.
+            // Keep idle connections longer while the queue is long, because their usual rates can't be learned again
+            // then.
             let is_queue_long = self.flood.is_queue_long();
             let kept_for = if is_queue_long {
                 REMEMBERED_FOR
@@ -141,10 +148,10 @@ impl Connections {
         let is_busy = load.is_busy(now);
         if is_busy && self.flood.is_sudden_flood() && load.usual.is_exceeded() {
             self.explained_until = Some(now + BUSY_FOR);
-            // Pacing could bring it back to its usual rate, which must not make it a bystander.
+            // Forget its usual rate. Pacing could slow it to that rate, and it would then be mistaken for a bystander.
             load.usual = UsualRate::default();
         }
-        // A client must not be slowed down for its own sake.
+        // A busy connection no longer counts as delayed, because a client must not be slowed down to protect itself.
         self.delayed.take_if(|delayed| is_busy && delayed.0 == id);
         match (is_busy, flood_age) {
             (false, _) => Sender::Quiet,

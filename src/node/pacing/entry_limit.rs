@@ -1,7 +1,8 @@
-//! Finds how much a log entry can hold and still be quick.
+//! Finds how large a log entry can be and still commit quickly.
 //!
-//! An entry's time has a fixed part, for a sync and a round trip. Smaller entries don't shorten that part, but pay it more
-//! often. So the target is a multiple of it, and a probe of the smallest possible entries measures it now and then.
+//! An entry's latency has a fixed part, for a sync and a round trip. Smaller entries don't shorten that part, but pay
+//! it more often. So the target latency is a multiple of the fixed time, which is measured now and then by a probe with
+//! the smallest possible entries.
 
 use std::time::Duration;
 
@@ -9,16 +10,18 @@ const LIMIT_MIN: usize = 16 << 10;
 /// At this limit, even the followers' batches are full.
 const LIMIT_MAX: usize = 8 << 20;
 const TARGET_MIN: Duration = Duration::from_millis(6);
-/// This leaves a flood about half of its throughput, before its rests.
+/// The target latency, as a multiple of the fixed time. It leaves a flood about half of its throughput, not counting
+/// the flood's rests.
 const TARGET_PER_FIXED_TIME: u32 = 2;
-/// The lowest limit grows with the fixed time, so that a slow and uneven disk still carries 4 MB/s.
+/// The lowest limit grows by `LIMIT_MIN` for every this many milliseconds of fixed time, so that a slow and uneven disk
+/// still carries 4 MB/s.
 const MILLIS_PER_LIMIT_MIN: u128 = 4;
 /// A probe ends after this many entries or this long. One entry isn't enough, because it waits for the work of earlier ones.
 const PROBE_ENTRIES: usize = 10;
 const PROBE_TIME: Duration = Duration::from_millis(80);
 /// The time between probes, as a multiple of their length.
 const PAUSE_PER_PROBE: u32 = 24;
-/// One stall must not leave a wrong measurement in place for long.
+/// The longest time between probes, so that a measurement that a stall has distorted doesn't stay in use for long.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A flood rests for this multiple of the time by which its entry has missed the target.
 const REST_PER_EXCESS: u32 = 2;
@@ -100,7 +103,8 @@ impl EntryLimit {
         if self.samples.len() < PROBE_ENTRIES && length < PROBE_TIME {
             return;
         }
-        // Not the quickest, because a lucky sync would set a target that no entry can meet.
+        // Take the 20th percentile rather than the minimum, because one lucky sync would set a target that no entry can
+        // meet.
         self.samples.sort_unstable();
         self.fixed = [
             self.samples[self.samples.len().div_ceil(5).min(self.samples.len() - 1)],

@@ -4,7 +4,7 @@
 //! Kubernetes' heartbeats, arrives at its own rate, so pacing would make its queue grow without end. So a flood begins only
 //! with a long queue, and one of two signs:
 //!
-//! * Writes arrive much faster than they did while the queue was short. So a stall hasn't caused the queue.
+//! * Writes arrive much faster than they did while the queue was short, which rules out a stall as the cause.
 //! * The queue keeps reaching the same length, which is the number of callers.
 //!
 //! Pacing stops if the queue keeps growing, or if writes time out in it.
@@ -16,13 +16,15 @@ use tokio::time::Instant;
 const WINDOW: Duration = Duration::from_millis(250);
 /// A queue is long from this weight on: about 200 small writes, or four of 200 kB.
 const LONG_QUEUE: usize = 768 << 10;
-/// A queue that sets a new record in this many windows keeps growing. On a slow machine, a flood's callers need a few.
+/// A queue that sets a new record in this many windows counts as growing without end. A flood's queue can set a few
+/// records too, while its callers start up on a slow machine.
 const RECORDS_MAX: u32 = 12;
 /// A queue that equals its record in this many windows has a fixed number of callers.
 const LEVEL_WINDOWS: u32 = 8;
 /// A write that fails after this long has probably timed out.
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
-/// A flood's queue is short at times, because a batch answers many writes at once.
+/// A surge ends once the queue has been short for this long. Even a flood's queue is briefly short at times, because a
+/// batch answers many writes at once.
 const ENDS_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
@@ -43,7 +45,7 @@ struct Window {
 struct Surge {
     begun: Instant,
     last_long: Instant,
-    /// `None` while nothing speaks for or against a flood.
+    /// `None` while there is no evidence for or against a flood.
     is_flood: Option<bool>,
     /// Writes have exceeded the member's usual rate.
     is_sudden: bool,
@@ -67,7 +69,8 @@ impl Surge {
         }
     }
 
-    /// Once most of a flood has left, the remaining load must be judged by itself.
+    /// Whether the surge is over. It also ends once most of a flood has left, so that the remaining load is judged
+    /// afresh.
     fn has_ended(&self, peak: usize, now: Instant) -> bool {
         now - self.last_long >= ENDS_AFTER
             || (self.is_flood == Some(true) && peak < self.record / 8)
@@ -112,7 +115,8 @@ impl FloodDetector {
         Some(now - flood.begun)
     }
 
-    /// Timeouts cap the queue of ordinary load, which would then look like a flood's.
+    /// Records a failed write. A timeout rules out a flood, because timeouts cap the queue of ordinary load, and its
+    /// steady length would then be mistaken for a flood.
     pub(super) fn note_failure(&mut self, waited: Duration) {
         if let Some(surge) = self.surge.as_mut().filter(|_| waited >= TIMEOUT_MIN) {
             (surge.is_flood, surge.level) = (Some(false), 0);
@@ -129,7 +133,8 @@ impl FloodDetector {
             .end_period(now - ended.begun, self.is_queue_long());
     }
 
-    /// Any other flood may come from a connection that was already writing as fast as it could.
+    /// Whether there is a flood that has exceeded the member's usual rate. A flood that hasn't may come from a
+    /// connection that was already writing as fast as it could.
     pub(super) fn is_sudden_flood(&self) -> bool {
         self.surge
             .as_ref()

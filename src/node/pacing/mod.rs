@@ -1,7 +1,8 @@
 //! Slows a flood down while it delays a quiet client.
 //!
-//! A fair queue lets a quiet client go first, but it still waits for the work in flight, and full batches take long. Small
-//! ones cost throughput, so they are used only while they help someone, and never for ordinary load ([`flood`]).
+//! A fair queue lets a quiet client go first, but it still waits for the work in flight, and full batches take long.
+//! Small batches cost throughput, so they are used only while a quiet client is being delayed, and never for ordinary
+//! load ([`flood`]).
 //!
 //! Each member notices when a write from a quiet connection is slow ([`connections`]), and says so in the batches that it
 //! forwards. The leader then limits what a flood can put into one entry ([`entry_limit`]), and returns a part of
@@ -89,7 +90,7 @@ impl Pacing {
                 .is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
     }
 
-    /// A client must not be slowed down for its own sake.
+    /// Whether to pace this connection. The delayed client itself is exempt, because pacing exists to protect it.
     pub(crate) fn applies_to(&self, connection: u64) -> bool {
         self.is_needed() && self.0.lock().connections.delayed(Instant::now()) != Some(connection)
     }
@@ -103,7 +104,7 @@ impl Pacing {
         turns.take(is_flood, || self.applies_to(connection)).await
     }
 
-    /// What a flood's commands may cost in this member's next batch.
+    /// The maximum cost of a flood's commands in this member's next batch. `None` means no limit.
     pub(crate) fn batch_limit(&self, leads: bool) -> Option<usize> {
         match leads {
             true if self.rest_end(Instant::now()).is_some() => Some(0),

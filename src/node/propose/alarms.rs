@@ -67,7 +67,8 @@ impl AlarmGuard {
     ) -> Result<Option<Refusal>, NodeError> {
         self.reads.barrier(deadline).await?;
         let objection = self.objection(caller, command);
-        // A write that its own prefix has no room for must not stop everybody's writes with an alarm.
+        // Check the prefix quota first. A write that exceeds it is simply refused, and must not raise an alarm that
+        // stops all writes.
         if !matches!(objection, Some(Objection::Refusal(_)))
             && self.may_exceed_prefix_quota(command)
         {

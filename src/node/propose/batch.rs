@@ -23,7 +23,7 @@ pub(super) struct Batch {
     builder: BatchBuilder,
     own: Bytes,
     waiters: Vec<Waiter>,
-    /// What other members have forwarded to this one as their leader.
+    /// The batches that other members have forwarded to this member as their leader.
     forwarded: Vec<ForwardCall>,
     /// The number and size of the forwarded commands, while the batch fills.
     forwarded_size: (usize, usize),
@@ -33,9 +33,9 @@ pub(super) struct Batch {
     pub(super) deadline: Instant,
     /// Whether the batch has commands that must stay in order with those of other batches.
     pub(super) has_internal: bool,
-    /// What this member's commands are expected to read. It takes room like their own size.
+    /// The bytes that this member's commands are expected to read. They count toward the batch's size.
     pub(super) read_bytes: usize,
-    /// What the commands of a flood cost, and may cost ([`crate::pacing`]).
+    /// The cost of the flood's commands in this batch, and the limit on that cost ([`crate::pacing`]).
     pub(super) busy_cost: usize,
     pub(super) busy_limit: Option<usize>,
     /// The limit that the other members get with their replies.
@@ -75,7 +75,8 @@ fn member_waits(call: &ForwardCall, now: Instant) -> bool {
     call.deadline > now && !call.answer.is_closed()
 }
 
-/// Whether a command may be proposed again in a later term. A leader's own decisions are for its successor to make.
+/// Whether a command may be proposed again in a later term. A leader's own decisions may not, because its successor
+/// must make them afresh.
 fn outlives_leader(command: &Command) -> bool {
     match command {
         Command::Put(_)
@@ -135,7 +136,7 @@ impl Batch {
             && self.builder.bytes() + self.read_bytes + self.forwarded_size.1 + bytes <= BYTES_MAX
     }
 
-    /// A flood's first write fits however large it is, unless the limit is zero.
+    /// Whether a flood's write of this cost fits. The first one fits however large it is, unless the limit is zero.
     pub(super) fn allows(&self, busy_cost: usize) -> bool {
         self.busy_limit.is_none_or(|limit| {
             self.busy_cost + busy_cost <= limit || (self.busy_cost == 0 && limit > 0)
@@ -221,12 +222,13 @@ impl Batch {
             builder.splice(&call.batch, call.commands);
         }
         let encoded = builder.finish();
-        // This frees the first copy.
+        // Point into the encoded batch, which frees the separate buffer of this member's commands.
         self.own = encoded.slice(..self.own.len());
         encoded
     }
 
-    /// Who waits for the commands of [`Self::encode`]. `budget` is this member's.
+    /// Describes which members wait for the replies to the commands of [`Self::encode`]. `budget` is this member's
+    /// memory budget.
     pub(super) fn audience(&self, budget: Budget) -> Audience {
         let part = |call: &ForwardCall| (call.commands, call.reply_rule.limit(budget));
         Audience {
@@ -245,7 +247,8 @@ impl Batch {
         self.waiters.iter().any(|it| it.outlives_leader)
     }
 
-    /// Removes the commands whose callers have left or timed out. No earlier attempt may still take effect.
+    /// Removes the commands whose callers have left or timed out. Call this only if no earlier attempt to propose the
+    /// batch can still take effect.
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
         self.forwarded.retain(|call| member_waits(call, now));
         self.fail_waiters(NodeError::Timeout, |waiter| !waiter.waits(now));
@@ -259,7 +262,8 @@ impl Batch {
         }
     }
 
-    /// Rejects the commands that clients can send to another member. No earlier attempt may still take effect.
+    /// Rejects the commands that clients can send to another member. Call this only if no earlier attempt to propose
+    /// the batch can still take effect.
     pub(super) fn reject_clients(&mut self) {
         self.fail_waiters(NodeError::NoQuorum, |it| it.if_cut_off == IfCutOff::Reject);
     }
@@ -269,7 +273,7 @@ impl Batch {
         self.fail_waiters(NodeError::TimeoutLeaderFail, |it| !it.outlives_leader);
     }
 
-    /// Prepares a batch that was lost with its leader for the next one.
+    /// Prepares a batch that was lost with its leader, so that it can be proposed to the next leader.
     pub(super) fn renew(&mut self) {
         self.end_term();
         for waiter in &mut self.waiters {
@@ -293,7 +297,8 @@ impl Batch {
         self.own = retain_commands(&self.own, |at| stays[at]);
     }
 
-    /// Sends the replies that the leader has built for this member's commands, and returns the callers of the others.
+    /// Sends the replies that the leader has built for this member's commands. Returns the callers whose replies it
+    /// omitted.
     pub(super) fn answer_in_part(self, replies: Vec<Reply>) -> Unanswered {
         let mut left = Vec::new();
         for (at, (waiter, reply)) in self.waiters.into_iter().zip(replies).enumerate() {

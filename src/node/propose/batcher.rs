@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 const LEADER_CHECK: Duration = Duration::from_millis(250);
 /// Maximum number of held batches. Beyond it, commands stay in the queue.
 const HELD_MAX: usize = 16;
-/// The most that is in flight between distant members. This allows 270 MB/s at a round trip of 30 ms.
+/// Maximum number of bytes in flight between distant members. This allows 270 MB/s at a round trip of 30 ms.
 const IN_FLIGHT_BYTES: usize = 8 << 20;
 
 pub(crate) struct Batcher {
@@ -31,8 +31,8 @@ pub(crate) struct Batcher {
     router: Router,
     leaders: LeaderWatch,
     in_flight: InFlight,
-    /// What is left of batches whose clients were rejected. These wait their turn, because lease checkpoints rely on a leader
-    /// proposing its commands in order.
+    /// The commands that remain of batches after their clients' commands were rejected. They go out before any new
+    /// batch, because lease checkpoints rely on a leader proposing its commands in order.
     held: VecDeque<Batch>,
     path: Path,
     path_checked: Instant,
@@ -78,7 +78,8 @@ impl Batcher {
                         Flight::of(&batch, opening, now),
                         self.router.clone().propose(batch),
                     ),
-                    // The urgent writes' callers had left, and the flood may still have a free slot.
+                    // The urgent writes were dropped because their callers had left. Loop again without waiting,
+                    // because the flood may still have a free slot.
                     None if self.path.has_urgent_beside_flood
                         && !self.scheduler.lock().has_urgent_beside_flood() => {}
                     None => self.wait(true, self.replica.pacing.rest_end(now)).await,
@@ -113,7 +114,7 @@ impl Batcher {
     }
 
     fn next_batch(&mut self, opening: Opening, now: Instant) -> Option<Batch> {
-        // The batch answers this signal.
+        // Consume the arrival signal, because this batch covers the commands that it announced.
         self.arrivals.try_recv().ok();
         while self.takes_calls()
             && let Ok(call) = self.calls.try_recv()

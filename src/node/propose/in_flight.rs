@@ -21,7 +21,7 @@ use tokio::time::Instant;
 const FORWARDS_AT_ONCE: usize = 4;
 /// The number of small batches that a follower can send past large ones, or past a flood.
 const OVERTAKERS_MAX: usize = 4;
-/// After an entry in which a flood has cost this much, the leader gives urgent writes an entry without the flood.
+/// If a flood's writes cost this much in one entry, the leader reserves the next entry for waiting urgent writes.
 const HEAVY_COST: usize = 128 << 10;
 /// Members count as distant from this round trip on.
 const DISTANT: Duration = Duration::from_millis(3);
@@ -29,9 +29,10 @@ const DISTANT: Duration = Duration::from_millis(3);
 /// all share the leader's [`quorate_raft::FORWARDS_MAX`].
 const EXTRA_ENTRIES_MAX: u32 = 32;
 const EXTRA_FORWARDS_MAX: u32 = 16;
-/// For each of those entries, a leader can also have this many light ones in flight.
+/// For each of those extra entries, a leader can also have this many light entries in flight.
 const LIGHT_PER_EXTRA: usize = 2;
-/// That ends once an entry has taken this many round trips. The links may be broken, and only queued writes can be rejected safely.
+/// The allowance for light entries ends once an entry has been in flight for this many round trips. The links may be
+/// broken, and writes can be rejected safely only while they are still queued.
 const OVERDUE_ROUND_TRIPS: u32 = 4;
 /// Maximum number of batches that can wait for former leaders before new batches are held back.
 const FORMER_LEADER_BATCHES_MAX: usize = 16 + (1 + LIGHT_PER_EXTRA) * EXTRA_ENTRIES_MAX as usize;
@@ -41,7 +42,7 @@ const FORMER_LEADER_BATCHES_MAX: usize = 16 + (1 + LIGHT_PER_EXTRA) * EXTRA_ENTR
 pub(super) struct Path {
     /// How long a write travels on the network.
     pub(super) distance: Duration,
-    /// With this many bytes in flight, distance allows only small batches.
+    /// Once this many bytes are in flight, the extra slots for distant members take only small batches.
     pub(super) bytes_max: usize,
     /// See [`crate::pacing::Pacing::batch_limit`].
     pub(super) busy_limit: Option<usize>,
@@ -49,13 +50,13 @@ pub(super) struct Path {
     pub(super) has_urgent_beside_flood: bool,
     /// The member is cut off, or has just been. It sends few batches, since queued commands can be rejected safely.
     pub(super) is_in_doubt: bool,
-    /// A batch was lost, so those in flight wait for each other.
+    /// A batch was lost recently, so the batches in flight are sent one at a time.
     pub(super) sends_in_turn: bool,
 }
 
 impl Path {
-    /// Whether a batch behind `count` others would wait too long for its turn. Its commands had better stay queued, and
-    /// share a later one.
+    /// Whether a batch behind `count` others would wait too long for its turn. If so, its commands should stay queued
+    /// and join a later batch.
     fn has_long_line(&self, count: usize) -> bool {
         let waiting = u32::try_from(count.saturating_sub(1)).unwrap_or(u32::MAX);
         self.sends_in_turn && self.distance.saturating_mul(waiting) > TURN_WAIT
@@ -78,9 +79,11 @@ pub(super) struct Flight {
     busy_cost: usize,
     has_internal: bool,
     is_large: bool,
-    /// It is small, and has no other member's commands, whose replies would take memory that nobody has reserved here.
+    /// Whether the batch is small and has no commands from other members. Replies to such commands would take memory
+    /// that this member hasn't reserved.
     is_light: bool,
-    /// An overtaker takes no regular slot, so that small batches can't keep large ones waiting.
+    /// Whether this is a small batch that overtakes large ones. It takes no regular slot, so that small batches can't
+    /// keep large ones waiting.
     overtakes: bool,
 }
 
@@ -147,7 +150,8 @@ impl InFlight {
             LeaderHint::Unknown => (1, 0, 0),
         };
         let count = self.current.len();
-        // A leader's batches can change places if one is tried again, so only one at a time has internal commands.
+        // A retry can reorder a leader's batches. Internal commands must stay in order, so only one batch in flight may
+        // have them.
         let skips_internal = self.leads() && self.sum(|it| it.has_internal.into()) > 0;
         if self.batches.len() - count > FORMER_LEADER_BATCHES_MAX
             || (path.is_in_doubt && count >= regular)
@@ -163,12 +167,13 @@ impl InFlight {
             })
         };
         let overtaking = self.sum(|it| it.overtakes.into());
-        // The leader paces a forwarded batch as a whole, so an urgent write goes apart from a flood if it can.
+        // The leader paces a forwarded batch as a whole, so send urgent writes separately from a flood if possible.
         if path.has_urgent_beside_flood && overtaking < overtakers {
             return free(true, None);
         }
         if count - overtaking < regular {
-            // Urgent writes that have waited behind one heavy entry shouldn't be part of the next.
+            // Urgent writes that have waited behind one heavy entry get the next entry to themselves, without the
+            // flood.
             let goes_apart =
                 self.leads() && path.has_urgent_beside_flood && self.last_busy_cost >= HEAVY_COST;
             return free(
@@ -199,7 +204,7 @@ impl InFlight {
         }
     }
 
-    /// When distance allows a batch beyond the `regular` ones, if it does.
+    /// The time at which the distance allows a batch beyond the `regular` ones. `None` if it allows no more.
     fn extra_slot(
         &self,
         distance: Duration,

@@ -1,7 +1,8 @@
 //! Refuses keys that are too long for a member with a memory limit.
 //!
-//! The engine holds many keys at once, in blocks, indexes and the bounds of its files, so no limit could hold for keys of any
-//! length. Only commands that store a key are refused. A longer key that already exists can be read and deleted.
+//! The engine holds many keys at once, in blocks, indexes and the bounds of its files, so it couldn't stay within a
+//! memory limit if keys could have any length. Only commands that store a key are refused. A longer key that already
+//! exists can be read and deleted.
 
 use crate::NodeError;
 use crate::error::KEY_BYTES_MAX;

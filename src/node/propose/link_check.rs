@@ -1,7 +1,8 @@
 //! A former leader checks its link to its successor with a padded call, before it forwards any batch.
 //!
 //! It may have lost leadership because its links lose large packets. The writes that have piled up meanwhile make large
-//! batches, whose outcome would stay unknown. Until they are sent, their clients can still be sent to another member.
+//! batches, whose outcome would stay unknown. While the batches are unsent, their commands can still be rejected
+//! safely, so that clients try another member.
 
 use super::lost_batch::TURN_WAIT;
 use quorate_base::env::tasks::spawn;

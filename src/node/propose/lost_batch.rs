@@ -8,7 +8,8 @@ use tokio::time::Instant;
 
 /// A batch of this size fills a jumbo frame.
 pub(super) const PACKET_BYTES_MAX: usize = 9000;
-/// If no client repeats a large write, no proof will come.
+/// A loss is forgotten after this long. If no client repeats a large write, nothing else would prove that the link
+/// works.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// How long a batch waits for its turn before it checks the leader and its callers again.
 pub(super) const TURN_WAIT: Duration = Duration::from_millis(100);
@@ -31,7 +32,7 @@ impl LostBatch {
     }
 
     pub(super) fn note_loss(&mut self, term: u64, bytes: usize, now: Instant) {
-        // The small batches behind a large one fail with it.
+        // Keep the largest size lost, because the small batches behind a large one fail with it.
         let earlier = self.0.filter(|_| self.is_recent(term, now));
         self.0 = Some(Loss {
             term,

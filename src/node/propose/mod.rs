@@ -12,9 +12,9 @@
 //! one is answered ([`in_flight`]), so that it has reached the leader when the next entry is formed. Commands are
 //! therefore ordered only if the client waits for each reply before it sends the next.
 //!
-//! A batch is sent again only if the last attempt can never take effect: it was never sent, the receiver rejected it, or
-//! its [receipt](quorate_raft::Receipt) shows that it was lost with its leader. Only the member that has the callers
-//! does that.
+//! A batch is sent again only if the last attempt can never take effect: it was never sent, the receiver rejected it,
+//! or its [receipt](quorate_raft::Receipt) shows that it was lost with its leader. Only the member whose clients sent
+//! the commands resends them.
 //!
 //! That member also answers from whichever comes first: the leader's response, or its own apply of the entry. The leader
 //! [builds only small replies](quorate_raft::ReplyRule) for it.

@@ -39,7 +39,8 @@ impl<'a> From<&'a str> for Requester<'a> {
 
 #[derive(Clone)]
 pub(crate) struct Proposer {
-    /// The batcher owns it, so that the callers hear when that stops.
+    /// A weak reference, because the batcher owns the scheduler. When the batcher stops, the queued commands are
+    /// dropped and their callers get an error.
     scheduler: Weak<Mutex<Scheduler>>,
     arrived: mpsc::Sender<()>,
     replica: Arc<Replica>,

@@ -27,7 +27,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// Clients usually give up after five seconds, and need time to try another member.
+/// Client commands are rejected once batches have been blocked for this long. Clients usually give up after five
+/// seconds, and need time to try another member.
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -36,7 +37,8 @@ pub(super) struct Router {
     availability: Arc<AvailabilityWatch>,
     links: Links,
     link_check: LinkCheck,
-    /// After a batch was lost, each one takes this lock. The others wait where they can still be rejected safely.
+    /// After a batch was lost, batches take this lock and go out one at a time. Those that wait for it are unsent, so
+    /// they can still be rejected safely.
     turn: Arc<tokio::sync::Mutex<()>>,
     lost: Arc<Mutex<LostBatch>>,
     /// The leader that batches can't be sent to, and when that first and last happened.
@@ -63,7 +65,8 @@ impl Router {
         }
     }
 
-    /// Learns from this member's own log what the leader didn't say, and proposes a lost batch again.
+    /// Finds a batch's outcome in this member's own log if the leader didn't report it. Proposes the batch again if it
+    /// was lost.
     async fn settle(self, doubt: (Batch, Receipt)) {
         let mut doubt = Some(doubt);
         while let Some((mut batch, receipt)) = doubt {
@@ -92,7 +95,8 @@ impl Router {
         }
     }
 
-    /// Gives the callers of large replies those that this member builds when it applies their entry.
+    /// Answers the callers whose replies were too large for the leader to send. This member builds those replies itself
+    /// when it applies the entry.
     async fn answer_from_own_log(self, callers: Unanswered, receipt: Receipt, deadline: Instant) {
         let fate = tokio::select! {
             biased;
@@ -220,7 +224,8 @@ impl Router {
         }
     }
 
-    /// The batch can't be sent yet. If that has lasted, its clients had better try another member before their deadline.
+    /// Handles a batch that can't be sent yet. If batches have been blocked for `BLOCKED_MAX`, it rejects the client
+    /// commands, so that the clients can try another member before their deadline.
     fn held_back(&self, leader: NodeId, batch: &mut Batch) -> Attempt {
         let (now, mut blocked) = (Instant::now(), self.blocked.lock());
         let since = match *blocked {
@@ -288,7 +293,8 @@ impl Router {
                 sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
             }
             () = outruns_leader => {
-                // Under load, the response is often just behind the entry, and it carries the leader's batch limit.
+                // Let the call finish in the background. Under load, the response often arrives just after the entry,
+                // and it carries the leader's batch limit.
                 spawn(timeout(self.consensus.timers().heartbeat, call));
                 Attempt::Unknown
             }
@@ -319,8 +325,8 @@ impl Router {
     }
 }
 
-/// Whether to reject a batch's clients after it has missed these leaders. A member that has begun to relay passes their
-/// retry on, and a relayed call needn't reach the leader itself.
+/// Whether to reject a batch's client commands after it has missed these leaders. A member that has begun to relay
+/// rejects them after one miss, because it will relay the retry, and a relayed call needn't go directly to the leader.
 fn should_reject_clients(state: Availability, missed: MissedLeaders) -> bool {
     match state {
         Availability::CutOff => true,

@@ -174,7 +174,7 @@ impl Scheduler {
             .sum()
     }
 
-    /// Queues a command. If that exceeds a limit, one of the clients with the most gets "too many requests".
+    /// Queues a command. If that exceeds a limit, one of the clients with the most queued gets "too many requests".
     pub(super) fn admit(&mut self, proposal: Proposal, bytes_max: usize) {
         // Commands that were admitted under a higher limit can stay.
         let bytes_max = bytes_max.max(self.own(&SHEDDABLE, FairQueue::cost));
@@ -239,7 +239,8 @@ impl Scheduler {
         None
     }
 
-    /// Like the other `take` functions, this returns the room of the writes that have left the queues.
+    /// Takes a share from each urgent class. Like the other `take` functions, it returns the room taken by the writes
+    /// that it removed from the queues.
     fn take_urgent(&mut self, batch: &mut Batch, opening: Opening) -> usize {
         let share = if opening.is_small {
             SMALL_ROOM
@@ -290,7 +291,8 @@ impl Scheduler {
                         batch.busy_cost += it.work();
                     }
                     if it.read_bytes > 0 {
-                        // The queue's own costs also limit memory, so they leave this out.
+                        // Charge for the read separately. A write's cost in the queue also counts toward the memory
+                        // limit, so it leaves out the bytes read.
                         queue.charge(&it.path(), it.read_bytes);
                         batch.read_bytes += it.read_bytes;
                     }

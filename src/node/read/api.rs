@@ -21,7 +21,7 @@ pub struct Reads {
     pub(super) disk_budget: Arc<DiskBudget>,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
-    /// The thread for the short reads of Raft's loop that need the disk.
+    /// The thread for short reads that began on Raft's loop, but have to wait for the disk.
     pub(super) short_reader: Worker,
     /// The thread that reads leases and tokens, which must not wait behind lists.
     pub(crate) own_reader: Worker,

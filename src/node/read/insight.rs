@@ -308,7 +308,7 @@ struct Found<'q> {
     changes: Vec<(PastChange, u32)>,
     query: &'q ChangesQuery,
     bytes: usize,
-    /// How many have been searched.
+    /// The number of revisions searched so far.
     revisions: usize,
     until: Instant,
 }

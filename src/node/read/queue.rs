@@ -5,7 +5,8 @@
 //! Clients share the thread's time. A read is queued with an estimate, and its client is charged afterward.
 //! A client that sends one read at a time has left the queue by then, so its next estimate is raised instead.
 //!
-//! A flood of lists can also take the processors from a quiet client's writes. The thread then rests between its lists.
+//! A flood of lists can also starve a quiet client's writes of CPU time. The thread then rests between the flood's
+//! lists.
 
 use crate::NodeError;
 use crate::pacing::Pacing;
@@ -25,11 +26,11 @@ use tokio::time::{Instant, timeout_at};
 pub(super) const PAGE_COST: usize = QUANTUM / 8;
 /// The estimate for any other read.
 pub(crate) const LIST_COST: usize = 2 * QUANTUM;
-/// A turn lasts about a millisecond.
+/// Converts the time that a read took into its cost. One turn in the fair queue is worth about a millisecond.
 const COST_PER_MICROSECOND: usize = QUANTUM / 1000;
-/// A client shouldn't pay for a hung disk.
+/// The most that one read is charged, so that a client isn't penalized for a hung disk.
 const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
-/// More than the reads that can wait, because canceled ones stay queued until their turn.
+/// The queue's capacity. It exceeds the limit on waiting reads, because canceled reads stay queued until their turn.
 const QUEUED_MAX: usize = 32_768;
 const REMEMBERED_MAX: usize = 4096;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
@@ -48,7 +49,8 @@ struct Queued {
     of_floods: usize,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
-    /// The thread's total wait for a processor, if a rest could follow the last read.
+    /// The thread's total time spent waiting for a CPU, as of the end of the last read. `None` if no rest could follow
+    /// that read.
     waited: Option<Duration>,
 }
 
@@ -62,7 +64,8 @@ struct Shared {
 
 impl Queued {
     fn push(&mut self, (kind, is_flood, job): Read) {
-        // This read may be cheaper than the last one. The cap limits its wait to about two passes through the queue.
+        // Use the measured cost of the client's last read, but cap it, because this read may be cheaper. The cap limits
+        // its wait to about two passes through the queue.
         let average = self.reads.cost() / self.reads.len().max(1);
         let cost = match self.measured.get(&kind) {
             Some(&(cost, at)) if at.elapsed() < REMEMBERED_FOR => {
@@ -74,8 +77,9 @@ impl Queued {
         self.reads.push(&kind.0, cost, (kind, is_flood, job));
     }
 
-    /// Whether every connection in the queue has several reads there, or only floods wait after a flood's read. An
-    /// empty queue counts then too, because a flood's lists pile up elsewhere if sending is slower than reading.
+    /// Whether only floods are waiting: either every connection in the queue has several reads there, or the last read
+    /// and all queued reads belong to floods. The second case includes an empty queue, because a flood's lists pile up
+    /// elsewhere if sending is slower than reading.
     fn has_only_floods(&self, follows_flood: bool) -> bool {
         self.reads.has_several_in_each_flow()
             || (follows_flood && self.of_floods == self.reads.len())
@@ -197,15 +201,16 @@ fn run_next(
     let waited_last = std::mem::replace(&mut queued.waited, waited_after);
     if let Some((before, after)) = waited_before.zip(waited_after) {
         let work = took.saturating_sub(after.saturating_sub(before));
-        // A page is too short to be interrupted, so the wait before it counts too.
+        // Also count the wait for a CPU since the previous read, because a page is too short to be preempted while it
+        // runs.
         let waited = after.saturating_sub(waited_last.unwrap_or(before));
         let rest = rest_after(work, waited, is_flood);
         arrived.wait_while_for(&mut queued, |it| it.has_only_floods(is_flood), rest);
     }
 }
 
-/// How long to rest after a read that `waited` for a processor. With a free one, resting would help nobody. The rest is
-/// limited by the read's own work, so that a busy neighbor can't make lists much slower still.
+/// How long to rest after a read that `waited` for a CPU. If a CPU was free, resting would help nobody. The rest is
+/// capped at a multiple of the read's own work, so that a busy neighboring process can't slow lists down much further.
 fn rest_after(work: Duration, waited: Duration, is_flood: bool) -> Duration {
     let rest_per_work = if is_flood { 20 } else { 10 };
     (waited * 16).min(work * rest_per_work).min(REST_MAX)

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 /// enough that the overhead of each read is small.
 const FIRST_PAIRS_MAX: usize = 10;
 const PIECE_BYTES: usize = 128 << 10;
-/// What is reserved before a piece is read. Its last value can be large.
+/// The memory reserved before a piece is read. It exceeds the piece size because the last value can be large.
 const PIECE_ESTIMATE_BYTES: usize = 2 << 20;
 
 /// A range that is being streamed. Dropping it cancels the read.

@@ -1,8 +1,8 @@
 //! Makes a large read wait for the memory that its response needs.
 //!
-//! A read's size isn't known beforehand. So it first runs with whatever is free. If that is too little, it waits for the
-//! size that it has measured, and runs again on a new view. A list is measured only once it is next in line. Otherwise a
-//! hundred of them would keep the readers' thread from everything else.
+//! A read's size isn't known beforehand. So it first runs with whatever is free. If that is too little, it waits for
+//! the size that it has measured, and runs again on a new view. A list is measured only once it is next in line for
+//! memory. Otherwise measuring a hundred lists would block all other reads on the readers' thread.
 
 use super::api::Reads;
 use super::queue::{LIST_COST, Wait};
@@ -17,7 +17,8 @@ use tokio::time::{Instant, timeout_at};
 /// Without a memory limit, waiting only flattens peaks, and must not make a read fail. So a read goes ahead after this
 /// long, or after a quarter of its client's timeout.
 const UNLIMITED_WAIT_MAX: Duration = Duration::from_secs(10);
-/// An election may have used up most of the request's timeout. The rest is too short to tell a busy queue from a stuck one.
+/// The minimum stall timeout. An election may have used up most of the request's timeout, and the remainder would be
+/// too short to tell a busy queue from a stuck one.
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// How long a read may take, and what its response costs.

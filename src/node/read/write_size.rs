@@ -11,7 +11,7 @@ use quorate_raft::DiskSpace;
 use quorate_store::state_machine::{Caller, Command, footprint, verdict};
 use std::time::Duration;
 
-/// Deleting a key takes 5 to 15 µs, but a pod may have only a tenth of a processor.
+/// The time allowed for each deleted key. Deleting a key takes 5 to 15 µs, but a pod may have only a tenth of a CPU.
 const MICROS_PER_KEY: u64 = 200;
 const DELETION_TIME_MAX: Duration = Duration::from_secs(600);
 /// A delete of about 10,000 short keys.
@@ -48,7 +48,8 @@ pub(super) fn may_be_too_large(replica: &Replica, command: &Command, budget: Bud
             .is_ok_and(|view| footprint::is_clearly_small(&view.with_tombstone_limit(), command))
 }
 
-/// The reserve covers the largest delete, so the disk matters only below it.
+/// Whether this member is using up its disk reserve. Only then can a delete lack space, because the reserve covers the
+/// largest delete.
 fn is_disk_low(replica: &Replica) -> bool {
     replica.consensus.disk_space() == DiskSpace::LowButNeeded
 }
@@ -110,7 +111,7 @@ impl Reads {
         };
         match self.on_readers(measure, limits.wait()).await {
             Ok(checked) => checked,
-            // The state machine repeats these checks, in etcd's order.
+            // Let a refused write through. The state machine repeats these checks, and reports errors in etcd's order.
             Err(NodeError::Refused(_)) => Ok(Ok(WriteSize::default())),
             Err(error) => Err(error),
         }

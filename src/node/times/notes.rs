@@ -64,7 +64,8 @@ impl Notes {
         }
         self.list.push(note);
         if self.list.len() > self.thinned + SLACK {
-            // Measure ages from the first new note. If the clock has just jumped ahead, all notes would look old.
+            // Measure ages from the first note added since the last thinning. Measured from the newest note, all notes
+            // would look old if the clock has just jumped ahead.
             self.thin(self.list[self.thinned].unix_ms);
         }
     }

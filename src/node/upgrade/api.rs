@@ -22,10 +22,12 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 
-/// The pause between two polls doubles from the first to the second, because a new cluster's clients wait for the result.
+/// The pause between two polls starts at `PAUSE_MIN` and doubles up to `PAUSE_MAX`. It starts short because a new
+/// cluster's clients wait for the result.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause during the week. A member that returns to the last release doesn't announce that.
+/// The pause between polls during the week of an upgrade. Polling must continue, because a member that is rolled back
+/// to the previous release doesn't announce that.
 const WEEK_PAUSE: Duration = Duration::from_secs(5);
 /// How long a member gets to answer a command's poll. It may have to write its notes first.
 const COMMAND_POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -108,7 +110,7 @@ impl Upgrade {
         }
     }
 
-    /// As of the last poll.
+    /// The upgrade's status, as of the last poll.
     pub fn status(&self) -> UpgradeStatus {
         self.with_view(UpgradeStatus::of)
     }
@@ -134,7 +136,8 @@ impl Upgrade {
             .map_err(NodeError::from)?
             .map_err(UpgradeError::Disk)?;
         let confirmed = self.supported_levels().await;
-        // This changes nothing, but it is applied after any rise that the leader proposed before it heard of the hold.
+        // This command changes nothing, and serves as a barrier: it is applied after any rise that the leader proposed
+        // before it heard of the hold.
         self.raise(feature_level::FLOOR, deadline).await?;
         self.check_incomplete()?;
         let raft = self.replica.raft_status();
@@ -175,7 +178,7 @@ impl Upgrade {
         let command = Command::RaiseLevel { level };
         let reply = self.writes.propose(&Caller::Nobody, command, deadline);
         reply.await?.result?;
-        // A member that lags can get the leader's reply first.
+        // Wait until the new level is applied here, because a member that lags can get the leader's reply first.
         match self.replica.store().level() >= level {
             true => Ok(()),
             false => self.writes.reads.barrier(deadline).await.map(drop),
@@ -196,7 +199,7 @@ impl Upgrade {
             true => it.learned(now_ms, has_caught_up),
             false => it.notes,
         });
-        // The notes count even if the disk fails or hangs, and the next poll writes them again.
+        // The notes take effect in memory even if the disk fails or hangs, and the next poll writes them again.
         if let Ok(Err(error)) = timeout(time_limit, self.notes.add(learned)).await {
             tracing::debug!(%error, "cannot write the notes of the upgrade");
         }

@@ -1,7 +1,7 @@
 //! `member/upgrade.json`: when the week of an upgrade began, and whether the level is held.
 //!
-//! This can't be in the log, because the last release must be able to apply all of that. It ignores this file. Members
-//! pass their notes on, and merging them can only delay the rise.
+//! These notes can't be in the log, because the previous release must be able to apply every entry. That release
+//! ignores this file. Members exchange their notes, and merging them can only delay the rise of the level.
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -18,14 +18,14 @@ const FILE: &str = "upgrade.json";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notes {
-    /// When an older release last had a part of this cluster, in milliseconds since 1970.
+    /// When a member of this cluster last ran an older release, in milliseconds since 1970.
     pub since_ms: Option<u64>,
     pub is_held: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
-    /// The level that the notes delay. Those of an earlier upgrade don't count for this one.
+    /// The level whose rise the notes delay. Notes from an earlier upgrade don't count for this one.
     level: FeatureLevel,
     #[serde(flatten)]
     notes: Notes,
@@ -54,7 +54,7 @@ impl Notes {
 pub(crate) struct UpgradeNotes {
     /// Whether this directory began its cluster, under this release and without data from an older one.
     pub(super) is_founder: bool,
-    /// Counts before it is stored, so that a full disk can't lift a hold.
+    /// The notes in effect. They apply even before they are stored, so that a full disk can't lift a hold.
     known: Mutex<Notes>,
     /// Locked while the file is written.
     stored: Arc<Mutex<Notes>>,
@@ -75,7 +75,8 @@ impl UpgradeNotes {
     ) -> Self {
         let path = member_dir.join(FILE);
         let stored = read(env.disk.as_ref(), &path).unwrap_or_else(|error| {
-            // The other members have the notes too. Without any, the week starts again.
+            // Start with empty notes, because the other members have copies. If no member has any, the week starts
+            // again.
             tracing::warn!(%error, file = %path.display(), "cannot read the notes of the upgrade");
             Notes::default()
         });

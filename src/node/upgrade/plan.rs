@@ -5,7 +5,8 @@ use quorate_proto::peer::UpgradeReport;
 use quorate_store::mvcc::{FeatureLevel, feature_level};
 
 pub(super) const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
-/// While an older member runs, the week's start stays up to this far ahead, so that it is written only once a minute.
+/// While a member runs an older release, the week's start is set up to this far in the future, so that it needs to be
+/// written only once a minute.
 const LEAD_MS: u64 = 60_000;
 
 /// A member, as of the last poll.
@@ -32,7 +33,7 @@ pub(super) struct View<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Outlook {
     Complete,
-    /// No older release has ever had this cluster, so there is none to return to.
+    /// No member of this cluster has ever run an older release, so there is none to roll back to.
     New,
     Held,
     /// These members run an older release.
@@ -87,7 +88,7 @@ impl View<'_> {
 
     pub(super) fn outlook(&self) -> Outlook {
         let (older, silent) = (self.older(), self.silent());
-        // One clock that is ahead must not cut the week short.
+        // Use the earliest clock, so that one clock that is ahead can't cut the week short.
         let now_ms = self.reports().map(|it| it.now_ms).min().unwrap_or(0);
         let since_ms = self.notes.since_ms.or(silent.is_empty().then_some(now_ms));
         match since_ms.map(|it| it.saturating_add(WEEK_MS)) {
@@ -107,7 +108,8 @@ impl View<'_> {
         let floor = feature_level::FLOOR.min(self.top);
         match self.outlook() {
             Outlook::New => Some(self.top),
-            // The floor would let clients in before the other founders have answered.
+            // The founder of what may be a new cluster skips the floor, because that would let clients in before the
+            // other founders have answered.
             _ if self.level < floor => (!(is_founder && self.may_be_new())).then_some(floor),
             Outlook::Due if leads => Some(self.top),
             _ => None,

@@ -120,7 +120,8 @@ impl Compactor {
         }
     }
 
-    /// Each stop leaves small files. They are merged at once, because the member may stop again before its first pause ends.
+    /// Merges the small files that earlier stops have left. This runs at startup, because the member may stop again
+    /// before the first pause ends.
     async fn merge_leftovers(&self) {
         let store = self.store.load_full();
         if store.has_many_files().is_ok_and(|it| it)
@@ -135,7 +136,8 @@ impl Compactor {
     async fn reclaim(&self, defragments: bool, is_urgent: bool) -> anyhow::Result<bool> {
         let (store, snapshots) = (self.store.load_full(), self.snapshots.clone());
         let rewrite = move || {
-            // The later steps matter even more if this one fails halfway.
+            // Keep going if defragmenting fails, because the later steps matter even more after a failure halfway
+            // through.
             let defragmented = match defragments {
                 true => defragment(&store, room(&snapshots)?).context("failed to defragment"),
                 false => Ok(false),
@@ -178,7 +180,7 @@ impl Compactor {
     }
 }
 
-/// How many bytes a rewrite may keep.
+/// How many bytes of live data a rewrite has room to write.
 fn room(snapshots: &Snapshots) -> io::Result<u64> {
     snapshots
         .disk()

@@ -163,8 +163,9 @@ impl Housekeeping {
     }
 }
 
-/// The limit for the member that has `rank` members with lower IDs. All members log the same entries, so with equal limits
-/// they would always take their snapshots together, and no quorum could avoid the busy disks.
+/// The snapshot limit for a member, lowered according to `rank`, the number of members with lower IDs. All members log
+/// the same entries, so with equal limits they would take their snapshots together, and every quorum would have busy
+/// disks.
 fn staggered(limit: u64, rank: usize) -> u64 {
     limit - limit / 16 * (rank % 5) as u64
 }

@@ -18,12 +18,13 @@ const LOG_BYTES_MAX: u64 = 1 << 30;
 /// For a newcomer, the log can also grow by this multiple of the state's size. A newcomer that misses more than that
 /// during one copy is too slow to ever catch up. The factor allows for the state being compressed, unlike the log.
 const LOG_PER_STATE_BYTE: u64 = 4;
-/// Each of the log's segments of 16 MiB stays open. A newcomer's can take a sixteenth of the limit on open files.
+/// Every log segment of 16 MiB stays open. This value lets the segments kept for a newcomer use a sixteenth of the
+/// limit on open files.
 const LOG_BYTES_PER_FILE_ALLOWED: u64 = 1 << 20;
 /// A snapshot is due after this many bytes of log, regardless of the number of entries. This bounds replay time and
 /// disk usage.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
-/// Other programs can shrink the limits to those of a disk of this size.
+/// When other programs fill the disk, the log's limits shrink, but never below those for a disk of this size.
 const SHARED_DISK_BYTES_MIN: u64 = 256 << 20;
 
 /// Limits on the log's size, in bytes.
@@ -46,7 +47,7 @@ impl LogLimits {
     }
 
     /// The limits on a disk that other programs have mostly filled. `total` stays, because purging the entries that a
-    /// follower or the archive still needs would make a passing shortage worse.
+    /// follower or the archive still needs would make a temporary shortage worse.
     pub(super) fn within(self, usable_bytes: u64) -> Self {
         let small = Self::on_disk_of(usable_bytes.max(SHARED_DISK_BYTES_MIN));
         Self {
@@ -57,7 +58,7 @@ impl LogLimits {
     }
 
     /// Whether a log of `log` bytes can keep growing for a newcomer. `spare` is the free space beyond the disk's
-    /// reserve. The log gives way while some of that is left, so that it never puts this member on standby.
+    /// reserve. The extra allowance ends before that space runs out, so that the log never puts this member on standby.
     fn has_room_for_newcomer(self, log: u64, state: u64, spare: u64, files_max: u64) -> bool {
         let extra = match spare > self.until_snapshot {
             true => state.saturating_mul(LOG_PER_STATE_BYTE),
@@ -142,7 +143,8 @@ impl LogPurge {
         }
         .target();
         let state = || consensus.store().load().sizes().map_or(0, |it| it.on_disk);
-        // A large copy is worth keeping even while its member restarts or is cut off.
+        // Wait for a follower that is connected and has space. If the state is large, also wait while the follower
+        // restarts or is cut off, because copying the state again would be expensive.
         let is_awaited = |node| consensus.peers().has_disk_space(node) || state() > limits.total;
         let matched = status
             .matched

@@ -72,7 +72,8 @@ impl PreferredLeader {
                 .map(|(node, it)| (*node, it.leader_priority)),
         );
         let chosen = self.probation.choose(&fit);
-        // Writes wait from the transfer until the successor has every entry.
+        // Choose only a successor that is nearly caught up, because writes block from the transfer until it has every
+        // entry.
         let recent = self.committed_before(timeout / 2);
         let is_close = |node| {
             status
@@ -96,7 +97,7 @@ impl PreferredLeader {
         }
     }
 
-    /// The commit index of that long ago, or else the oldest known one.
+    /// The commit index as of `age` ago, or else the oldest known one.
     fn committed_before(&self, age: Duration) -> u64 {
         let found = self
             .commits
@@ -106,8 +107,8 @@ impl PreferredLeader {
     }
 }
 
-/// Whether `node` would be no worse a leader than the one that made the report `own`. Otherwise the rules about health would
-/// only hand leadership on again.
+/// Whether `node` would be at least as healthy a leader as this member, whose report is `own`. If it weren't, the
+/// checks for an unhealthy leader would just move leadership again.
 fn is_healthy(
     node: NodeId,
     report: &MemberReport,
@@ -136,7 +137,8 @@ struct Probation {
     now: Duration,
     /// The last leader that was known.
     leader: Option<NodeId>,
-    /// The member that was asked to lead. That counts as a loss at once, so that a transfer that fails does too.
+    /// The member that was last asked to lead. The offer is counted as a loss right away, so that a failed transfer
+    /// counts too.
     offered: Option<NodeId>,
     fit_since: BTreeMap<NodeId, Duration>,
     /// How often each member has lost leadership or failed to take it, and when it last did.
@@ -175,7 +177,8 @@ impl Probation {
             .min(WAIT_MAX)
     }
 
-    /// `fit` has the members that could take over now, with their priorities. Returns the highest of those that have waited.
+    /// `fit` has the members that could take over now, with their priorities. Among those that have been fit for long
+    /// enough, returns the ones with the highest priority.
     fn choose(&mut self, fit: &[(NodeId, i32)]) -> Vec<NodeId> {
         let since = |node| self.fit_since.get(&node).copied().unwrap_or(self.now);
         self.fit_since = fit.iter().map(|it| (it.0, since(it.0))).collect();

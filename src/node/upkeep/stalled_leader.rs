@@ -21,10 +21,11 @@ const STANDSTILL_TIMEOUTS_MAX: u32 = 4;
 const DELETED_PER_SECOND: u64 = 16 << 20;
 /// Another member's disk counts as better if it is this many times as fast.
 const DISK_ADVANTAGE: u32 = 4;
-/// After a reset, one connection is opened first and the others follow, each with TCP's and TLS's handshakes. Then the
-/// followers' reports must arrive.
+/// The round trips that reconnecting takes after a reset. One connection is opened first and the others follow, each
+/// with TCP's and TLS's handshakes. Then the followers' reports must arrive.
 const RECONNECTION_ROUND_TRIPS: u32 = 12;
-/// If the links stay broken, a successor must still be in time for clients' leases.
+/// The longest wait for reconnecting. If the links stay broken, a successor must take over before clients' leases
+/// expire.
 const RECONNECTION_MAX: Duration = Duration::from_secs(3);
 
 pub(super) struct StalledLeader {
@@ -228,18 +229,20 @@ impl<'a> Voters<'a> {
     }
 }
 
-/// A link that loses large packets seems to work after each new dial, so the leader's links may never fail at the same moment.
-/// While commits are stuck, a failed link therefore counts until its follower has taken an entry.
+/// Tracks the leader's links that have failed while commits are stuck. A link that loses large packets seems to work
+/// after each new dial, so such links may never all be down at the same moment. A link therefore counts as failed until
+/// its follower has accepted an entry.
 #[derive(Default)]
 struct LossyLinks {
     failed: BTreeSet<NodeId>,
-    /// How long other members have had a majority without these links, while the leader had none.
+    /// How long the failed links have denied the leader a majority, while other members have had one.
     waited: Duration,
 }
 
 impl LossyLinks {
-    /// Returns those other members, but only while one of the links is failing. A link that has stayed up may just be slow.
-    /// `is_awaited` says whether a stuck commit waits for a follower.
+    /// Returns the members that have a majority although the leader doesn't. Returns none unless one of the links is
+    /// failing right now, because a link that has stayed up may just be slow. `is_awaited` says whether a stuck commit
+    /// waits for a follower.
     fn update(
         &mut self,
         voters: &Voters<'_>,
@@ -276,8 +279,8 @@ fn reconnection_time(mut distances: Vec<Duration>) -> Duration {
         .min(RECONNECTION_MAX)
 }
 
-/// A follower that waits for a snapshot writes nothing, so it would keep reporting a hang that has ended. A stalled leader
-/// would then see no healthy majority to hand over to.
+/// Probes a follower's disk to refresh its write delay. A follower that waits for a snapshot writes nothing, so it
+/// would keep reporting a hang that has ended. A stalled leader would then see no healthy majority to hand over to.
 fn refresh_write_delay(consensus: &Consensus, status: &Status) {
     let lacks_entries = status.cluster_committed.map(|at| at.index) > status.last_log_index;
     if lacks_entries && consensus.log().write_delay() > consensus.election_timeout() {

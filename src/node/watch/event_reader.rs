@@ -14,7 +14,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 const PIECE_BYTES: usize = 256 << 10;
-/// A view keeps a compaction from taking the events away. But it pins disk space, so a stalled client loses it.
+/// How long a view is kept for a stalled client. The view protects the events from compaction, but it also pins disk
+/// space.
 const VIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps a view open until this is dropped, or until the timeout.
@@ -82,7 +83,8 @@ impl<'s> EventReader<'s> {
         loop {
             let mut reservation = self.reads.replica.memory.reserve_if_limited(Pool::Streams);
             if let Some((reservation, needed)) = reservation.as_mut().zip(needed) {
-                // As a waiter, a stream could get its own slow client cut off.
+                // Wait for the client to take the last piece before queuing for memory. A waiter for memory can get
+                // slow clients cut off, including this stream's own.
                 if let Some(mut last_piece) = self.last_piece.take() {
                     self.wait(last_piece.changed()).await.ok();
                 }
@@ -103,7 +105,7 @@ impl<'s> EventReader<'s> {
         }
     }
 
-    /// Waits for something that a client can hold up.
+    /// Waits for `slow`, which a client can hold up. Releases the view if that takes too long.
     pub async fn wait<T>(&mut self, slow: impl Future<Output = T>) -> T {
         let mut slow = pin!(slow);
         if let Ok(done) = timeout(VIEW_IDLE_TIMEOUT, &mut slow).await {
@@ -135,7 +137,8 @@ impl<'s> EventReader<'s> {
         }
         let held = HeldView::of(self.reads.replica.store()).map_err(|error| unreadable(&error))?;
         let compacted = held.view().compacted();
-        // A compaction removes previous values too, and the response's length may already be sent.
+        // Fail if a new compaction has reached these events. It removes their previous values too, which would change a
+        // response whose length may already have been sent.
         let has_changed = compacted != *self.compacted.get_or_insert(compacted)
             && compacted >= self.events.first_revision();
         if has_changed || self.events.is_compacted(held.view()) {

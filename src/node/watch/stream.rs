@@ -47,7 +47,7 @@ enum Done {
     NoRoom(Plan, usize),
     /// The previous values of a notice have been read.
     Completed,
-    /// They must be read as they are sent.
+    /// The previous values are too large for memory, so they must be read while they are sent.
     TooLarge,
 }
 
@@ -159,7 +159,8 @@ impl WatchStream {
         self.work = Some(Box::pin(async move {
             let mut reservation = reads.replica.memory.reserve_if_limited(Pool::Streams);
             if let (Some(reservation), Some(needed)) = (&mut reservation, needed) {
-                // As a waiter, a stream could get its own slow client cut off.
+                // Wait for the client to take the last step's events before queuing for memory. A waiter for memory can
+                // get slow clients cut off, including this stream's own.
                 if let Some(mut last_step) = last_step {
                     last_step.changed().await.ok();
                 }

@@ -11,9 +11,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 const RETRY: Duration = Duration::from_secs(1);
-/// How often a superseded member looks again. The operator may delete the successor, or choose this cluster.
+/// How often a superseded member checks the archive again. The operator may delete the successor, or choose to keep
+/// this cluster.
 const REFRESH: Duration = Duration::from_secs(5);
-/// One unreadable object in a reachable bucket must not block the uploads forever.
+/// The check gives up after this many failures, so that one unreadable object doesn't block the uploads forever.
 const FAILURES_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Default)]
@@ -33,7 +34,7 @@ impl Default for ArchiveCheck {
 }
 
 impl ArchiveCheck {
-    /// It looks for a shortfall only if it gets the member's `reach`.
+    /// Starts the comparison. It checks for writes that this member lacks only if `reach` is given.
     pub(super) fn start(
         config: &Config,
         env: &Env,

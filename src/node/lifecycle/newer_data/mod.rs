@@ -1,9 +1,9 @@
 //! Keeps a restarting member from serving old data by accident.
 //!
-//! * If a restored cluster has taken over its cluster's peer URLs, the member waits. Its [`peers`] or the [`archive`]
-//!   show that. Silence never stops it: after a moment it starts anyway, and keeps asking. It uploads nothing until the
-//!   archive has answered, because an upload would make the successor look like a drill.
-//! * If the archive has writes that it lacks, `--force-new-cluster` waits.
+//! * If a restored cluster has taken over its cluster's peer URLs, the member waits. It learns that from its [`peers`]
+//!   or the [`archive`]. If they don't answer, it starts anyway after a moment, and keeps asking. It uploads nothing
+//!   until the archive has answered, because an upload would make the restored cluster look like a test restore.
+//! * If the archive has writes that the member lacks, `--force-new-cluster` waits.
 //!
 //! `--keep-own-data` overrides both. Its value names the data that is given up, so a flag that stays in a unit file
 //! doesn't apply to the next accident.
@@ -26,13 +26,13 @@ use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// The longest that silent peers, and a silent bucket, delay a start. Both times run together.
+/// How long a start waits for silent peers, and for a silent bucket. The two waits run concurrently.
 const PEER_WAIT: Duration = Duration::from_millis(250);
 const ARCHIVE_WAIT: Duration = Duration::from_secs(1);
 /// `--force-new-cluster` can't be undone, so it gives the bucket longer.
 const FORCE_WAIT: Duration = Duration::from_secs(10);
 
-/// The default one never finds anything.
+/// Watches for data that is newer than this member's. The default value never finds any.
 #[derive(Default)]
 pub(super) struct Lookout {
     pub(super) archive: ArchiveCheck,
@@ -69,7 +69,7 @@ impl Lookout {
         };
         progress.set_stage(&text::superseded(config, &successor));
         if successor.peer.is_some() {
-            // The successor's writes still exist if that peer goes down.
+            // Wait forever. Even if that peer goes down, the successor's writes still exist.
             pending::<()>().await;
         }
         self.archive.cleared().await;
@@ -79,7 +79,7 @@ impl Lookout {
         let until = Instant::now() + ARCHIVE_WAIT;
         let round = self.neighbors.as_mut()?.ask(PEER_WAIT, true).await;
         match round {
-            // Its cluster is serving, so this is a rolling restart.
+            // This member's own cluster is serving, so this is a rolling restart.
             Round::Led => {
                 self.neighbors = None;
                 None

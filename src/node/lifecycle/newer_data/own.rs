@@ -31,7 +31,7 @@ impl Files<'_> {
             .flat_map(|(_, node)| &node.peer_urls);
         Ok(OwnData {
             cluster: self.data_dir.identity.cluster,
-            // Damage is left to the scrubber.
+            // Ignore read errors, because the scrubber deals with damage.
             restoration: Restoration::of(&self.machine.store()).ok().flatten(),
             line: if has_archive { self.line()? } else { None },
             peers: urls.map(|url| hash_peer_url(url)).collect(),
@@ -53,7 +53,8 @@ impl Files<'_> {
         }
     }
 
-    /// After a crash, only the log may name the timeline.
+    /// The cluster's archive timeline. This searches the unapplied log too, because after a crash the state may lack
+    /// it.
     fn line(&self) -> io::Result<Option<ArchiveLine>> {
         let mut line = self.machine.store().archived().map(|it| it.line);
         let mut from = self.machine.applied().map_or(0, |it| it.index + 1);

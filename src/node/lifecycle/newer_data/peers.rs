@@ -19,7 +19,8 @@ use tokio::time::sleep;
 
 const PAUSE: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A restore this long after a member's start didn't replace it. Someone has reused a dead member's machine.
+/// A restore that happened more than this long after this member started doesn't supersede it. Someone has merely
+/// reused a dead member's machine.
 const CLOCK_SLACK_MS: u64 = 2000;
 
 #[derive(Clone)]
@@ -44,7 +45,7 @@ pub(super) struct Neighbors {
     attempt: Option<RestoreAttempt>,
     given_up: Vec<String>,
     started_ms: u64,
-    /// Those that haven't yet answered as members of this cluster.
+    /// The peers that haven't yet answered as members of this cluster.
     unconfirmed: Vec<Neighbor>,
 }
 
@@ -81,7 +82,8 @@ impl Neighbors {
         }
     }
 
-    /// A restore by hand can keep all IDs. Data from below level 14 may not show that its history has forked then, but a restore
+    /// Whether the peer belongs to this member's cluster. A restore by hand can keep all IDs, and data from below
+    /// feature level 14 may not show that the history has forked. So this also compares incarnations, because a restore
     /// always creates new data directories.
     fn is_in_own_cluster(
         &self,
@@ -99,7 +101,7 @@ impl Neighbors {
     /// The restore that has replaced this member's cluster, if the peer's cluster began with it.
     fn succeeding_restore(&self, seen: &InspectResponse, theirs: &History) -> Option<Restoration> {
         let mut restoration = Restoration::decode(&seen.restoration)?;
-        // An exact repeat of this member's restore has the same ID, so it goes by its attempt's ID instead.
+        // An exact repeat of this member's restore has the same ID, so identify it by its attempt's ID instead.
         if self
             .own
             .restoration
@@ -112,13 +114,14 @@ impl Neighbors {
                 .is_separate_from(&attempt)
                 .then_some(attempt.id)?;
         }
-        // Unlike the clocks, descent is proof.
+        // If one history descends from the other, that proves their order. Only otherwise rely on the clocks.
         let is_later = !self.history.descends_from(theirs)
             && (theirs.descends_from(&self.history) || self.own.precedes(restoration));
         (is_later && self.own.shares_peers(&seen.restored_peers)).then_some(restoration)
     }
 
-    /// A leader counts only in the first round, because later this member may have helped to elect it.
+    /// Asks the unconfirmed peers once. A leader counts only in the first round, because later this member may have
+    /// helped to elect it.
     pub(super) async fn ask(&mut self, limit: Duration, is_first: bool) -> Round {
         let calls = self.unconfirmed.iter().map(|neighbor| {
             let mut client = anonymous_client(

@@ -12,7 +12,7 @@ pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
     )
 }
 
-/// It keeps the codes that are already set, because a member can need several.
+/// The setting that adds `code` to `--keep-own-data`. It keeps the existing codes, because a member can need several.
 pub(in crate::lifecycle) fn keep_own_setting(config: &Config, code: String) -> String {
     let mut codes = config.keep_own_data.clone();
     codes.push(code);

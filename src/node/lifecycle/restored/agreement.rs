@@ -1,6 +1,7 @@
-//! Decides which attempt a member that was restored by hand supports, and when it joins. No I/O.
+//! After a restore by hand, decides which restore attempt a member supports, and when it joins that attempt. No I/O.
 //!
-//! Safety doesn't depend on this, because attempts never mix. The rules only keep members from ending up in different ones.
+//! Safety doesn't depend on this, because attempts never mix. The rules only keep members from ending up in different
+//! attempts.
 
 use quorate_base::types::NodeId;
 use quorate_raft::RestoreAttempt;
@@ -33,7 +34,7 @@ pub(super) enum Step {
     },
     Support(RestoreAttempt),
     Join(RestoreAttempt),
-    /// A new attempt would drop this member's writes.
+    /// Wait for the operator, because a new attempt would drop the given member's writes.
     AwaitChoice(NodeId),
     Wait,
 }

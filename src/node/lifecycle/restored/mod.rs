@@ -32,7 +32,7 @@ const STILL_RUNNING: &str =
 /// What the last call to another initial member has shown.
 #[derive(Clone)]
 enum Peer {
-    /// With the writes that it has from after the restore.
+    /// It has restored the same backup. The fork describes any writes that it has from after the restore.
     SameBackup(Standing, Option<Box<Fork>>),
     /// It has the same data, but from a restore that needs every member.
     NeedsAll,
@@ -164,7 +164,8 @@ impl FirstStart<'_> {
         Ok(())
     }
 
-    /// Runs until it is dropped. Each member has its own loop, so that a silent one doesn't age the others' answers.
+    /// Runs until it is dropped. Each member has its own loop, so that a silent member doesn't delay the polls of the
+    /// rest.
     async fn poll(&self, node: NodeId, peers: &Mutex<Peers>) {
         let mut time_limit = self.time_limit;
         peers
@@ -175,7 +176,7 @@ impl FirstStart<'_> {
                 .ask(node, &mut time_limit)
                 .await
                 .unwrap_or_else(Peer::Absent);
-            // The writes still exist while their member is down.
+            // Keep the last answer of a member with newer writes, because they still exist while it is down.
             let is_absent = matches!(peer, Peer::Absent(_));
             if !is_absent || !matches!(peers.lock().get(&node), Some(Peer::SameBackup(_, Some(_))))
             {
@@ -185,7 +186,7 @@ impl FirstStart<'_> {
         }
     }
 
-    /// Fails with why the member is absent. A timeout makes `time_limit` longer.
+    /// Polls one member. The error says why it is absent. A timeout increases `time_limit`.
     async fn ask(&self, node: NodeId, time_limit: &mut Duration) -> Result<Peer, String> {
         let (me, limit) = (self.pins.me(), *time_limit);
         let links = self.links.to(node, &self.members[&node]);
