@@ -16,14 +16,18 @@ use tonic::Status;
 const TEST_PAUSE: Duration = Duration::from_millis(250);
 /// How long calls prefer other endpoints after a member has said that it can't serve.
 const REST: Duration = Duration::from_secs(1);
+/// How long a member has to answer a probe before its link is given up.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The same for a client's only endpoint. That is often a load balancer, so a new link may reach a live member. But it
+/// may also be one member behind a slow network, where a new link would only be slower.
+const SOLE_PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One endpoint and the link to it, if there is one.
 pub(super) struct Connection {
     pub(super) address: String,
     network: Arc<dyn Network>,
     dial_timeout: Duration,
-    /// Whether the client has other endpoints. If it doesn't, calls keep waiting for this endpoint even if it is
-    /// silent.
+    /// Whether the client has other endpoints.
     has_alternatives: bool,
     link: Mutex<Option<Link>>,
     is_avoided: AtomicBool,
@@ -63,9 +67,17 @@ impl Connection {
         }
         let connection = Arc::downgrade(self);
         let forget = move || connection.upgrade().iter().for_each(|it| it.forget());
-        let on_silence = self.has_alternatives.then(|| Box::new(forget) as Box<_>);
+        let patience = match self.has_alternatives {
+            true => PROBE_TIMEOUT,
+            false => SOLE_PROBE_TIMEOUT,
+        };
         // Boxed, because few calls dial.
-        let dial = Box::pin(Link::dial(self.network.as_ref(), &self.address, on_silence));
+        let dial = Box::pin(Link::dial(
+            self.network.as_ref(),
+            &self.address,
+            patience,
+            Box::new(forget),
+        ));
         let dialed = timeout(self.dial_timeout, dial).await;
         let dialed = dialed.unwrap_or_else(|_| Err("dial timed out".to_owned()));
         *self.failure.lock() = dialed.as_ref().err().cloned();

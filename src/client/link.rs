@@ -12,7 +12,6 @@ use quorate_base::env::{ConnectionTraffic, Network};
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_client::HealthClient;
 use std::error::Error;
-use std::future::pending;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -26,8 +25,6 @@ const QUIET_CALL: Duration = Duration::from_millis(400);
 /// How long a connection may be quiet while a watch waits. This is also how often an idle watcher's connection is
 /// probed.
 const QUIET_WATCH: Duration = Duration::from_millis(2500);
-/// A member is silent if not one byte arrives for this long after a probe.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 const NO_RESPONSE: &str = "the member doesn't respond";
 
 /// Cheap to clone.
@@ -38,8 +35,9 @@ pub(super) struct Link {
 }
 
 struct Pulse {
-    /// Called when the member goes silent. `None` turns silence detection off.
-    on_silence: Option<Box<dyn Fn() + Send + Sync>>,
+    /// The member is silent if not one byte arrives for this long after a probe.
+    probe_timeout: Duration,
+    on_silence: Box<dyn Fn() + Send + Sync>,
     traffic: Arc<ConnectionTraffic>,
     /// The bytes received, and when that number was first seen.
     heard: Mutex<(u64, Instant)>,
@@ -51,7 +49,8 @@ impl Link {
     pub(super) async fn dial(
         network: &dyn Network,
         address: &str,
-        on_silence: Option<Box<dyn Fn() + Send + Sync>>,
+        probe_timeout: Duration,
+        on_silence: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Self, String> {
         // The HTTP/2 authority for requests. A Unix socket has none, so use a placeholder.
         let place = without_security(address).unwrap_or(address);
@@ -67,6 +66,7 @@ impl Link {
         Ok(Self {
             channel: channel.map_err(|error| cause(&error))?,
             pulse: Arc::new(Pulse {
+                probe_timeout,
                 on_silence,
                 traffic,
                 heard: Mutex::new((0, Instant::now())),
@@ -88,18 +88,12 @@ impl Link {
 
     /// Returns when a member that owes a response has gone silent. The error looks like that of a lost connection.
     pub(super) async fn fails_call(&self) -> Status {
-        if self.pulse.on_silence.is_none() {
-            return pending().await;
-        }
         sleep(QUIET_CALL).await;
         Box::pin(self.silence(QUIET_CALL)).await
     }
 
     /// Like [`Self::fails_call`], but for a watch, which can be idle. Canceling this future doesn't restart the wait.
     pub(super) async fn fails_watch(&self) -> Status {
-        if self.pulse.on_silence.is_none() {
-            return pending().await;
-        }
         self.silence(QUIET_WATCH).await
     }
 
@@ -133,12 +127,10 @@ impl Link {
     /// the probe's response can be queued behind a large response.
     async fn check(self) {
         let before = self.quiet_since();
-        if self.probe(PROBE_TIMEOUT).await.is_err() && self.quiet_since() == before {
+        if self.probe(self.pulse.probe_timeout).await.is_err() && self.quiet_since() == before {
             // `is_probed` stays set, because a silent link is never probed again.
             self.pulse.is_silent.send_replace(true);
-            if let Some(on_silence) = &self.pulse.on_silence {
-                on_silence();
-            }
+            (self.pulse.on_silence)();
         } else {
             self.quiet_since();
             self.pulse.is_probed.store(false, Relaxed);

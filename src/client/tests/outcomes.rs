@@ -235,6 +235,20 @@ async fn quiet_watch_stays_at_a_live_member_and_leaves_a_silent_one() {
     assert_eq!(moved.unwrap().unwrap().into_pair().value, "2");
 }
 
+#[tokio::test(start_paused = true)]
+async fn watch_through_a_load_balancer_dials_again_when_its_member_goes_silent() {
+    let network = MemoryNetwork::default();
+    let acts = [("1", 2), ("2", 3)].map(|(value, at)| events(&[pair("k", value, at)]));
+    let behind = member(&network, "service:1", acts.into()).await;
+    let mut changes = client(&network, &["service:1"]).watch_prefix_after("k", 1);
+    changes.next().await.unwrap().unwrap();
+    assert!(timeout(60 * SECOND, changes.next()).await.is_err());
+    behind.lock().unwrap().ignores_probes = true;
+    assert!(timeout(3 * SECOND, changes.next()).await.is_err());
+    let moved = timeout(5 * SECOND, changes.next()).await.unwrap();
+    assert_eq!(moved.unwrap().unwrap().into_pair().value, "2");
+}
+
 #[tokio::test]
 async fn bad_variables_are_named_before_anything_is_dialed() {
     for (name, value, words) in [
