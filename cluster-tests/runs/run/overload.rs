@@ -124,7 +124,8 @@ async fn on_any_member<T, F: Future<Output = Result<T, Status>>>(
     }
 }
 
-/// Sends many large calls at once, to each member in turn. Failures are ignored, because the test is about other clients.
+/// Writes large values through the first member, and then lists them many times at once, on each member in turn.
+/// Failures are ignored, because the test is about other clients.
 pub(super) async fn be_greedy(context: ClientContext) -> Result<()> {
     let value = Bytes::from("g".repeat(GREEDY_BYTES));
     for turn in 0_usize.. {
