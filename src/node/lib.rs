@@ -101,7 +101,6 @@ pub use membership::{
     Rules, first_eight, has_outdated_urls, proof,
 };
 pub use meters::NodeMeters;
-pub use pacing::ListingTurn;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};
 pub use propose::{Requester, Ticket, Writes};
 pub use queues::QueueLevel;

@@ -3,7 +3,12 @@
 use crate::harness::auth::put;
 use crate::harness::{Cluster, eventually};
 use futures_util::FutureExt;
-use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use futures_util::future::join_all;
+use quorate::proto::etcdserverpb::request_op::Request;
+use quorate::proto::etcdserverpb::response_op::Response;
+use quorate::proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
 
 /// Returns the leader and a follower.
 async fn roles(cluster: &Cluster) -> (usize, usize) {
@@ -79,4 +84,37 @@ async fn reply_through_a_follower_can_be_larger_than_a_message_between_members()
     let deleted = kv.delete_range(delete).await.unwrap().into_inner();
     assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (46, 46));
     assert!(deleted.prev_kvs.iter().all(|it| it.value == value));
+}
+
+#[tokio::test]
+async fn long_list_in_a_write_has_exactly_the_changes_before_it_through_any_member() {
+    let cluster = Cluster::started_with_slow_elections(3);
+    let (leader, _) = roles(&cluster).await;
+    cluster.put(leader, "k", &"v".repeat(300_000)).await;
+    let first = cluster.kv(leader).put(put("other", "")).await.unwrap();
+    let first = first.into_inner().header.unwrap().revision;
+    let writes = (0..30).map(async |number| {
+        let operations = [
+            Request::RequestPut(put(&format!("k-before-{number}"), "")),
+            Request::RequestRange(RangeRequest {
+                key: "k".into(),
+                range_end: "l".into(),
+                ..RangeRequest::default()
+            }),
+            Request::RequestPut(put(&format!("k-after-{number}"), "")),
+        ];
+        let txn = TxnRequest {
+            success: Vec::from(operations.map(|it| RequestOp { request: Some(it) })),
+            ..TxnRequest::default()
+        };
+        cluster.kv(number % 3).txn(txn).await.unwrap().into_inner()
+    });
+    for mut written in join_all(writes).await {
+        let Some(Response::ResponseRange(list)) = written.responses.remove(1).response else {
+            panic!("the second response is no range");
+        };
+        // The large value, two keys of each earlier transaction, and one of this one.
+        let keys = 2 * (written.header.unwrap().revision - first);
+        assert_eq!((list.count, list.kvs.len()), (keys, keys as usize));
+    }
 }

@@ -12,6 +12,8 @@ pub struct Allowance<'r> {
     /// A larger result can never be sent.
     bytes_max: Option<usize>,
     measures_lists: bool,
+    refuses_long_scans: bool,
+    has_refused_scan: bool,
     needed: usize,
     is_exceeded: bool,
 }
@@ -54,6 +56,25 @@ impl<'r> Allowance<'r> {
         }
     }
 
+    /// Makes a read give up instead of scanning many rows, even if it would keep only a few of them.
+    pub fn without_long_scans(self) -> Self {
+        Self {
+            refuses_long_scans: true,
+            ..self
+        }
+    }
+
+    /// Announces a long scan, and returns whether the read can go on with it.
+    pub fn take_long_scan(&mut self) -> bool {
+        self.has_refused_scan |= self.refuses_long_scans;
+        self.is_exceeded |= self.has_refused_scan;
+        !self.has_refused_scan
+    }
+
+    pub fn is_unlimited(&self) -> bool {
+        self.bytes_max.is_none() && self.reservation.is_none() && !self.refuses_long_scans
+    }
+
     /// Whether a refused read should stop counting.
     pub fn has_given_up(&self) -> bool {
         let is_list = |it: &&mut Reservation| it.pool_for(self.needed) == Pool::Lists;
@@ -85,7 +106,7 @@ impl<'r> Allowance<'r> {
     }
 
     pub fn can_never_fit(&self) -> bool {
-        self.bytes_max.is_some_and(|max| self.needed > max)
+        self.has_refused_scan || self.bytes_max.is_some_and(|max| self.needed > max)
     }
 
     /// If the result is incomplete, returns the size of the reservation that it needs.

@@ -11,13 +11,11 @@
 mod connections;
 mod entry_limit;
 mod flood;
-mod listing;
 mod usual_rate;
 
 pub(crate) use connections::Sender;
 use connections::{Connections, REMEMBERED_FOR};
 use entry_limit::EntryLimit;
-pub use listing::ListingTurn;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,7 +31,6 @@ struct State {
     entries: EntryLimit,
     rest_end: Option<Instant>,
     from_leader: Option<usize>,
-    listing: listing::Turns,
 }
 
 /// Counts a write toward its connection until it is dropped.
@@ -93,15 +90,6 @@ impl Pacing {
     /// Whether to pace this connection. The delayed client itself is exempt, because pacing exists to protect it.
     pub(crate) fn applies_to(&self, connection: u64) -> bool {
         self.is_needed() && self.0.lock().connections.delayed(Instant::now()) != Some(connection)
-    }
-
-    pub(crate) async fn turn_to_list(
-        &self,
-        connection: u64,
-        is_flood: impl Fn() -> bool,
-    ) -> ListingTurn {
-        let turns = self.0.lock().listing.clone();
-        turns.take(is_flood, || self.applies_to(connection)).await
     }
 
     /// The maximum cost of a flood's commands in this member's next batch. `None` means no limit.

@@ -33,8 +33,6 @@ pub(super) struct Batch {
     pub(super) deadline: Instant,
     /// Whether the batch has commands that must stay in order with those of other batches.
     pub(super) has_internal: bool,
-    /// The bytes that this member's commands are expected to read. They count toward the batch's size.
-    pub(super) read_bytes: usize,
     /// The cost of the flood's commands in this batch, and the limit on that cost ([`crate::pacing`]).
     pub(super) busy_cost: usize,
     pub(super) busy_limit: Option<usize>,
@@ -115,7 +113,6 @@ impl Batch {
             begun: now,
             deadline: now,
             has_internal: false,
-            read_bytes: 0,
             busy_cost: 0,
             busy_limit: None,
             limit_for_others: None,
@@ -133,7 +130,7 @@ impl Batch {
 
     pub(super) fn has_room(&self, commands: usize, bytes: usize) -> bool {
         self.builder.len() + self.forwarded_size.0 + commands <= COMMANDS_MAX
-            && self.builder.bytes() + self.read_bytes + self.forwarded_size.1 + bytes <= BYTES_MAX
+            && self.builder.bytes() + self.forwarded_size.1 + bytes <= BYTES_MAX
     }
 
     /// Whether a flood's write of this cost fits. The first one fits however large it is, unless the limit is zero.
@@ -150,7 +147,7 @@ impl Batch {
 
     /// Whether this closed batch would noticeably delay the ones behind it.
     pub(super) fn is_large(&self) -> bool {
-        self.own.len() + self.read_bytes > BYTES_MAX / 8 || self.busy_cost > 0
+        self.own.len() > BYTES_MAX / 8 || self.busy_cost > 0
     }
 
     pub(super) fn has_forwarded(&self) -> bool {

@@ -24,8 +24,6 @@ pub struct Requester<'a> {
     pub remote: &'a str,
     /// The [ticket](super::Ticket) of the member that has relayed the write.
     pub ticket: Option<u64>,
-    /// How much the write is expected to read. Shares and pacing count that like its own size.
-    pub read_bytes: usize,
 }
 
 impl<'a> From<&'a str> for Requester<'a> {
@@ -117,8 +115,8 @@ impl Proposer {
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
         let flow = flow(caller.name().unwrap_or(""), requester.remote);
-        let mut pending = (!requester.remote.is_empty())
-            .then(|| pacing.begin_write(flow[2], bytes + requester.read_bytes));
+        let mut pending =
+            (!requester.remote.is_empty()).then(|| pacing.begin_write(flow[2], bytes));
         let proposal = Proposal {
             caller,
             command,
@@ -127,7 +125,6 @@ impl Proposer {
             deadline,
             if_cut_off,
             ticket: requester.ticket,
-            read_bytes: requester.read_bytes,
             flow,
             reply,
         };

@@ -29,8 +29,6 @@ pub(super) struct Proposal {
     pub(super) caller: Caller,
     pub(super) command: Command,
     pub(super) bytes: usize,
-    /// How much it is expected to read.
-    pub(super) read_bytes: usize,
     pub(super) flow: Flow,
     pub(super) sender: Sender,
     pub(super) deadline: Instant,
@@ -40,10 +38,6 @@ pub(super) struct Proposal {
 }
 
 impl Proposal {
-    fn work(&self) -> usize {
-        self.bytes + self.read_bytes
-    }
-
     fn path(&self) -> [u64; 4] {
         [OWN, self.flow[0], self.flow[1], self.flow[2]]
     }
@@ -58,7 +52,7 @@ enum Write {
 impl Write {
     fn room(&self) -> usize {
         match self {
-            Self::Own(proposal) => room_for(1, proposal.work()),
+            Self::Own(proposal) => room_for(1, proposal.bytes),
             Self::Forwarded(call) => room_for(call.commands, call.batch.len()),
         }
     }
@@ -66,7 +60,7 @@ impl Write {
     /// The part of the write that [`crate::pacing`] limits.
     fn busy_cost(&self) -> usize {
         match self {
-            Self::Own(proposal) => usize::from(proposal.sender == Sender::Flood) * proposal.work(),
+            Self::Own(proposal) => usize::from(proposal.sender == Sender::Flood) * proposal.bytes,
             Self::Forwarded(call) => call.busy_cost,
         }
     }
@@ -288,13 +282,7 @@ impl Scheduler {
                 Write::Forwarded(call) => batch.splice(*call),
                 Write::Own(it) => {
                     if is_paced && !it.reply.is_closed() {
-                        batch.busy_cost += it.work();
-                    }
-                    if it.read_bytes > 0 {
-                        // Charge for the read separately. A write's cost in the queue also counts toward the memory
-                        // limit, so it leaves out the bytes read.
-                        queue.charge(&it.path(), it.read_bytes);
-                        batch.read_bytes += it.read_bytes;
+                        batch.busy_cost += it.bytes;
                     }
                     batch.push(
                         &it.caller,

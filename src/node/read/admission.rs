@@ -4,33 +4,22 @@
 //! reservation, and passes without waiting.
 
 use super::api::Reads;
-use super::reply_size::{lists, reply_bytes};
+use super::reply_size::reply_bytes;
 use super::turn::ReadLimits;
 use super::write_size::{deletion_time, may_be_too_large};
 use crate::NodeError;
 use crate::disk_budget::delete_space::SpaceClaim;
-use crate::pacing::ListingTurn;
 use crate::replica::Replica;
-use quorate_base::fair_queue::flow;
 use quorate_base::memory::{Budget, Reservation, SMALL_BYTES};
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
-
-/// Reading this much takes about as long as a small write does.
-const LONG_LIST_BYTES: usize = 1 << 20;
-/// How long a client without a deadline waits for its turn to list.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(10);
+use tokio::time::Instant;
 
 /// The resources that have been reserved for a write.
 #[derive(Default)]
 pub struct Admission {
     /// Keep this until the write is applied.
     pub disk_space: Option<SpaceClaim>,
-    /// Keep this until then too.
-    pub listing_turn: Option<Box<ListingTurn>>,
-    /// How much the write is expected to list.
-    pub listed_bytes: usize,
     /// Keep this until the reply is sent.
     pub reply_memory: Option<Reservation>,
     /// If set, the server's timeout restarts and is extended by this much. The client's deadline doesn't change.
@@ -78,28 +67,11 @@ impl Reads {
         if bytes > SMALL_BYTES {
             admission.reply_memory = Some(Box::pin(self.reserve_reply(bytes, limits)).await?);
         }
-        admission.listed_bytes = usize::from(lists(command)) * preview.reply_bytes;
-        if admission.listed_bytes >= LONG_LIST_BYTES {
-            admission.listing_turn = Some(Box::pin(self.turn_to_list(limits)).await?);
-        }
-        let has_waited =
-            is_measured || admission.reply_memory.is_some() || admission.listing_turn.is_some();
+        let has_waited = is_measured || admission.reply_memory.is_some();
         admission.extra_time = preview
             .deletion_time
             .or(has_waited.then_some(Duration::ZERO));
         Ok(admission)
-    }
-
-    async fn turn_to_list(&self, limits: ReadLimits<'_>) -> Result<Box<ListingTurn>, NodeError> {
-        let [.., connection] = flow(limits.user, limits.remote);
-        let turn = (self.replica.pacing).turn_to_list(connection, || self.is_flood(limits));
-        match limits.client_deadline {
-            Some(deadline) => Ok(Box::new(timeout_at(deadline, turn).await?)),
-            None => timeout_at(Instant::now() + TURN_WAIT_MAX, turn)
-                .await
-                .map(Box::new)
-                .map_err(|_| NodeError::TooManyRequests),
-        }
     }
 
     /// How much longer than the request timeout a huge delete may take.

@@ -13,6 +13,7 @@
 //! | [`admission`] | what a write needs before it is proposed |
 //! | [`reply_size`] | writes that return large values wait for memory |
 //! | [`write_size`] | writes that can never fit are rejected |
+//! | [`unfinished`] | the long reads of a transaction that has been applied |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
 //! | [`insight`] | the key tree, its history and its size, for browsing |
@@ -29,6 +30,7 @@ mod ranges;
 mod read_cost;
 mod reply_size;
 mod turn;
+mod unfinished;
 mod write_size;
 
 pub use admission::Admission;

@@ -19,33 +19,9 @@ use tokio::time::timeout_at;
 const SAMPLE_PAIRS: i64 = 4;
 const SAMPLE_RANGES: usize = 4;
 
-/// No client accepts a larger reply.
-const REPLY_BYTES_MAX: usize = 2 << 30;
-
-/// Whether a write can return many pairs.
-pub(super) fn lists(command: &Command) -> bool {
-    fn is_long(delete: &DeleteRange) -> bool {
-        delete.prev_kv && delete.range.end != RangeEnd::Single
-    }
-    fn has_list(txn: &Txn) -> bool {
-        txn.success.iter().chain(&txn.failure).any(|it| match it {
-            Operation::Range(query) => query.range.end != RangeEnd::Single,
-            Operation::DeleteRange(delete) => is_long(delete),
-            Operation::Txn(txn) => has_list(txn),
-            Operation::Put(_) => false,
-        })
-    }
-    match command {
-        Command::Txn(txn) => has_list(txn),
-        Command::DeleteRange(delete) => is_long(delete),
-        _ => false,
-    }
-}
-
-/// The expected size of the pairs that `command` returns. Without a memory limit, it is 0 unless the command lists keys.
+/// The expected size of the pairs that `command` returns. It is 0 without a memory limit.
 pub(super) fn reply_bytes(replica: &Replica, caller: &Caller, command: &Command) -> usize {
-    let bytes_max = replica.memory.budget().response_max();
-    let Some(bytes_max) = bytes_max.or(lists(command).then_some(REPLY_BYTES_MAX)) else {
+    let Some(bytes_max) = replica.memory.budget().response_max() else {
         return 0;
     };
     let estimate = Estimate {

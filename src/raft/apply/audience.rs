@@ -89,6 +89,7 @@ mod tests {
         ReplyLimit {
             command_bytes: bytes,
             entry_bytes: bytes,
+            allows_long_scans: true,
         }
     }
 

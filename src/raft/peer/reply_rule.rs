@@ -39,6 +39,7 @@ impl ReplyRule {
         ReplyLimit {
             command_bytes,
             entry_bytes,
+            allows_long_scans: self == Self::AllOrError,
         }
     }
 }

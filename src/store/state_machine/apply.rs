@@ -88,8 +88,13 @@ impl StateMachine {
     /// Applies the entries that follow the last applied one. Returns one list of replies per entry, which is empty if
     /// the entry has no commands. The changes are visible to readers when this returns.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Vec<Reply>>, Error> {
-        let replies = self.apply_for(entries, |_, _| Awaited::Here, |_| {})?;
+        let mut replies = self.apply_for(entries, |_, _| Awaited::Here, |_| {})?;
         self.maintain()?;
+        for outcome in replies.iter_mut().flatten().flat_map(|it| &mut it.result) {
+            if let Outcome::UnfinishedTxn(txn) = outcome {
+                *outcome = Outcome::Txn(txn.finish(&mut Allowance::default())?);
+            }
+        }
         Ok(replies)
     }
 
@@ -133,7 +138,8 @@ impl StateMachine {
     }
 
     /// Like [`Self::apply`], but builds only the replies that a client is waiting for, as etcd does. `awaited` is
-    /// called with an index into `entries`, and one into that entry's commands.
+    /// called with an index into `entries`, and one into that entry's commands. A reply can be an
+    /// [`Outcome::UnfinishedTxn`].
     ///
     /// `publish` receives each batch's events once the batch is written and readable. It gets whole revisions, in
     /// order.
@@ -298,7 +304,7 @@ fn carry_out(
             let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
             Outcome::DeleteRange { deleted, prev_kvs }
         }
-        Command::Txn(command) => Outcome::Txn(txn::apply(txn, &command, reply)?),
+        Command::Txn(command) => txn::apply(txn, &command, reply)?,
         Command::Compact { revision } => {
             txn.compact(revision)?;
             Outcome::Compacted

@@ -12,7 +12,8 @@ pub enum Awaited {
     No,
     /// By a client of another member. A reply beyond the limit becomes [`Outcome::Omitted`].
     Elsewhere(ReplyLimit),
-    /// By a client of this member, which reserved the memory before the command was proposed.
+    /// By a client of this member, which reserved the memory before the command was proposed. A transaction's long
+    /// reads are left for that client's call.
     Here,
 }
 
@@ -22,6 +23,8 @@ pub struct ReplyLimit {
     pub command_bytes: usize,
     /// For all such commands of one log entry together.
     pub entry_bytes: usize,
+    /// If false, a reply is also omitted if building it would scan many keys.
+    pub allows_long_scans: bool,
 }
 
 /// Keeps the replies of one log entry within their limits.
@@ -44,6 +47,9 @@ impl ReplyMeter {
         };
         let left = limit.entry_bytes.saturating_sub(self.used_bytes);
         let mut allowance = Allowance::up_to(limit.command_bytes.min(left));
+        if !limit.allows_long_scans {
+            allowance = allowance.without_long_scans();
+        }
         let mut reply = apply(Some(&mut allowance))?;
         match (&mut reply.result, allowance.shortfall()) {
             (Ok(outcome), Some(bytes)) => {

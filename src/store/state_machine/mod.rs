@@ -12,6 +12,7 @@
 //! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
+//! * [`UnfinishedTxn`]: a transaction whose long reads are left for another thread.
 //! * [`salvage`]: applies entries to what is left of a damaged state.
 //! * [`codec`]: the binary encoding of commands and replies.
 
@@ -22,6 +23,7 @@ mod cached;
 pub mod codec;
 pub mod command;
 pub mod footprint;
+mod long_reads;
 pub mod outcome;
 pub mod prefix_quota;
 pub mod salvage;
@@ -32,6 +34,7 @@ pub use apply::{Entry, EntryBody, StateMachine};
 pub use awaited::{Awaited, ReplyLimit};
 pub use codec::{BatchBuilder, COMMAND_FORMAT_VERSION, CodecError, LEVELED_FORMAT_VERSION};
 pub use command::{Caller, Command};
+pub use long_reads::UnfinishedTxn;
 pub use outcome::{Outcome, Refusal, Reply};
 pub use txn::read_only_txn;
 

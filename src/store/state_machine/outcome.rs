@@ -1,6 +1,7 @@
 //! Replies to commands. They are the same on every member, and the member that received the request sends its copy to
 //! the client.
 
+use super::long_reads::UnfinishedTxn;
 use crate::mvcc::{self, Alarm, RequestError};
 use quorate_base::types::{KeyValue, RangeResult, Revision};
 
@@ -42,6 +43,8 @@ pub enum Outcome {
         prev_kvs: Vec<KeyValue>,
     },
     Txn(TxnOutcome),
+    /// The transaction was applied, but its long reads have yet to run. Only the client's own member gets this.
+    UnfinishedTxn(UnfinishedTxn),
     /// The compacted revision or the start of the retained history was updated.
     Compacted,
     Published,

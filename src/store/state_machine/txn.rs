@@ -9,6 +9,7 @@
 //! If an operation fails after the dry run has passed, the whole transaction is rolled back and rejected.
 
 use super::command::{Compare, CompareTarget, Operation, Put, Relation, Txn};
+use super::long_reads::LongReads;
 use super::outcome::{OperationOutcome, OperationResult, Outcome, Refusal, Reply, TxnOutcome};
 use crate::mvcc::prefix_quota::quota::version_bytes;
 use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes};
@@ -170,18 +171,19 @@ pub(super) fn apply(
     txn: &mut WriteTxn<'_>,
     command: &Txn,
     reply: Option<&mut Allowance<'_>>,
-) -> Result<TxnOutcome, RequestError> {
+) -> Result<Outcome, RequestError> {
     let path = choose(txn, command)?;
     check(txn, &path)?;
     if !txn.quotas().is_empty() {
         check_quotas(txn, &puts_among(&path.all_operations()))?;
     }
     txn.set_savepoint();
-    let result = run(txn, &path, reply);
+    let mut long_reads = LongReads::new(txn, reply.as_deref());
+    let result = run(txn, &path, reply, &mut long_reads);
     if let Err(RequestError::Refused(_)) = result {
         txn.roll_back()?;
     }
-    result
+    Ok(long_reads.into_outcome(result?))
 }
 
 /// The dry run, which checks every operation on the path before anything is written, and returns the first failure. If
@@ -211,6 +213,7 @@ fn run(
     txn: &mut WriteTxn<'_>,
     path: &Path<'_>,
     mut reply: Option<&mut Allowance<'_>>,
+    long_reads: &mut LongReads,
 ) -> Result<TxnOutcome, RequestError> {
     let mut responses = Vec::with_capacity(path.operations.len());
     let mut nested = path.nested.iter();
@@ -218,7 +221,7 @@ fn run(
         let reply = reply.as_deref_mut().filter(|it| !it.has_given_up());
         let result = match operation {
             Operation::Range(query) => OperationResult::Range(match reply {
-                Some(allowance) => txn.range(query, allowance)?,
+                Some(allowance) => long_reads.read(txn, query, allowance)?,
                 // The read can be skipped, because it changes nothing, and can't fail once the dry run has passed.
                 None => RangeResult::default(),
             }),
@@ -231,7 +234,7 @@ fn run(
             }
             Operation::Txn(_) => match nested.next() {
                 Some(path) => {
-                    let result = OperationResult::Txn(run(txn, path, reply)?);
+                    let result = OperationResult::Txn(run(txn, path, reply, long_reads)?);
                     // A nested transaction's own header is empty, as in etcd.
                     responses.push(OperationOutcome {
                         revision: 0,

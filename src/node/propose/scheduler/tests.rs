@@ -43,8 +43,6 @@ fn paced(limit: usize) -> Opening {
 struct Fixture {
     scheduler: Scheduler,
     bytes_max: Option<usize>,
-    /// What each submitted command is expected to read.
-    read_bytes: usize,
     clients: Vec<(u64, oneshot::Receiver<Result<Reply, NodeError>>)>,
     members: Vec<oneshot::Receiver<Forwarded>>,
 }
@@ -63,7 +61,6 @@ impl Fixture {
         let proposal = Proposal {
             caller: Caller::Nobody,
             bytes: command_bytes(&command),
-            read_bytes: self.read_bytes,
             flow: [0, 0, connection],
             sender: if connection >= FLOOD {
                 Sender::Flood
@@ -113,18 +110,6 @@ impl Fixture {
             .filter_map(|(id, mut it)| it.try_recv().is_ok().then_some(id))
             .collect()
     }
-}
-
-#[test]
-fn small_write_that_reads_much_takes_the_room_of_a_large_one() {
-    let mut it = Fixture {
-        read_bytes: LARGE,
-        ..Fixture::default()
-    };
-    (0..10).for_each(|_| it.submit(FLOOD, put(1)));
-    assert_eq!(it.next(Opening::default()).len(), 2);
-    assert_eq!(it.next(paced(64 << 10)).len(), 1);
-    assert!(it.scheduler.own_bytes() < 10_000);
 }
 
 #[test]

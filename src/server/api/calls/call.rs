@@ -9,8 +9,9 @@ use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
 use quorate_base::memory::Budget;
+use quorate_base::types::Revision;
 use quorate_node::{Credentials, Node, ReadLimits, Requester};
-use quorate_store::state_machine::Caller;
+use quorate_store::state_machine::{Caller, Outcome};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -75,7 +76,6 @@ impl Call {
         Requester {
             remote: self.remote().unwrap_or(""),
             ticket: self.service.inner.relayer.ticket,
-            read_bytes: 0,
         }
     }
 
@@ -180,6 +180,20 @@ impl Call {
             user,
             remote,
         }
+    }
+
+    /// Runs the long reads that an applied transaction has left for this call.
+    pub(in crate::api) async fn finish(
+        &self,
+        (revision, outcome): (Revision, Outcome),
+    ) -> Result<(Revision, Outcome), Status> {
+        // For the gateway, this response is encoded as a whole.
+        let finished = self.node().reads.finish(outcome, self.read_limits(2)).await;
+        let (outcome, memory) = finished.map_err(|it| status::failed(it, self.deadline))?;
+        if let Some(reservation) = memory {
+            self.info.memory.keep(reservation);
+        }
+        Ok((revision, outcome))
     }
 
     /// Starts the server's timeout again, but keeps the client's deadline.

@@ -50,9 +50,10 @@ impl Call {
             }
             answer
         };
+        let own = async { self.finish(ticket.applied().await).await };
         tokio::select! {
             biased;
-            done = ticket.applied() => respond(node, done),
+            Ok(done) = own => respond(node, done),
             answer = relayed => answer,
             () = node.availability.must_restart() => Err(status::connection_lost()),
         }

@@ -4,7 +4,7 @@ use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate, written};
 use quorate_base::types::Revision;
-use quorate_node::{ReadLimits, Requester};
+use quorate_node::ReadLimits;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -79,7 +79,8 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
     let read = convert::read_only(&request);
     let txn = convert::txn(request).map_err(status::invalid)?;
     let Some(read) = read else {
-        return written::txn(call.node(), propose(&call, Command::Txn(txn)).await?);
+        let applied = propose(&call, Command::Txn(txn)).await?;
+        return written::txn(call.node(), call.finish(applied).await?);
     };
     let reads = &call.node().reads;
     // For the gateway, this response is encoded as a whole.
@@ -157,15 +158,11 @@ pub(in crate::api) async fn propose(
     let deadline = admission
         .extra_time
         .map_or(call.deadline, |extra| call.extended_deadline(extra));
-    let requester = Requester {
-        read_bytes: admission.listed_bytes,
-        ..call.requester()
-    };
     let proposed = node
         .writes
-        .propose_from(requester, &call.caller, command, deadline.at)
+        .propose_from(call.requester(), &call.caller, command, deadline.at)
         .await;
-    drop((admission.disk_space, admission.listing_turn));
+    drop(admission.disk_space);
     let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
     node.replica
         .meters

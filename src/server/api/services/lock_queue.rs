@@ -161,8 +161,10 @@ pub(in crate::api) async fn propose(
         .writes
         .propose_from(remote.into(), caller, command, deadline.at)
         .await;
-    let reply = proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?;
-    of_reply(node, reply)
+    let failed = |error| passed_on(&status::failed(error, deadline));
+    let (revision, outcome) = of_reply(node, proposed.map_err(failed)?)?;
+    let finished = node.reads.finish(outcome, ReadLimits::until(deadline.at));
+    Ok((revision, finished.await.map_err(failed)?.0))
 }
 
 fn of_reply(node: &Node, reply: Reply) -> Result<(Revision, Outcome), Status> {

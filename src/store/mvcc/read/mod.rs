@@ -4,6 +4,7 @@
 //! * [`range`]: etcd's Range, with limits, sorting and filters.
 //! * [`state_cursor`]: the live keys of a range at a revision.
 //! * [`pieces`]: streams a range in chunks, from a [`held_view`].
+//! * [`held_range`]: a transaction's range, read after the transaction was applied.
 //! * `history`: finds superseded versions.
 //! * `large_values`: fetches those of a list together.
 //! * [`events`]: all changes in revision order.
@@ -15,6 +16,7 @@ pub mod changes;
 pub mod deletions;
 pub mod diff;
 pub mod events;
+pub mod held_range;
 pub mod held_view;
 pub(super) mod history;
 mod large_values;

@@ -53,6 +53,9 @@ pub fn check_revision_in_txn(head: &Head, revision: Revision) -> Result<(), Refu
     check_revision(head, revision)
 }
 
+/// A scan of more keys than this counts as long. It takes about half a millisecond.
+const LONG_SCAN_KEYS: i64 = 2048;
+
 /// Size of one allocation that several rows share.
 const ARENA_BYTES: usize = 64 << 10;
 
@@ -134,6 +137,11 @@ pub(crate) fn range_within(
         revision if revision <= 0 || revision == state.revision => At::Latest,
         revision => At::Revision(revision),
     };
+    // A list or a count at an old revision also reads the changes since then.
+    let follows_history = at != At::Latest && query.range.end != RangeEnd::Single;
+    if allowance.has_given_up() || (follows_history && !allowance.take_long_scan()) {
+        return Ok(RangeResult::default());
+    }
     if query.count_only {
         let count = state.count(&query.range, at)?;
         return Ok(RangeResult {
@@ -245,6 +253,9 @@ fn collect(
             break;
         };
         seen += 1;
+        if seen == LONG_SCAN_KEYS && !allowance.take_long_scan() {
+            break;
+        }
         if !filters.pass(&found.meta) {
             continue;
         }

@@ -25,7 +25,7 @@ pub struct StoreMeters {
     pub leases_granted: Counter,
     pub leases_revoked: Counter,
     pub lease_ttls: LeaseTtls,
-    /// Views held open by streaming range reads.
+    /// Views held open by streaming range reads, and by transactions' long reads.
     pub held_views: Gauge,
 }
 

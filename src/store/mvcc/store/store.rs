@@ -36,6 +36,8 @@ pub struct StoreOptions {
     pub copy_bytes: u64,
     /// About how much memory a batch's deleted keys and old values can take before it is written in steps.
     pub step_bytes: usize,
+    /// How much a transaction reads while it is applied. Its other ranges are read afterward.
+    pub quick_read_bytes: usize,
     /// The seed for hashing keys in memory. It is secret, so that clients cannot choose keys that collide. It affects
     /// neither responses nor stored rows.
     pub hash_seed: u64,
@@ -76,6 +78,7 @@ impl Default for StoreOptions {
             metadata_cache_bytes: 48 << 20,
             copy_bytes: 2 << 20,
             step_bytes: 64 << 20,
+            quick_read_bytes: 128 << 10,
             hash_seed: 0,
             meters: Arc::default(),
             auth_changed: watch::Sender::default(),

@@ -119,6 +119,26 @@ impl Overlay {
         self.keys.range::<[u8], _>((Bound::Included(start), end))
     }
 
+    /// A copy of the changes in `range`, for reading only. It shares their keys and values.
+    pub fn within(&self, range: &KeyRange) -> Self {
+        let keys = self.range(range).map(|(key, it)| (key.clone(), it.clone()));
+        let events = self
+            .events
+            .iter()
+            .filter(|it| range.contains(&it.event.key));
+        Self {
+            keys: keys.collect(),
+            events: events.cloned().collect(),
+            ..Self::default()
+        }
+    }
+
+    /// Approximate memory use, without the keys and values.
+    pub fn own_bytes(&self) -> usize {
+        self.keys.len() * size_of::<(Bytes, Touched)>()
+            + self.events.len() * size_of::<(PendingEvent, Superseded)>()
+    }
+
     /// The batch's net change to the number of live keys in `range`.
     pub fn keys_added(&self, range: &KeyRange) -> i64 {
         self.range(range)

@@ -32,6 +32,8 @@ pub struct Writer {
     pub(super) copy_bytes: u64,
     /// See [`StoreOptions::step_bytes`].
     pub(super) step_bytes: u64,
+    /// See [`StoreOptions::quick_read_bytes`].
+    pub(super) quick_read_bytes: usize,
     /// Whether the engine holds steps of a batch that is neither committed nor discarded.
     pub(super) is_staging: bool,
     pub(super) membership: Option<Membership>,
@@ -60,6 +62,7 @@ impl Writer {
         let is_staging = engine.latest().get(Family::Meta, keys::STAGED)?.is_some();
         let mut writer = Self {
             step_bytes: options.step_bytes as u64,
+            quick_read_bytes: options.quick_read_bytes,
             is_staging,
             store: Arc::new(Store::new(engine, latest.clone(), options)),
             cache: MetadataCache::new(options.metadata_cache_bytes, seed),

@@ -154,6 +154,11 @@ fn put_outcome(out: &mut BytesMut, outcome: &Outcome) {
             out.put_u8(OMITTED);
             put_u64(out, *bytes);
         }
+        // Its views can't be sent, so the receiver must build its own reply.
+        Outcome::UnfinishedTxn(_) => {
+            out.put_u8(OMITTED);
+            put_u64(out, 0);
+        }
         Outcome::LeaseGranted => out.put_u8(LEASE_GRANTED),
         Outcome::LeaseRevoked { whole } => {
             out.put_u8(LEASE_REVOKED);

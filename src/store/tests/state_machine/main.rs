@@ -4,6 +4,7 @@
 
 mod model;
 
+mod long_reads;
 mod properties;
 mod quotas;
 mod scenarios;

@@ -76,6 +76,8 @@ impl TestStore {
                 2 => 1000,
                 _ => usize::MAX,
             },
+            // Some members leave nearly every read of a transaction for afterward.
+            quick_read_bytes: if self.seed == 1 { 400 } else { 0 },
             hash_seed: self.seed,
             ..StateOptions::default()
         };

@@ -652,6 +652,7 @@ fn replies_for_other_members_are_whole_or_omitted_and_leave_the_same_state() {
     let limit = ReplyLimit {
         command_bytes: 1500,
         entry_bytes: 4000,
+        allows_long_scans: true,
     };
     for level in [9, 14] {
         let (origin, leader) = (

@@ -93,6 +93,7 @@ pub(crate) fn reply(reply: &Reply) -> String {
         Ok(Outcome::Claimed) => "claimed".to_owned(),
         Ok(Outcome::Filled) => "filled".to_owned(),
         Ok(Outcome::AuthChanged | Outcome::QuotaChanged) => "changed".to_owned(),
+        Ok(Outcome::UnfinishedTxn(_)) => "unfinished".to_owned(),
         Ok(Outcome::Omitted { bytes }) => format!("omitted: {bytes} bytes"),
         Err(refusal) => format!("refused: {refusal}"),
     };

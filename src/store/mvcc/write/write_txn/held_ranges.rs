@@ -1,0 +1,32 @@
+//! Sets a range aside, to be read after the batch by another thread.
+
+use super::WriteTxn;
+use crate::mvcc::{Error, HeldRange, HeldView};
+use quorate_base::memory::Allowance;
+use quorate_base::types::RangeQuery;
+
+impl WriteTxn<'_> {
+    /// The allowance for what one command reads without noticeably delaying the next.
+    pub fn quick_reads(&self) -> Allowance<'static> {
+        Allowance::up_to(self.writer.quick_read_bytes).without_long_scans()
+    }
+
+    /// Whether [`Self::hold_range`] can be called. Once the batch has staged a step, a view of the published state lacks
+    /// those changes. The copies of the batch's changes must also fit in memory.
+    pub fn can_hold_range(&self) -> bool {
+        !self.writer.is_staging && self.held_bytes <= self.writer.step_bytes
+    }
+
+    /// Keeps the state that [`Self::range`] would read now.
+    pub fn hold_range(&mut self, query: &RangeQuery) -> Result<HeldRange, Error> {
+        debug_assert!(self.can_hold_range());
+        let changes = self.changes.overlay.within(&query.range);
+        self.held_bytes += changes.own_bytes() as u64;
+        Ok(HeldRange {
+            query: query.clone(),
+            before: HeldView::of(self.writer.store.clone())?,
+            changes,
+            revision: self.revision(),
+        })
+    }
+}
