@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::Status;
 
 /// How long a connection may be quiet while a response is due.
@@ -127,7 +127,13 @@ impl Link {
     /// the probe's response can be queued behind a large response.
     async fn check(self) {
         let before = self.quiet_since();
-        if self.probe(self.pulse.probe_timeout).await.is_err() && self.quiet_since() == before {
+        let due = Instant::now() + self.pulse.probe_timeout;
+        let has_failed = self.probe(self.pulse.probe_timeout).await.is_err();
+        if has_failed {
+            // A member that is closing the connection rejects the probe at once, but can still answer earlier calls.
+            sleep_until(due).await;
+        }
+        if has_failed && self.quiet_since() == before {
             // `is_probed` stays set, because a silent link is never probed again.
             self.pulse.is_silent.send_replace(true);
             (self.pulse.on_silence)();
