@@ -1,11 +1,12 @@
 //! Runs the long reads of a transaction that has been applied. They wait, share and are paced like any other list.
 
-use super::api::Reads;
-use super::queue::LIST_COST;
+use super::api::{Reads, unreadable};
+use super::queue::{LIST_COST, PAGE_COST};
 use super::turn::ReadLimits;
 use crate::NodeError;
+use quorate_base::fair_queue::flow;
 use quorate_base::memory::{Allowance, Reservation};
-use quorate_store::state_machine::Outcome;
+use quorate_store::state_machine::{Caller, Outcome};
 
 impl Reads {
     /// Turns an [`Outcome::UnfinishedTxn`] into an [`Outcome::Txn`], and passes any other outcome on. Keep the reservation
@@ -28,11 +29,32 @@ impl Reads {
             let finished = Box::pin(read).await;
             finished.map(|(outcome, memory)| (outcome, Some(memory)))
         };
-        match finished {
-            Ok((outcome, memory)) => Ok((Outcome::Txn(outcome), memory)),
-            Err(error) if error.is_unknown_outcome() => Err(error),
-            // The other errors promise that nothing has changed, so a client would repeat the write.
-            Err(_) => Err(NodeError::Timeout),
-        }
+        let (outcome, memory) = finished.map_err(after_write)?;
+        Ok((Outcome::Txn(outcome), memory))
+    }
+
+    /// Like [`Self::finish`], for reads that return only a few pairs. It waits for its turn however long that takes.
+    pub async fn finish_without_deadline(
+        &self,
+        outcome: Outcome,
+        caller: &Caller,
+        remote: &str,
+    ) -> Result<Outcome, NodeError> {
+        let Outcome::UnfinishedTxn(txn) = outcome else {
+            return Ok(outcome);
+        };
+        let read = move || txn.finish(&mut Allowance::default());
+        let kind = (flow(caller.name().unwrap_or(""), remote), PAGE_COST);
+        let finished = Box::pin(self.queue.run_untimed(read, kind, false)).await;
+        let finished = finished.and_then(|it| it.map_err(|error| unreadable(&error)));
+        finished.map(Outcome::Txn).map_err(after_write)
+    }
+}
+
+/// Most errors promise that nothing has changed, so a client would repeat the write.
+fn after_write(error: NodeError) -> NodeError {
+    match error.is_unknown_outcome() {
+        true => error,
+        false => NodeError::Timeout,
     }
 }

@@ -35,7 +35,7 @@ impl LongReads {
     /// Reads a range if that is quick. Otherwise holds it, and returns an empty result in its place.
     pub(super) fn read(
         &mut self,
-        txn: &mut WriteTxn<'_>,
+        txn: &WriteTxn<'_>,
         query: &RangeQuery,
         reply: &mut Allowance<'_>,
     ) -> Result<RangeResult, Error> {

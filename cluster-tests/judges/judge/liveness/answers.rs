@@ -19,7 +19,7 @@ const NOTICE: u64 = 1_000_000;
 /// How late a kill by a trap can be recorded. The runner records it on its next turn, a little after the kill has ended
 /// the member's calls.
 const RECORDING_DELAY: u64 = 25_000;
-/// A put that fails later than this counts as a timeout. A member stops holding a call 100 ms before the client's
+/// A put that fails later than this counts as a timeout. A member stops holding a call 150 ms before the client's
 /// deadline of 5 s. So a later rejection comes from a peer that the put was relayed to, and leaves no time for another
 /// attempt.
 const HOLD_MAX: u64 = 4_940_000;

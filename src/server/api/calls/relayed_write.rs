@@ -50,10 +50,9 @@ impl Call {
             }
             answer
         };
-        let own = async { self.finish(ticket.applied().await).await };
         tokio::select! {
             biased;
-            Ok(done) = own => respond(node, done),
+            done = ticket.applied() => respond(node, self.finish(done).await?),
             answer = relayed => answer,
             () = node.availability.must_restart() => Err(status::connection_lost()),
         }

@@ -163,8 +163,9 @@ pub(in crate::api) async fn propose(
         .await;
     let failed = |error| passed_on(&status::failed(error, deadline));
     let (revision, outcome) = of_reply(node, proposed.map_err(failed)?)?;
-    let finished = node.reads.finish(outcome, ReadLimits::until(deadline.at));
-    Ok((revision, finished.await.map_err(failed)?.0))
+    // Without the outcome, the caller couldn't withdraw a key that it has just put into the queue.
+    let finished = node.reads.finish_without_deadline(outcome, caller, remote);
+    Ok((revision, finished.await.map_err(failed)?))
 }
 
 fn of_reply(node: &Node, reply: Reply) -> Result<(Revision, Outcome), Status> {

@@ -8,6 +8,8 @@ use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::write::overlay::Overlay;
 use quorate_base::memory::Allowance;
 use quorate_base::types::{RangeQuery, RangeResult, Revision};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A query with the state that it would have read inside its batch. Later writes and compactions don't change its result.
 pub struct HeldRange {
@@ -17,6 +19,23 @@ pub struct HeldRange {
     /// What the batch had changed in the query's range by then.
     pub(in crate::mvcc) changes: Overlay,
     pub(in crate::mvcc) revision: Revision,
+    pub(in crate::mvcc) _counted: CountedBytes,
+}
+
+/// Counts toward a shared total until it is dropped.
+pub(in crate::mvcc) struct CountedBytes(Arc<AtomicU64>, u64);
+
+impl CountedBytes {
+    pub(in crate::mvcc) fn add(total: &Arc<AtomicU64>, bytes: u64) -> Self {
+        total.fetch_add(bytes, Relaxed);
+        Self(total.clone(), bytes)
+    }
+}
+
+impl Drop for CountedBytes {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
 }
 
 impl HeldRange {

@@ -88,8 +88,6 @@ pub struct WriteTxn<'w> {
     batch_bytes: u64,
     /// The memory for deleted keys and old values. Unlike the rest of the batch, the size of its entries doesn't limit that.
     loaded_bytes: u64,
-    /// The memory for the copies of the batch's changes that held ranges have.
-    held_bytes: u64,
     /// An import can't be undone from its events, so it must not be staged.
     has_imported: bool,
     saved: Option<Savepoint>,
@@ -146,7 +144,6 @@ impl<'w> WriteTxn<'w> {
             command_bytes: 0,
             batch_bytes: 0,
             loaded_bytes: 0,
-            held_bytes: 0,
             has_imported: false,
             saved: None,
             operations: Cell::new(0),

@@ -119,7 +119,7 @@ fn long_read_sees_the_middle_of_its_transaction_after_everything_is_deleted_and_
 }
 
 #[test]
-fn copies_of_a_batch_stay_within_its_memory() {
+fn lists_are_read_at_once_while_held_ones_fill_their_memory() {
     let options = StateOptions {
         step_bytes: 100_000,
         ..StateOptions::default()
@@ -128,4 +128,9 @@ fn copies_of_a_batch_stay_within_its_memory() {
     let list = |number| txn(&format!("put k-{number} v; get k l limit=1 order=descend"));
     let replies = member.apply(&Vec::from_iter((0..100).map(list)), Awaited::Here);
     assert!(is_unfinished(&replies[0]) && !is_unfinished(&replies[99]));
+    assert!(!is_unfinished(
+        &member.apply(&[list(100)], Awaited::Here)[0]
+    ));
+    drop(replies);
+    assert!(is_unfinished(&member.apply(&[list(101)], Awaited::Here)[0]));
 }

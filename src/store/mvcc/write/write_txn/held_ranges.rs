@@ -1,9 +1,11 @@
 //! Sets a range aside, to be read after the batch by another thread.
 
 use super::WriteTxn;
+use crate::mvcc::read::held_range::CountedBytes;
 use crate::mvcc::{Error, HeldRange, HeldView};
 use quorate_base::memory::Allowance;
 use quorate_base::types::RangeQuery;
+use std::sync::atomic::Ordering::Relaxed;
 
 impl WriteTxn<'_> {
     /// The allowance for what one command reads without noticeably delaying the next.
@@ -12,21 +14,23 @@ impl WriteTxn<'_> {
     }
 
     /// Whether [`Self::hold_range`] can be called. Once the batch has staged a step, a view of the published state lacks
-    /// those changes. The copies of the batch's changes must also fit in memory.
+    /// those changes. And all held ranges together must fit in memory.
     pub fn can_hold_range(&self) -> bool {
-        !self.writer.is_staging && self.held_bytes <= self.writer.step_bytes
+        !self.writer.is_staging && self.writer.held_bytes.load(Relaxed) <= self.writer.step_bytes
     }
 
     /// Keeps the state that [`Self::range`] would read now.
-    pub fn hold_range(&mut self, query: &RangeQuery) -> Result<HeldRange, Error> {
+    pub fn hold_range(&self, query: &RangeQuery) -> Result<HeldRange, Error> {
         debug_assert!(self.can_hold_range());
         let changes = self.changes.overlay.within(&query.range);
-        self.held_bytes += changes.own_bytes() as u64;
+        // The copied keys and values keep their whole log entries in memory.
+        let bytes = changes.own_bytes() as u64 + self.batch_bytes;
         Ok(HeldRange {
             query: query.clone(),
             before: HeldView::of(self.writer.store.clone())?,
             changes,
             revision: self.revision(),
+            _counted: CountedBytes::add(&self.writer.held_bytes, bytes),
         })
     }
 }
