@@ -2,10 +2,11 @@
 //!
 //! * `vote` holds a copy of the vote and of the newest segment's number. The copy is durable before either value is
 //!   relied on, so it is never behind. A vote that a repair has guessed is not copied.
-//! * `seal` says how far the log is durable. It is written after each group without a sync, so it is never ahead, and
-//!   is behind only after a power failure. A bad record before that point is damage, and not a torn write.
-//! * `torn` holds the term of the last power failure. Opening the log removes the other signs of that failure, so a
-//!   second restart needs this file.
+//! * `seal` says how far the log is durable. It is written after each sync of the log, so it is never ahead. It is
+//!   not synced itself, so it can be behind after a power failure. A bad record before that point is damage, and not
+//!   a torn write.
+//! * `torn` holds the member's term at the last power failure. Opening the log removes the other signs of that
+//!   failure, so a second restart needs this file.
 
 use super::entry::Vote;
 use super::segment::Sequence;

@@ -76,7 +76,7 @@ pub struct Locator {
     links: Links,
     peers: Arc<Mutex<BTreeMap<NodeId, Peer>>>,
     checks: mpsc::Sender<Check>,
-    /// Where the commands in the log go.
+    /// The endpoint and flags for the `member update` command that a warning suggests.
     target: Target,
 }
 

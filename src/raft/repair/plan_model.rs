@@ -138,7 +138,7 @@ impl Repairs {
         for place in [from, to] {
             let member = &mut world.members[place];
             (member.term, member.leads, member.has_won) = (term, place == from, place == from);
-            // A vote is written after the entries before it.
+            // Saving a vote also syncs all earlier entries.
             member.has_unsynced = false;
         }
         Some(())

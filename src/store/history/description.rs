@@ -68,7 +68,8 @@ impl History {
         }
     }
 
-    /// The newest runs and the last entry. That is small enough for every call between members.
+    /// A description with only the newest runs of log entries, and the last entry. It is small enough to send with
+    /// every call between members.
     pub fn brief(&self) -> Option<Self> {
         self.newest(BRIEF_RUNS)
     }

@@ -1,8 +1,8 @@
 //! Checks that a leased key lives for its full TTL, and not much longer.
 //!
-//! - *Not early*: the key exists, and no renewal is denied, for the TTL after an acknowledged grant or renewal was sent.
-//!   Server and client each measure a duration, so their clocks are never compared. A server whose clock runs fast can
-//!   expire the lease proportionally earlier.
+//! - *Not early*: if a grant or renewal succeeds, the lease lives for a full TTL from when the client sent it. Until
+//!   then, the key exists and no renewal is denied. Server and client each measure a duration, so their clocks are
+//!   never compared. A server whose clock runs fast can expire the lease proportionally earlier.
 //! - *Not late*: without a renewal, the key is deleted within the TTL plus [`GRACE`]. As in etcd, a new leader resets
 //!   every lease to its full TTL. So time also counts from the last leader change, and from the end of any fault that
 //!   can block commits. A leader with a slow disk gets extra time for five syncs.

@@ -102,7 +102,7 @@ impl<'q> Follower<'q> {
         }
     }
 
-    /// Charges the stored events in `(after, until]`. Returns false if that is abandoned.
+    /// Charges the stored events in `(after, until]` to their quotas. Returns false if `abandoned` stops it early.
     pub(in crate::mvcc) fn read(
         &mut self,
         view: &View<'_>,
