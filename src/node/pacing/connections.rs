@@ -50,8 +50,9 @@ pub(super) struct Connections {
     pub(super) flood: FloodDetector,
     /// How long a write travels on the network.
     pub(super) distance: Duration,
-    /// The quiet connection that was last delayed, and when.
-    delayed: Option<(u64, Instant)>,
+    /// The last two quiet connections that were delayed, and when, the latest first. A flood of lists can have a few
+    /// slow writes of its own, which must not hide another client's delay.
+    delayed: [Option<(u64, Instant)>; 2],
     /// The connection that last began to write in the middle of a flood. It counts as delayed at once, because its
     /// writes could pile up and make it look busy before the first one has ended.
     latecomer: Option<(u64, Instant)>,
@@ -152,7 +153,9 @@ impl Connections {
             load.usual = UsualRate::default();
         }
         // A busy connection no longer counts as delayed, because a client must not be slowed down to protect itself.
-        self.delayed.take_if(|delayed| is_busy && delayed.0 == id);
+        for delayed in &mut self.delayed {
+            delayed.take_if(|it| is_busy && it.0 == id);
+        }
         match (is_busy, flood_age) {
             (false, _) => Sender::Quiet,
             (true, None) => Sender::Busy,
@@ -167,15 +170,26 @@ impl Connections {
         };
         load.note_weight(busy_weight, span.end);
         if !load.is_busy(span.end) && span.end - span.start > DELAYED_AFTER + self.distance {
-            self.delayed = Some((id, span.end));
+            let other = self.delayed.into_iter().flatten().find(|it| it.0 != id);
+            self.delayed = [Some((id, span.end)), other];
         }
         (load.writes, load.weight) = (load.writes - 1, load.weight - weight);
         self.weight -= weight;
     }
 
+    /// A quiet connection that was delayed recently.
     pub(super) fn delayed(&self, now: Instant) -> Option<u64> {
-        let mut both = self.delayed.into_iter().chain(self.latecomer);
-        both.find_map(|(id, at)| (now - at < REMEMBERED_FOR).then_some(id))
+        self.all_delayed(now).next()
+    }
+
+    /// Whether a connection other than `id` was delayed recently.
+    pub(super) fn has_other_delayed(&self, id: u64, now: Instant) -> bool {
+        self.all_delayed(now).any(|it| it != id)
+    }
+
+    fn all_delayed(&self, now: Instant) -> impl Iterator<Item = u64> {
+        let all = self.delayed.into_iter().flatten().chain(self.latecomer);
+        all.filter_map(move |(id, at)| (now - at < REMEMBERED_FOR).then_some(id))
     }
 }
 
@@ -205,6 +219,21 @@ mod tests {
         for costs in [&[100; 50][..], &[100], &[200_000], &[100; 2]].repeat(10) {
             assert!(!write(&mut all, 1, costs, &mut now));
         }
+    }
+
+    #[test]
+    fn own_slow_writes_do_not_hide_the_delay_of_another_connection() {
+        let (mut all, mut now) = (Connections::default(), Instant::now());
+        write(&mut all, 1, &[100], &mut now);
+        assert!(!all.has_other_delayed(1, now));
+        write(&mut all, 2, &[100], &mut now);
+        for _ in 0..20 {
+            write(&mut all, 1, &[100], &mut now);
+            assert!(all.has_other_delayed(1, now));
+        }
+        now += REMEMBERED_FOR;
+        write(&mut all, 1, &[100], &mut now);
+        assert!(!all.has_other_delayed(1, now));
     }
 
     #[test]

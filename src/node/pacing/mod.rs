@@ -87,9 +87,15 @@ impl Pacing {
                 .is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
     }
 
-    /// Whether to pace this connection. The delayed client itself is exempt, because pacing exists to protect it.
+    /// Whether to pace this connection. It is exempt if it is this member's only delayed client, because pacing exists
+    /// to protect it.
     pub(crate) fn applies_to(&self, connection: u64) -> bool {
-        self.is_needed() && self.0.lock().connections.delayed(Instant::now()) != Some(connection)
+        let (is_needed, now) = (self.is_needed(), Instant::now());
+        let connections = &self.0.lock().connections;
+        match connections.delayed(now) {
+            Some(_) => connections.has_other_delayed(connection, now),
+            None => is_needed,
+        }
     }
 
     /// The maximum cost of a flood's commands in this member's next batch. `None` means no limit.
