@@ -15,9 +15,12 @@ use std::sync::Arc;
 
 /// The field number of `RangeResponse.kvs`.
 const PAIRS_FIELD: u32 = 2;
-/// The field numbers of `TxnResponse.responses` and `ResponseOp.response_range`.
+/// The field numbers of `TxnResponse.responses`, `ResponseOp.response_range` and `ResponseOp.response_txn`.
 const RESPONSES_FIELD: u32 = 3;
 const RANGE_FIELD: u32 = 1;
+const NESTED_FIELD: u32 = 4;
+
+type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 
 /// A request extension for calls from the JSON gateway, which has already reserved memory for the request. It also needs
 /// the response's reservation for longer, and gets it as an extension of type `Arc<Reservation>`.
@@ -71,10 +74,9 @@ impl ResponseMemory {
             framing::reply_in_pieces(range.encoded_len(), pieces(std::mem::take(range)))
         } else if let Some(txn) = any.downcast_mut::<TxnResponse>()
             && !self.is_for_gateway
-            && let Some(pairs) = listed_pairs(txn)
         {
-            unencoded_bytes = pairs * size_of::<KeyValue>();
-            framing::reply_in_pieces(txn.encoded_len(), txn_pieces(std::mem::take(txn)))
+            unencoded_bytes = listed_pairs(txn) * size_of::<KeyValue>();
+            framing::reply_in_pieces(txn.encoded_len(), merged(txn_pieces(std::mem::take(txn))))
         } else {
             framing::reply(&message)
         };
@@ -119,17 +121,18 @@ fn pieces(mut range: RangeResponse) -> impl Iterator<Item = Bytes> {
     all.chain([range.encode_to_vec()]).map(Bytes::from)
 }
 
-/// The number of pairs, if the response has only ranges.
-fn listed_pairs(txn: &TxnResponse) -> Option<usize> {
+/// The number of pairs in all of a transaction's ranges.
+fn listed_pairs(txn: &TxnResponse) -> usize {
     let pairs = |it: &ResponseOp| match &it.response {
-        Some(response_op::Response::ResponseRange(range)) => Some(range.kvs.len()),
-        _ => None,
+        Some(response_op::Response::ResponseRange(range)) => range.kvs.len(),
+        Some(response_op::Response::ResponseTxn(nested)) => listed_pairs(nested),
+        _ => 0,
     };
     txn.responses.iter().map(pairs).sum()
 }
 
 /// Like [`pieces`]. Encoding a long list at once would hold up the thread that serves all other calls.
-fn txn_pieces(mut txn: TxnResponse) -> impl Iterator<Item = Bytes> {
+fn txn_pieces(mut txn: TxnResponse) -> Pieces {
     let responses = std::mem::take(&mut txn.responses).into_iter();
     let responses = responses.flat_map(|operation| {
         let mut head = Vec::new();
@@ -138,19 +141,23 @@ fn txn_pieces(mut txn: TxnResponse) -> impl Iterator<Item = Bytes> {
             encode_varint(bytes as u64, &mut head);
         };
         open(RESPONSES_FIELD, operation.encoded_len());
-        let range = match operation.response {
+        let rest: Pieces = match operation.response {
             Some(response_op::Response::ResponseRange(range)) => {
                 open(RANGE_FIELD, range.encoded_len());
-                Some(range)
+                Box::new(pieces(range))
+            }
+            Some(response_op::Response::ResponseTxn(nested)) => {
+                open(NESTED_FIELD, nested.encoded_len());
+                txn_pieces(nested)
             }
             response => {
                 head.extend(ResponseOp { response }.encode_to_vec());
-                None
+                Box::new(std::iter::empty())
             }
         };
-        std::iter::once(Bytes::from(head)).chain(range.into_iter().flat_map(pieces))
+        std::iter::once(Bytes::from(head)).chain(rest)
     });
-    merged(std::iter::once(Bytes::from(txn.encode_to_vec())).chain(responses))
+    Box::new(std::iter::once(Bytes::from(txn.encode_to_vec())).chain(responses))
 }
 
 /// Joins small pieces. Each piece becomes a frame, and clients close a connection that sends many empty or tiny frames.
@@ -172,7 +179,7 @@ fn merged(pieces: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Bytes> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::etcdserverpb::ResponseHeader;
+    use quorate_proto::etcdserverpb::{PutResponse, ResponseHeader};
 
     #[test]
     fn many_empty_ranges_make_one_piece() {
@@ -184,7 +191,7 @@ mod tests {
             ..TxnResponse::default()
         };
         let whole = Bytes::from(txn.encode_to_vec());
-        assert_eq!(Vec::from_iter(txn_pieces(txn)), [whole]);
+        assert_eq!(Vec::from_iter(merged(txn_pieces(txn))), [whole]);
     }
 
     #[test]
@@ -201,15 +208,24 @@ mod tests {
                 count: 400,
             };
             let list = Some(response_op::Response::ResponseRange(range.clone()));
-            let nested = Some(response_op::Response::ResponseTxn(TxnResponse::default()));
+            let nested = Some(response_op::Response::ResponseTxn(TxnResponse {
+                responses: vec![ResponseOp {
+                    response: list.clone(),
+                }],
+                ..TxnResponse::default()
+            }));
+            let put = Some(response_op::Response::ResponsePut(PutResponse::default()));
             let txn = TxnResponse {
                 header: Some(ResponseHeader::default()),
                 succeeded: true,
-                responses: [list.clone(), nested, None, list]
+                responses: [list.clone(), put, nested, None, list]
                     .map(|response| ResponseOp { response })
                     .into(),
             };
-            assert!(txn.encode_to_vec() == Vec::from_iter(txn_pieces(txn)).concat());
+            assert_eq!(listed_pairs(&txn), 3 * pairs);
+            let (whole, parts) = (txn.encode_to_vec(), Vec::from_iter(merged(txn_pieces(txn))));
+            assert!(whole == parts.concat());
+            assert!(parts.iter().all(|it| it.len() < 200_000));
             let whole = range.encode_to_vec();
             assert!(
                 pieces(range).collect::<Vec<_>>().concat() == whole,
