@@ -115,6 +115,7 @@ async fn long_list_in_a_write_has_exactly_the_changes_before_it_through_any_memb
         };
         // The large value, two keys of each earlier transaction, and one of this one.
         let keys = 2 * (written.header.unwrap().revision - first);
-        assert_eq!((list.count, list.kvs.len()), (keys, keys as usize));
+        assert_eq!(list.count, keys);
+        assert_eq!(list.kvs.len(), usize::try_from(keys).unwrap());
     }
 }
