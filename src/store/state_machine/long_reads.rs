@@ -3,12 +3,11 @@
 //! Every other write and linearizable read of a member waits while an entry is applied. So the apply thread only notes
 //! the state that a long read must see, and the client's call reads it afterward, in turn with ordinary lists.
 
-use super::outcome::{OperationResult, Outcome, TxnOutcome};
+use super::outcome::{Outcome, TxnOutcome, UnfinishedTxn};
 use crate::mvcc::read::range::pair_bytes;
 use crate::mvcc::{Error, HeldRange, WriteTxn};
 use quorate_base::memory::Allowance;
 use quorate_base::types::{RangeEnd, RangeQuery, RangeResult};
-use std::fmt;
 use std::sync::Arc;
 
 /// Collects the long reads of one transaction while it runs.
@@ -70,45 +69,3 @@ impl LongReads {
         }
     }
 }
-
-/// The outcome of an applied transaction, without the results of its long reads. It pins their data on disk.
-#[derive(Clone)]
-pub struct UnfinishedTxn(Arc<(TxnOutcome, Vec<(usize, HeldRange)>)>);
-
-impl UnfinishedTxn {
-    /// Runs the long reads. The caller must discard the outcome if `allowance` then reports a shortfall, and can try again.
-    pub fn finish(&self, allowance: &mut Allowance<'_>) -> Result<TxnOutcome, Error> {
-        let (outcome, held) = &*self.0;
-        let (mut outcome, mut results) = (outcome.clone(), Vec::new());
-        collect_ranges(&mut outcome, &mut results);
-        for (number, range) in held {
-            *results[*number] = range.read(allowance)?;
-        }
-        Ok(outcome)
-    }
-}
-
-/// Collects the results of all ranges, in the order in which they ran.
-fn collect_ranges<'o>(outcome: &'o mut TxnOutcome, results: &mut Vec<&'o mut RangeResult>) {
-    for response in &mut outcome.responses {
-        match &mut response.result {
-            OperationResult::Range(result) => results.push(result),
-            OperationResult::Txn(nested) => collect_ranges(nested, results),
-            OperationResult::Put { .. } | OperationResult::DeleteRange { .. } => {}
-        }
-    }
-}
-
-impl fmt::Debug for UnfinishedTxn {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("UnfinishedTxn").finish_non_exhaustive()
-    }
-}
-
-impl PartialEq for UnfinishedTxn {
-    fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-}
-
-impl Eq for UnfinishedTxn {}

@@ -12,7 +12,7 @@
 //! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
-//! * [`UnfinishedTxn`]: a transaction whose long reads are left for another thread.
+//! * `long_reads`: which of a transaction's reads are left for another thread.
 //! * [`salvage`]: applies entries to what is left of a damaged state.
 //! * [`codec`]: the binary encoding of commands and replies.
 
@@ -34,7 +34,6 @@ pub use apply::{Entry, EntryBody, StateMachine};
 pub use awaited::{Awaited, ReplyLimit};
 pub use codec::{BatchBuilder, COMMAND_FORMAT_VERSION, CodecError, LEVELED_FORMAT_VERSION};
 pub use command::{Caller, Command};
-pub use long_reads::UnfinishedTxn;
 pub use outcome::{Outcome, Refusal, Reply};
 pub use txn::read_only_txn;
 

@@ -1,9 +1,11 @@
 //! Replies to commands. They are the same on every member, and the member that received the request sends its copy to
 //! the client.
 
-use super::long_reads::UnfinishedTxn;
-use crate::mvcc::{self, Alarm, RequestError};
+use crate::mvcc::{self, Alarm, HeldRange, RequestError};
+use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyValue, RangeResult, Revision};
+use std::fmt;
+use std::sync::Arc;
 
 pub use crate::mvcc::Refusal;
 
@@ -96,3 +98,45 @@ pub enum OperationResult {
     },
     Txn(TxnOutcome),
 }
+
+/// The outcome of an applied transaction, without the results of its long reads. It pins their data on disk.
+#[derive(Clone)]
+pub struct UnfinishedTxn(pub(super) Arc<(TxnOutcome, Vec<(usize, HeldRange)>)>);
+
+impl UnfinishedTxn {
+    /// Runs the long reads. The caller must discard the outcome if `allowance` then reports a shortfall, and can try again.
+    pub fn finish(&self, allowance: &mut Allowance<'_>) -> Result<TxnOutcome, mvcc::Error> {
+        let (outcome, held) = &*self.0;
+        let (mut outcome, mut results) = (outcome.clone(), Vec::new());
+        collect_ranges(&mut outcome, &mut results);
+        for (number, range) in held {
+            *results[*number] = range.read(allowance)?;
+        }
+        Ok(outcome)
+    }
+}
+
+/// Collects the results of all ranges, in the order in which they ran.
+fn collect_ranges<'o>(outcome: &'o mut TxnOutcome, results: &mut Vec<&'o mut RangeResult>) {
+    for response in &mut outcome.responses {
+        match &mut response.result {
+            OperationResult::Range(result) => results.push(result),
+            OperationResult::Txn(nested) => collect_ranges(nested, results),
+            OperationResult::Put { .. } | OperationResult::DeleteRange { .. } => {}
+        }
+    }
+}
+
+impl fmt::Debug for UnfinishedTxn {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("UnfinishedTxn").finish_non_exhaustive()
+    }
+}
+
+impl PartialEq for UnfinishedTxn {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
+impl Eq for UnfinishedTxn {}
