@@ -150,7 +150,8 @@ impl Batcher {
     /// Waits until a batch completes or leadership may have changed. Can also wait for a new write, or for a time.
     async fn wait(&mut self, for_writes: bool, until: Option<Instant>) {
         let is_idle = for_writes && self.in_flight.is_idle();
-        // A closed channel is always ready, which would make the loop spin while its last commands wait.
+        // A closed channel is always ready, so listening to it while commands are pending would spin. With nothing
+        // pending, that wake-up lets `run` end.
         let for_own = (is_idle && until.is_none()) || (for_writes && !self.arrivals.is_closed());
         let for_calls = for_writes && self.takes_calls();
         let timer = async {

@@ -71,7 +71,7 @@ enum Action {
         follower: usize,
     },
     Crash(usize, Option<Damage>),
-    /// Repairs `member`. Every member answers except `silent`, which can be `member` itself.
+    /// Repairs `member`. Its peer `silent` doesn't answer. If the two are equal, all peers answer.
     Repair {
         member: usize,
         silent: usize,

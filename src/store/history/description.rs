@@ -34,7 +34,7 @@ pub struct Account {
     pub committed: History,
     /// The history up to the end of the member's log.
     pub logged: History,
-    /// The member learned of those commits in this term, or before it.
+    /// An upper bound on the term in which the member learned that `committed` is committed.
     pub term: u64,
 }
 
