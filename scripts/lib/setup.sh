@@ -257,11 +257,12 @@ build_static() {
     local whole=(--config profile.release.lto=true --config profile.release.codegen-units=1)
     local guided="${INSTRUMENTED:-}"
     [ -n "$guided" ] || guided="$(profile_flag)"
+    local flags="-C target-feature=+crt-static $guided $(relocation_flag)"
     # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
     # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
-        RUSTFLAGS="-C target-feature=+crt-static $guided --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
+        RUSTFLAGS="$flags --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
         cargo build --release --locked --workspace --no-default-features --target "$(rust_target)" "${whole[@]}" "$@"
 }
 
@@ -279,6 +280,13 @@ profile_flag() {
         mv "$unpacked.part" "$unpacked"
     fi
     printf -- '-C profile-use=%s' "$unpacked"
+}
+
+# Packed relocations save 1.4 MB, in the file and in each member's memory. A program with them would crash at its start if the
+# glibc inside were older than 2.36. Debian 12's linker for arm64 can't pack them.
+relocation_flag() {
+    [ "$ARCH" = x86_64 ] && printf 'glibc 2.36\n%s\n' "$(getconf GNU_LIBC_VERSION)" | sort --check=quiet --version-sort || return 0
+    printf -- '-C link-arg=-Wl,-z,pack-relative-relocs'
 }
 
 # jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.
