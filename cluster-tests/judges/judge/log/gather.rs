@@ -104,8 +104,8 @@ impl<'a> Gatherer<'a> {
         }
     }
 
-    /// Collects the changes that a stream reports. A watcher of all keys is known to have a whole revision once it
-    /// receives a newer one, or if its last response isn't a fragment.
+    /// Collects the changes that a stream reports. A watcher of all keys has received every event of a revision once
+    /// it receives a newer revision. The stream's final revision is complete unless the last response is a fragment.
     fn stream(&mut self, number: usize, stream: &'a WatchStream) {
         let request = &stream.request;
         let everything = request.range.is_all() && !request.no_put && !request.no_delete;

@@ -54,7 +54,7 @@ struct Story {
     has_clock_steps: bool,
     /// How many times the members have got new disks.
     disks: usize,
-    /// The last member's disk, as the previous life left it.
+    /// An image of member 3's disk from the cluster's previous life. It can come back after the restore.
     lost_disk: Option<DiskImage>,
     ledger: Ledger,
     /// The restores that succeeded after the last life.

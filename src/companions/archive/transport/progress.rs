@@ -48,7 +48,8 @@ impl Watched {
         self.deadline.as_mut().reset(drained_at + SILENCE_MAX);
     }
 
-    /// One task both reads and writes, so one timer serves both directions. It also closes an idle connection.
+    /// Turns a pending read or write into an error once the deadline has passed, even on an idle connection. One task
+    /// both reads and writes, so one timer serves both directions.
     fn unless_stalled<T>(
         &mut self,
         context: &mut Context<'_>,

@@ -38,7 +38,7 @@ pub(super) struct NoticeFilter<S, F> {
     input: Fuse<S>,
     /// Whether the follower has reported that it has no watchers.
     is_unwatched: F,
-    /// When the first notice since the last entry arrived.
+    /// The time of the first notice that followed the last entry.
     noticed: Option<Instant>,
     /// How long it last took from a notice to the next entry.
     gap: Duration,
