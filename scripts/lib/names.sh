@@ -155,7 +155,8 @@ names_silent_server() {
             --initial-cluster m1=http://m1:2380,m2=http://m2:2380
     done
     names_wait 127.0.1.1:2379
-    grep -q 'name server is not responding' check/m1.log
+    # The cluster forms before the first query times out.
+    timeout 30 sh -c 'until grep -q "name server is not responding" check/m1.log; do sleep 0.1; done'
 }
 
 names_wildcard() {
