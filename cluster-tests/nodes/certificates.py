@@ -8,7 +8,8 @@ from lab import run
 class Authority:
     def __init__(self, directory: Path, name: str) -> None:
         self.directory = directory
-        self.certificate, self.key = self.create(name, f"/CN={name}")
+        # Python rejects a CA without a key usage.
+        self.certificate, self.key = self.create(name, f"/CN={name}", "-addext", "keyUsage=keyCertSign")
 
     def create(self, name: str, subject: str, *flags: str | Path) -> tuple[Path, Path]:
         certificate, key = self.directory / f"{name}.crt", self.directory / f"{name}.key"
