@@ -56,6 +56,12 @@ pub fn common(recording: &Recording) -> Recording {
         // checks the URLs. So adding a member twice can give either error, depending on the clock.
         stderr = stderr.replace("member ID already exist", "Peer URLs already exists");
     }
+    if recording.line.starts_with("check ")
+        && let Some((cause, _)) = stderr.split_once(" has keys. ")
+    {
+        // The advice that follows differs, because our client's names the endpoints.
+        stderr = format!("{cause} has keys.");
+    }
     let differs = EXIT_CODES.contains(&recording.line.as_str());
     Recording {
         line: recording.line.clone(),
@@ -122,6 +128,21 @@ mod tests {
         let urls = refused("Peer URLs already exists");
         assert_eq!(refused("member ID already exist"), urls);
         assert_ne!(refused("unhealthy cluster"), urls);
+    }
+
+    #[test]
+    fn used_prefix_is_compared_without_its_advice() {
+        let refused = |prefix: &str, advice: &str| {
+            common(&Recording {
+                line: "check perf --prefix w".to_owned(),
+                stdout: String::new(),
+                stderr: format!("Error: prefix {prefix:?} has keys. {advice}\n"),
+                code: 3,
+            })
+        };
+        let theirs = refused("w", "Delete with etcdctl del --prefix w first");
+        assert_eq!(refused("w", "Choose another with --prefix"), theirs);
+        assert_ne!(refused("x", "Choose another with --prefix"), theirs);
     }
 
     #[test]
