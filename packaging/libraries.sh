@@ -3,8 +3,9 @@
 
 # crates CARGO_OPTION...: a line for each crate that is compiled in: name, version, licence, with tabs between.
 crates() {
-    cargo tree --locked "$@" --edges normal --target "$(rust_target)" --prefix none --no-dedupe \
-        --format $'{p}\t{l}' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/' | LC_ALL=C sort -u | grep -vE '^$|^(quorate(-[a-z]+)?|cluster-tests)'$'\t'
+    # Our own crates have a path after their version. Cargo marks a repeated crate with (*).
+    cargo tree --locked "$@" --edges normal --target "$(rust_target)" --prefix none --format $'{p}\t{l}' \
+        | grep -vE '^$|^[^ ]+ v[^ ]+ \(/' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/; s/ \(\*\)$//' | LC_ALL=C sort -u
 }
 
 # The texts of all licences, each once, with the names of those that it is for.
