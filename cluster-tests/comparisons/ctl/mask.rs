@@ -59,7 +59,7 @@ pub fn common(recording: &Recording) -> Recording {
     if recording.line.starts_with("check ")
         && let Some((cause, _)) = stderr.split_once(" has keys. ")
     {
-        // The advice that follows differs, because our client's names the endpoints.
+        // Ignore the suggested command, because our client adds the endpoints to it.
         stderr = format!("{cause} has keys.");
     }
     let differs = EXIT_CODES.contains(&recording.line.as_str());
