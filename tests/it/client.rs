@@ -1,9 +1,9 @@
 //! What the command-line client adds to etcdctl: the shell, `ls`, names, hints and the output for terminals.
 
 use crate::harness::eventually;
-use crate::harness::process::{BINARY, Server, cached, command, etcd, free_port, serve};
+use crate::harness::process::{BINARY, Server, cached, command, etcd, free_port, serve, signal};
 use crate::harness::terminal::Terminal;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -509,11 +509,10 @@ fn check_datascale_reports_memory_and_removes_only_its_keys() {
     check.args(["check", "datascale", "--prefix", "app/"]);
     let mut check = check.stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(check.stdout.take().unwrap()).lines();
-    let signal = |signal| kill_process(Pid::from_child(&check), signal).unwrap();
     has(&lines.next().unwrap().unwrap(), "Start data scale check");
-    signal(Signal::STOP);
+    signal(&check, Signal::STOP);
     out(&server, "put app/mine v");
-    signal(Signal::CONT);
+    signal(&check, Signal::CONT);
     has(
         &lines.next().unwrap().unwrap(),
         "PASS: Approximate system memory",
@@ -707,7 +706,7 @@ async fn a_canceled_backup_leaves_nothing_behind() {
         let mut client = client.current_dir(&dir).spawn().unwrap();
         if let Some(signal) = signal {
             eventually("the partial file", async || (files() == 1).then_some(())).await;
-            kill_process(Pid::from_child(&client), signal).unwrap();
+            self::signal(&client, signal);
         }
         eventually("the client to exit", async || client.try_wait().unwrap()).await;
         assert_eq!((client.wait().unwrap().code(), files()), (Some(5), 0));

@@ -1,7 +1,7 @@
 //! `quorate dev` from the user's side: its output, its faults and its cleanup.
 
-use crate::harness::process::{BINARY, TIMEOUT, command};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::harness::process::{BINARY, TIMEOUT, command, signal};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -61,11 +61,6 @@ impl Dev {
         let files: Vec<_> = std::fs::read_dir(self.temp.path()).unwrap().collect();
         assert!(files.is_empty(), "{files:?}");
     }
-}
-
-fn signal(child: &Child, signal: Signal) {
-    let id = i32::try_from(child.id()).unwrap();
-    kill_process(Pid::from_raw(id).unwrap(), signal).unwrap();
 }
 
 fn text(bytes: &[u8]) -> String {

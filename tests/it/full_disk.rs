@@ -53,9 +53,17 @@ impl SmallDisk {
     /// Takes all but `free` bytes, until the file is closed.
     fn leave(&self, free: u64) -> std::fs::File {
         let file = tempfile::tempfile_in(&self.path).unwrap();
-        let bytes = self.free().saturating_sub(free).max(1);
-        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
-        file
+        loop {
+            let bytes = self.free().saturating_sub(free);
+            if bytes == 0 {
+                return file;
+            }
+            match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
+                // A member has taken some of the space since it was measured. On tmpfs, a failed call keeps nothing.
+                Err(rustix::io::Errno::NOSPC) => {}
+                taken => return taken.map(|()| file).unwrap(),
+            }
+        }
     }
 
     fn three(size: &str) -> ([Self; 3], [Place; 3]) {

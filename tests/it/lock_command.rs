@@ -1,6 +1,6 @@
 //! `quorate lock` and `quorate elect`: `--wait`, and what happens to a command that loses its lock.
 
-use crate::harness::process::{BINARY, Server, TIMEOUT, command, serve};
+use crate::harness::process::{BINARY, Server, TIMEOUT, command, serve, signal};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::symlink;
@@ -90,8 +90,7 @@ fn process_that_was_orphaned_before_the_loss_is_stopped() {
     let script = "( (sleep 45; echo finished) & ); ready; sleep 45";
     let holder = Holder::start(server.client(), "lock job", script);
     // The `lock` process must survive SIGHUP, or nothing would be left to stop the command.
-    let process = rustix::process::Pid::from_child(&holder.child);
-    rustix::process::kill_process(process, Signal::HUP).unwrap();
+    signal(&holder.child, Signal::HUP);
     server.run(&["del", &holder.key]);
     assert_eq!(holder.end().0, "");
 }

@@ -3,7 +3,7 @@
 use super::Archive;
 use crate::harness::eventually;
 use crate::harness::process::{cached, command, free_port};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -69,7 +69,7 @@ impl S3 {
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(self.process.as_ref().unwrap()), signal).unwrap();
+        crate::harness::process::signal(self.process.as_ref().unwrap(), signal);
     }
 
     /// Translates a path into the S3 server's view of the file system, because the server can have its own mounts.

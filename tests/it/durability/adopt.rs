@@ -1,7 +1,7 @@
 //! `adopt`: how the new cluster takes over the old cluster's leases and users, and how two runs keep apart.
 
 use crate::harness::authority::Authority;
-use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, serve};
+use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, serve, signal};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -67,10 +67,6 @@ fn locks(server: &Server) -> Vec<String> {
     let leases = server.text(&["lease", "list"]);
     let is_lock = |id: &&str| id.starts_with("51756f7261") && *id != "51756f7261746502";
     leases.lines().filter(is_lock).map(str::to_owned).collect()
-}
-
-fn signal(child: &Child, signal: Signal) {
-    rustix::process::kill_process(rustix::process::Pid::from_child(child), signal).unwrap();
 }
 
 fn assert_succeeds(child: Child) {

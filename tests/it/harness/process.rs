@@ -1,5 +1,6 @@
 //! Members that run as separate processes, using the real binary or another program.
 
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use std::cell::RefCell;
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -19,6 +20,17 @@ pub fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear();
     command
+}
+
+/// Sends a signal. After `STOP`, also waits until all threads have stopped, which can take long on a busy machine.
+pub fn signal(child: &Child, signal: Signal) {
+    let id = Pid::from_child(child);
+    kill_process(id, signal).unwrap();
+    if signal == Signal::STOP {
+        // `NOWAIT` leaves an exit status for the owner of `child` to collect.
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(id), options).unwrap();
+    }
 }
 
 /// Returns a free port that no other test in this process gets. It is below the ephemeral range, so no outgoing
@@ -173,7 +185,7 @@ impl Server {
 
     /// Stops the member with SIGTERM, and starts `program` in its place.
     pub fn restart_with(&mut self, program: Command, flags: &[&str]) {
-        self.signal(rustix::process::Signal::TERM);
+        self.signal(Signal::TERM);
         self.child.wait().unwrap();
         self.spawn_again(program, flags);
     }
@@ -255,10 +267,8 @@ impl Server {
         }
     }
 
-    pub fn signal(&self, signal: rustix::process::Signal) {
-        let id = i32::try_from(self.child.id()).unwrap();
-        let id = rustix::process::Pid::from_raw(id).unwrap();
-        rustix::process::kill_process(id, signal).unwrap();
+    pub fn signal(&self, signal: Signal) {
+        self::signal(&self.child, signal);
     }
 
     pub fn client(&self) -> Command {
