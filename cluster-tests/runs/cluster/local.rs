@@ -377,8 +377,12 @@ impl Cluster {
     }
 
     /// Sends SIGTERM to all members at once. Kills and returns those that are still running after `limit`.
+    ///
+    /// Only Quorate promises to stop quickly, so other stores get [`CLUSTER_TIMEOUT`]. etcd's leader waits one request
+    /// timeout for its open calls, and another for a successor, which has stopped by then.
     pub async fn terminate_all(&mut self, limit: Duration) -> Vec<(usize, anyhow::Error)> {
         let is_quorate = self.spec.program == Program::Quorate;
+        let limit = if is_quorate { limit } else { CLUSTER_TIMEOUT };
         let members = self.members.iter_mut();
         let stopping = members.map(async |member| {
             let ended = process::terminate(member, limit).await;
