@@ -7,6 +7,8 @@
 //! * Randomness: after [`seed`], each thread has its own seeded stream, so the simulation thread's values don't depend
 //!   on how often other threads draw. State that was initialized earlier keeps its real randomness, so the simulation
 //!   runs on a thread that starts afterward.
+//! * RocksDB's own randomness, which comes from `/proc`, the processor and addresses. Its database IDs decide which
+//!   blocks the cache evicts, and a member handles a read differently if it misses the cache.
 //! * Clocks: after the first [`set_clock`], every thread sees the time that was last set, because RocksDB's threads
 //!   compare file ages with times that the simulation thread recorded. Time starts in 2100, so their timers never fire:
 //!   a real wait for such a deadline doesn't end. CPU time is always real. Sleeps return at once, because RocksDB's
@@ -28,6 +30,7 @@ use libc::{
 };
 use std::cell::Cell;
 use std::ffi::{CStr, OsStr};
+use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -52,10 +55,14 @@ const REAL: u64 = u64::MAX;
 
 static IS_SEEDED: AtomicBool = AtomicBool::new(false);
 static SEED: AtomicU64 = AtomicU64::new(0);
+/// The number of random words drawn for RocksDB's IDs, on any thread.
+static DRAWN_FOR_IDS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     /// The number of random words drawn on this thread.
     static DRAWN: Cell<u64> = const { Cell::new(0) };
+    /// A `rocksdb::Random`, whose only field is its state. The state must not be 0.
+    static ENGINE_RANDOM: Cell<u32> = const { Cell::new(1) };
     /// Whether this is the simulation thread.
     static IS_SIMULATION: Cell<bool> = const { Cell::new(false) };
     /// The arena bytes that this thread has allocated.
@@ -79,10 +86,15 @@ pub(crate) fn clock_off() {
     NOW.store(REAL, Ordering::Relaxed);
 }
 
-/// The thread's next random word: splitmix64.
+/// The thread's next random word.
 fn next() -> u64 {
     let drawn = DRAWN.get().wrapping_add(1);
     DRAWN.set(drawn);
+    word(drawn)
+}
+
+/// The word at the position `drawn` in the seed's stream: splitmix64.
+fn word(drawn: u64) -> u64 {
     let state = SEED.load(Ordering::Relaxed);
     let z = state.wrapping_add(drawn.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -157,6 +169,31 @@ pub(crate) unsafe extern "C" fn getentropy(buffer: *mut c_void, length: size_t) 
     } else {
         -1
     }
+}
+
+/// `rocksdb::GenerateRawUniqueId`, the source of session IDs.
+#[unsafe(export_name = "_ZN7rocksdb19GenerateRawUniqueIdEPmS0_b")]
+pub(crate) extern "C" fn engine_id(
+    upper: &mut MaybeUninit<u64>,
+    lower: &mut MaybeUninit<u64>,
+    _: bool,
+) {
+    for half in [upper, lower] {
+        half.write(word(DRAWN_FOR_IDS.fetch_add(1, Ordering::Relaxed)));
+    }
+}
+
+/// `rocksdb::port::GenerateRfcUuid`. It always fails, so that RocksDB takes database IDs from [`engine_id`] too.
+#[unsafe(export_name = "_ZN7rocksdb4port15GenerateRfcUuidEPNSt7__cxx1112basic_stringIcSt11char_traitsIcESaIcEEE")]
+pub(crate) extern "C" fn engine_uuid(_: *mut c_void) -> bool {
+    false
+}
+
+/// `rocksdb::Random::GetTLSInstance`, which RocksDB would seed with the thread's address. It picks the heights of the
+/// nodes in a memtable's skip list, and so affects when the memtable is full.
+#[unsafe(export_name = "_ZN7rocksdb6Random14GetTLSInstanceEv")]
+pub(crate) extern "C" fn engine_random() -> *mut u32 {
+    ENGINE_RANDOM.with(Cell::as_ptr)
 }
 
 /// # Safety
