@@ -65,11 +65,6 @@ pub(super) async fn upload(
     drop(object);
     while let Err(error) = bucket.put(&path, bytes.clone()).await {
         archiver.failed(&error.into()).await;
-        // An earlier attempt or leader may have stored the same entries as different bytes, which a write-once store
-        // won't replace.
-        if matches!(bucket.log(line, name).await, Ok(Ok(_))) {
-            break;
-        }
         ensure!(reaches_back(replica.log(), last), PURGED);
     }
     archiver.succeeded();
