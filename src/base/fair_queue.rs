@@ -28,7 +28,7 @@ pub struct FairQueue<T> {
     flows: BTreeMap<u64, Self>,
     fresh: VecDeque<u64>,
     busy: VecDeque<u64>,
-    /// How much more cost the fresh flows have been served than the busy ones.
+    /// The cost served to `fresh` flows minus the cost served to `busy` ones. It never drops below 0.
     fresh_lead: usize,
     /// This flow's debt: the cost that it has been served beyond the quanta of its earlier turns.
     spent: usize,
@@ -75,7 +75,8 @@ impl<T> FairQueue<T> {
         self.len > 1 && self.flows.values().all(Self::has_several_in_each_flow)
     }
 
-    /// `path` names the flow, outermost first. No path can be the start of a longer one.
+    /// `path` names the flow, outermost first. A path must not be a prefix of another one that is in use, as `[1]` is
+    /// of `[1, 2]`.
     pub fn push(&mut self, path: &[u64], cost: usize, item: T) {
         (self.cost, self.len) = (self.cost + cost, self.len + 1);
         let Some((id, inner)) = path.split_first() else {
@@ -135,8 +136,8 @@ impl<T> FairQueue<T> {
                 round.pop_front();
                 self.flows.remove(&id);
             } else if is_fresh && flow.spent >= QUANTUM {
-                // Move the flow to the busy round now. Otherwise the busy flows would get turns without it, and those
-                // turns would cancel their debts.
+                // Move the flow to the busy round now. Otherwise only the flows that are already busy would get turns
+                // there, and pay off their debts, while this flow's debt stays.
                 round.pop_front();
                 self.busy.push_back(id);
             }
@@ -163,7 +164,8 @@ impl<T> FairQueue<T> {
         size(self) - self.flows.get(&PROTECTED).map_or(0, size)
     }
 
-    /// Takes the newest item of a flow that has at least an even share by `size`. Prefers the flow at `path`.
+    /// Removes the newest item of a flow whose `size` is at least the average of all unprotected flows. Prefers the
+    /// flow at `path`, if it qualifies.
     pub fn shed(&mut self, path: &[u64], size: fn(&Self) -> usize) -> Option<(usize, T)> {
         let (cost, item) = match path.split_first() {
             None => self.items.pop_back()?,

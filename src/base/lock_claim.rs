@@ -1,8 +1,8 @@
 //! The rules for a place in the queue of a lock or an election. The member's services and the client share them.
 //!
 //! A contender puts the key `NAME/LEASE`, and the key with the lowest create revision holds the lock. Several calls can
-//! share one key, because a retry uses the same lease. The member of the first attempt may notice much later that its
-//! client has given up. These rules keep it from deleting a key that the retry depends on:
+//! share one key, because a retry uses the same lease. The member that serves the first attempt may notice only much
+//! later that its client has given up. These rules keep that member from deleting a key that the retry depends on:
 //!
 //! 1. Every call writes the key when it joins. A rewrite keeps the create revision, which is the place in the queue and
 //!    the fencing token.
@@ -39,7 +39,7 @@ pub struct Seen {
 pub enum Step {
     /// Put the key with the call's lease, if its mod revision is still this one. 0 means that the key must not exist.
     Write(Revision),
-    /// Wait until the key changes, or the one before it is deleted.
+    /// Wait until the key changes, or the key ahead of it in the queue is deleted.
     Wait,
     Won,
     /// The key is gone.
@@ -101,8 +101,8 @@ impl Claim {
         self.written = Some(after);
         self.withdrawal = match before {
             None => Some(Withdrawal::Delete(after.mod_revision)),
-            // Another call may have returned a key that is first, so it must stay. The exception is a key that was on
-            // the short lease, which no call has returned.
+            // If the key is first in the queue, another call may already have won with it, so the key must stay. The
+            // exception is a key that this write took back from the short lease: no call has won with that.
             Some(before) if after.is_first && before.lease == self.lease => None,
             Some(_) => Some(Withdrawal::LetExpire(after.mod_revision)),
         };
@@ -129,7 +129,8 @@ mod tests {
         Ended,
     }
 
-    /// Three calls with one lease, behind a holder that unlocks at some point.
+    /// A model of three calls that share one lease. They queue behind another holder of the lock, which unlocks at some
+    /// point.
     #[derive(Clone, Debug)]
     struct World {
         revision: Revision,

@@ -1,7 +1,7 @@
 //! Builds the commands that we print for people to paste into a POSIX shell.
 //!
-//! Names, keys and URLs come from other people, so every word is quoted. The reader's shell can have `ETCDCTL_ENDPOINTS`
-//! of another cluster, so every command names its own. The web page follows the same rules.
+//! Names, keys and URLs come from other people, so every word is quoted. In the reader's shell, `ETCDCTL_ENDPOINTS` can
+//! point to another cluster, so every command names its endpoints explicitly. The web page follows the same rules.
 
 use crate::env::local_members::ADMIN_SOCKET;
 use crate::types::{HexId, NodeId};
@@ -29,7 +29,8 @@ impl Target {
         Self::NONE.with(["--endpoints", "ENDPOINT"])
     }
 
-    /// The member that runs in `data_dir`, from any directory on its machine.
+    /// The member that runs in `data_dir`. The socket's path is absolute, so the command works in any directory on that
+    /// machine.
     pub fn admin_socket(data_dir: &Path) -> Self {
         let socket = data_dir.join(ADMIN_SOCKET);
         let socket = std::path::absolute(&socket).unwrap_or(socket);

@@ -150,8 +150,8 @@ calls! {
 }
 
 impl Client {
-    /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Retried like a
-    /// write.
+    /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Like a write, it is
+    /// retried only if it was never sent or executed.
     pub async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
         self.check_size(&request)?;
         self.call(Repeat::UnlessSent, request, |channel, request| async move {

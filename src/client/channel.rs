@@ -17,8 +17,10 @@ use tower::Service;
 pub const USER_AGENT: &str = "quorate-client";
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
-/// The largest window that HTTP/2 allows, so that unread streams don't block the other calls. Also, h2 closes the
-/// connection once its unread messages, counted as 256 bytes each, add up to half of the window.
+/// The largest window that HTTP/2 allows, so that unread streams don't block the other calls.
+///
+/// A smaller window would also make h2 close the connection sooner. It does that once the unread messages, counted as
+/// 256 bytes each, add up to half of the window.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 
 /// Has the same message as tonic's error, which the CLI commands explain to the user.

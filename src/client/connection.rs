@@ -18,8 +18,10 @@ const TEST_PAUSE: Duration = Duration::from_millis(250);
 const REST: Duration = Duration::from_secs(1);
 /// How long a member has to answer a probe before its link is given up.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The same for a client's only endpoint. That is often a load balancer, so a new link may reach a live member. But it
-/// may also be one member behind a slow network, where a new link would only be slower.
+/// The probe timeout if the client has only one endpoint.
+///
+/// It is longer, because the endpoint may be one member behind a slow network, where reconnecting would only be slower.
+/// But it is finite, because the endpoint is often a load balancer, where reconnecting may reach a live member.
 const SOLE_PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One endpoint and the link to it, if there is one.

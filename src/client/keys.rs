@@ -1,4 +1,4 @@
-//! The calls on one key, in one line each. Keys and values are strings or bytes.
+//! Convenience methods for a single key, which need no request struct. Keys and values are strings or bytes.
 
 use super::channel::Channel;
 use super::error::{ClientError, WriteError};

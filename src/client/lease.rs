@@ -94,8 +94,9 @@ impl KeepAlive<'_> {
         }
     }
 
-    /// Keeps alive a lease whose grant was just requested, at `asked`. The TTL is already known, so even the first
-    /// renewal has time to fail over.
+    /// Keeps alive a lease that was just granted. `asked` is when the grant was requested.
+    ///
+    /// Unlike `new`, this knows the TTL from the start, so even the first renewal has time to fail over.
     pub(super) fn of_new_lease(
         client: &Client,
         id: LeaseId,

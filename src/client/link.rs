@@ -86,7 +86,8 @@ impl Link {
         }
     }
 
-    /// Returns when a member that owes a response has gone silent. The error looks like that of a lost connection.
+    /// Run this beside a call. It returns if the member goes silent, with an error that looks like that of a lost
+    /// connection.
     pub(super) async fn fails_call(&self) -> Status {
         sleep(QUIET_CALL).await;
         Box::pin(self.silence(QUIET_CALL)).await
@@ -130,7 +131,8 @@ impl Link {
         let due = Instant::now() + self.pulse.probe_timeout;
         let has_failed = self.probe(self.pulse.probe_timeout).await.is_err();
         if has_failed {
-            // A member that is closing the connection rejects the probe at once, but can still answer earlier calls.
+            // Wait for the full timeout even if the probe failed early. A member that is closing the connection rejects
+            // the probe at once, but can still answer earlier calls.
             sleep_until(due).await;
         }
         if has_failed && self.quiet_since() == before {

@@ -1,5 +1,5 @@
-//! A lock that renews itself. A task owns its [`Session`] and its [`Place`], so the lease ends whenever the caller drops the lock, or
-//! stops waiting for it.
+//! A lock that renews itself. A background task owns the [`Session`] and the [`Place`], so it can end the lease when
+//! the caller drops the lock or stops waiting for it.
 
 use super::error::ClientError;
 use super::fields::copy;
@@ -25,14 +25,16 @@ pub struct Lock {
     key: Bytes,
     token: Revision,
     lease: LeaseId,
-    /// The lease lasts at least until then. Closed once the lock is lost.
+    /// The earliest time at which the lease can expire. The channel closes once the lock is lost.
     safe_until: watch::Receiver<Instant>,
     release: oneshot::Sender<oneshot::Sender<Released>>,
 }
 
 impl Client {
-    /// Waits for the lock `name`, also through outages. If this program dies, the lock is free after `ttl`, rounded up to whole
-    /// seconds. It excludes `quorate lock` and the mutex of etcd's Go client too. Cancel safe.
+    /// Waits for the lock `name`, even through outages. If this program dies, the lock is free after `ttl`, rounded up
+    /// to whole seconds. Cancel safe.
+    ///
+    /// `quorate lock` and the mutex of etcd's Go client compete for the same lock if they use the same name.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, ClientError> {
         self.win(copy(name), Bytes::new(), ttl).await
     }

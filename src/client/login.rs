@@ -80,7 +80,8 @@ impl Client {
         }
     }
 
-    /// Whether a rejected call can be retried, because the next attempt will identify the caller differently.
+    /// Whether a call that failed with an auth error is worth retrying, usually with a new token. In that case, this
+    /// also drops the rejected token.
     pub(super) fn has_another(&self, refused: &Identity, why: Reason) -> bool {
         match &self.credentials {
             // Without credentials, the caller is identified by its certificate. This error then only means that the

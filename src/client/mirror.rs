@@ -46,7 +46,7 @@ impl Snapshot {
         self.pairs.is_empty()
     }
 
-    /// Copies the bytes, because they would keep their whole response in memory.
+    /// Copies the key and the value. Otherwise they would keep the buffer of the whole response in memory.
     fn insert(&mut self, pair: &KeyValue) {
         let (key, value) = (copy(&pair.key), copy(&pair.value));
         let pair = KeyValue {
@@ -67,8 +67,8 @@ impl Snapshot {
     }
 }
 
-/// Keeps a [`Snapshot`] current through failovers and compactions, until its last clone is dropped. While the cluster can't be
-/// reached, it keeps the last one.
+/// Keeps a [`Snapshot`] current through failovers and compactions, until the mirror's last clone is dropped. While the
+/// cluster can't be reached, the snapshot stays as it is.
 #[derive(Clone)]
 pub struct Mirror(watch::Receiver<Result<Snapshot, ClientError>>);
 

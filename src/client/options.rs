@@ -44,7 +44,7 @@ impl Client {
         Options::from_env()?.connect().await
     }
 
-    /// Waits until one member responds. The others are avoided until they have responded too.
+    /// Waits until one member responds. Later calls avoid each of the other endpoints until it has responded too.
     async fn find_member(&self) {
         self.connections().iter().for_each(|it| it.forget());
         let first = self.connections().iter().map(async |connection| {

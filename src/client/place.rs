@@ -185,9 +185,10 @@ impl Place<'_> {
         }
     }
 
-    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise leaves the queue, unless the session has
-    /// another `Place` in it. If the session had another `Place` earlier, the key is left to expire, which takes a few
-    /// seconds.
+    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise leaves the queue.
+    ///
+    /// All places that one session has in a queue share a key, which stays while another of them uses it. If the
+    /// session had another `Place` earlier, the key isn't deleted but left to expire, which takes a few seconds.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let delete = || Op::delete(&self.key).0;
         if self.has_won {
@@ -249,8 +250,8 @@ impl Place<'_> {
     async fn write(&mut self, value: Option<Bytes>) -> Result<(), ClientError> {
         let before = self.view.own;
         let mut then = self.reads();
-        // Put the key between the two reads. For a new key, the first read takes the queue's last key as the
-        // predecessor, so it must run before the put.
+        // Put the key between the two reads. If our key is new, the first read looks for the last key in the queue,
+        // which is the one ahead of ours. After the put, it would find our own key instead.
         then.insert(1, self.put(value, self.lease));
         let at = before.map_or(0, |it| it.mod_revision);
         let response = self.if_unchanged(at, then).await?;
@@ -299,7 +300,7 @@ impl Place<'_> {
                 Ok(())
             })
         };
-        // A watch on a frozen member looks like a watch without events, so open a second watch on the next endpoint.
+        // A frozen member can't be told apart from one that has no events to send, so watch on the next endpoint too.
         tokio::select! {
             biased;
             woken = event() => woken,

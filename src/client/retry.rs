@@ -243,7 +243,8 @@ impl Client {
                 continue;
             };
             let mut request = identity.signed(question.clone());
-            // Rounded up, so that most calls send the same header, which HTTP/2 compresses to one byte.
+            // Round the timeout up, so that most calls send the same `grpc-timeout` header, which HTTP/2 compresses to
+            // one byte.
             let left = deadline.saturating_duration_since(Instant::now());
             let part = Duration::from_nanos((left.subsec_nanos() % TIMEOUT_STEP_NANOS).into());
             request.set_timeout(left - part + Duration::from_nanos(TIMEOUT_STEP_NANOS.into()));

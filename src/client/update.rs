@@ -44,7 +44,8 @@ impl Client {
             match Box::pin(swap.clone().commit()).await {
                 Ok(done) if done.succeeded => return Ok(Some(new)),
                 Ok(mut failed) => known = Some((failed.revision, failed.found.pop())),
-                // Don't retry a creation. The key may have been deleted again, so both attempts could succeed.
+                // Only an update of an existing key can be retried. If a creation succeeded and another client then
+                // deleted the key, the retry would succeed too.
                 Err(unknown @ WriteError::Unknown(_)) if old.is_some() => {
                     let settled = Box::pin(self.settle(swap, &key, &new, revision));
                     match timeout_at(self.deadline(), settled).await {

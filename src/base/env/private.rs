@@ -62,8 +62,8 @@ pub struct Handover {
 }
 
 impl Handover {
-    /// Call this before writing to `path`. The heir is the owner of `path`, or else of the nearest directory above it.
-    /// Returns `None` if this process isn't root's, or if root owns both.
+    /// Call this before writing to `path`. The files go to the owner of `path`, or else to the owner of the nearest
+    /// directory above it. Returns `None` unless this process runs as root, or if root owns both.
     pub fn of(path: &Path) -> Option<Self> {
         Self::like(path, path)
     }
@@ -89,8 +89,8 @@ impl Handover {
         Some(Self { dir, name, heir })
     }
 
-    /// Hands over what exists so far. Errors are ignored, because root can lack the right to do that, as in a container,
-    /// and files can disappear meanwhile.
+    /// Transfers the files that exist so far. Errors are ignored, because root can lack the right to change owners, as
+    /// in a container, and files can disappear meanwhile.
     pub fn apply(&self) {
         self.give(&self.dir, &self.name, DEPTH_MAX).ok();
         fsync(&self.dir).ok();

@@ -48,7 +48,8 @@ pub fn open_files_max() -> Option<u64> {
 
 /// The number of files that are open now.
 pub fn open_files() -> io::Result<u64> {
-    // Since Linux 6.2, the directory's size is the count. Listing it takes time for every connection.
+    // Since Linux 6.2, the directory's size is the count. That is faster than listing the directory, which has an entry
+    // for every connection.
     if let count @ 1.. = fs::metadata(OPEN_FILES)?.len() {
         return Ok(count);
     }

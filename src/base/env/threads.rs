@@ -166,8 +166,8 @@ pub fn yield_now() {
     thread::yield_now();
 }
 
-/// Runs `work` on all parts in parallel, each on its own thread, and waits for the results. Meant for blocking work,
-/// because a thread costs about 30 µs.
+/// Runs `work` on all parts in parallel, each on its own thread, and waits for the results. Starting a thread costs
+/// about 30 µs, so this is meant for work that blocks.
 pub fn in_parallel<P: Sync, T: Send>(parts: &[P], work: impl Fn(&P) -> T + Sync) -> Vec<T> {
     let work = &work;
     thread::scope(|scope| {

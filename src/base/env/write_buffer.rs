@@ -40,8 +40,10 @@ struct Held<S> {
     pause: Option<Arc<Pause>>,
 }
 
-/// A pause in writing, which lasts until the runtime has polled its sockets and timers. A task that merely wakes itself
-/// can run 61 times before that poll, and send megabytes while a request or a heartbeat waits unnoticed.
+/// A pause in writing, which lasts until the runtime has polled its sockets and timers.
+///
+/// Merely waking the task again wouldn't do: tokio can run it 61 times before that poll, so it could send megabytes
+/// while a request or a heartbeat waits unnoticed.
 #[derive(Debug)]
 struct Pause {
     /// Set only by the runtime's wakeup. A task that produces a response also wakes the connection, but must not end
@@ -138,9 +140,10 @@ impl<S: AsyncWrite + Unpin> Held<S> {
 }
 
 impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
-    /// Ends each turn after about this many bytes. tokio interrupts a task only after 128 reads or writes, by which
-    /// time it can have started thousands of calls. Written bytes are counted across turns, because under a memory
-    /// limit a single turn writes only a little.
+    /// Makes the connection yield after it has read about `read_bytes` in one poll, or written about `written_bytes`.
+    ///
+    /// tokio itself interrupts a task only after 128 reads or writes, by which time the task can have started thousands
+    /// of calls. Written bytes add up across polls, because under a memory limit a single poll writes only a little.
     pub fn limit_turns(&self, read_bytes: usize, written_bytes: usize) {
         let mut held = self.0.lock();
         held.allowed = (read_bytes, written_bytes);
@@ -154,13 +157,13 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         context: &mut Context<'_>,
     ) -> Poll<C::Output> {
         let ended = connection.poll(context);
-        // If this is pending, the task is woken when the stream is writable. The connection sees any error when it next
-        // reads.
+        // The result of `poll_send` can be ignored. If it is pending, the task is woken when the stream is writable. If
+        // it is an error, the connection sees that when it next reads.
         let mut held = self.0.lock();
         held.left.0 = held.allowed.0;
         let _sent = held.poll_send(context);
-        // Shrink the buffer only at the end of a turn. Otherwise a large message would grow it again for each of its
-        // parts.
+        // Shrink the buffer only here, after the poll. Shrinking it after every send would make a large message grow it
+        // again for each of its parts.
         if held.bytes.is_empty() {
             held.bytes.shrink_to(KEPT_BYTES_MAX);
         }

@@ -48,7 +48,8 @@ impl<'r> Allowance<'r> {
         }
     }
 
-    /// Lets a refused read go on counting even if it is a list.
+    /// Makes a read that got no memory keep counting its rows, even if it is large enough for the `Lists` pool. By
+    /// default, such a read stops counting.
     pub fn measuring_lists(self, measures_lists: bool) -> Self {
         Self {
             measures_lists,
@@ -64,7 +65,8 @@ impl<'r> Allowance<'r> {
         }
     }
 
-    /// Announces a long scan, and returns whether the read can go on with it.
+    /// A read calls this before it scans many rows. Returns `false` if it must give up, because of
+    /// `without_long_scans`.
     pub fn take_long_scan(&mut self) -> bool {
         self.has_refused_scan |= self.refuses_long_scans;
         self.is_exceeded |= self.has_refused_scan;

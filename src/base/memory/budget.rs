@@ -7,7 +7,8 @@ const MIB: usize = 1 << 20;
 
 /// A message of up to this size never waits for memory.
 pub const SMALL_BYTES: usize = 32 << 10;
-/// How many large requests can wait for memory. Each has already sent one flow-control window.
+/// How many large requests can wait for memory. The number is limited, because each of them already occupies one HTTP/2
+/// stream window.
 pub const WAITING_REQUESTS_MAX: usize = 256;
 
 /// Each kind of message has its own pool, so that it never waits behind another kind.
@@ -17,10 +18,11 @@ pub enum Pool {
     /// A reservation moves on to `Lists` once it needs more than a quarter of this pool.
     Responses,
     Lists,
-    /// New events. Nothing waits here: a watcher that finds no room reads its events from the store.
+    /// New events for watchers. A watcher never waits for this pool: if it is full, the watcher reads its events from
+    /// the store instead.
     Events,
-    /// What watches and range streams read from the store. A stream keeps its queued `Events` while it waits here, so
-    /// sharing one pool would deadlock.
+    /// What watches and range streams read from the store. A stream that waits for this pool still holds its memory in
+    /// `Events`, so merging the two pools would deadlock.
     Streams,
 }
 
@@ -95,7 +97,8 @@ impl Budget {
         self.share(16, usual)
     }
 
-    /// The log's cache, the watchers' inbox, or the sorting buffer of one backup.
+    /// The size of a general-purpose buffer, such as the log's cache, the watchers' inbox, or the sorting buffer of one
+    /// backup.
     pub fn buffer(self, usual: usize) -> usize {
         self.share(64, usual)
     }
@@ -112,7 +115,7 @@ impl Budget {
         u32::try_from(bytes).expect("at most 1 GiB")
     }
 
-    /// The most that applying one command may need. Commands are applied one at a time.
+    /// The most memory that applying one write is allowed to use. Writes are applied one at a time.
     pub fn write_max(self) -> Option<usize> {
         self.response_max().map(|it| it / 2 * 3)
     }
@@ -127,7 +130,7 @@ impl Budget {
             (None, Pool::Responses) => 64 * MIB,
             (None, Pool::Lists) => 256 * MIB,
             (None, _) => return None,
-            // A write is copied several times on its way through the log.
+            // This pool is small, because a write is copied several times on its way through the log.
             (Some(limit), Pool::Requests) => (limit / 48).min(32 * MIB),
             (Some(limit), Pool::Responses | Pool::Events | Pool::Streams) => limit / 24,
             // With a large limit, lists get a larger share, because the buffers have stopped growing.

@@ -35,8 +35,10 @@ pub struct Place {
 pub struct Memory {
     /// The memory limit, or `usize::MAX` if there is none.
     limit: AtomicUsize,
-    /// Whether the member started with a limit. If not, its connections have HTTP/2 windows that a request waiting for
-    /// memory could use up, which would block the other calls.
+    /// Whether the member started with a limit. If not, requests never wait for memory, even if a limit is set later.
+    ///
+    /// The HTTP/2 windows of such a member's connections could be used up by a waiting request, which would block the
+    /// other calls.
     can_requests_wait: bool,
     /// Calls that were ended because their client was too slow while memory was short.
     pub evictions: Counter,
@@ -138,7 +140,8 @@ impl Memory {
         }
     }
 
-    /// Counts a waiter until the result is dropped. Meanwhile, newcomers can't take memory from the pool.
+    /// Counts a waiter until the returned guard is dropped. Meanwhile, reservations that haven't waited can't take
+    /// memory from the pool.
     fn count_waiter(&self, pool: Pool) -> GaugeGuard<'_> {
         let waiting = self.state(pool).waiting.raised();
         self.became_short.notify_waiters();
@@ -151,8 +154,8 @@ impl Memory {
 
     fn is_short(&self, pool: Pool) -> bool {
         let state = self.state(pool);
-        // Small messages never wait, so this check is the only bound on the memory that many stalled clients hold in
-        // them.
+        // Small messages also cause a shortage if they fill most of the pool. They never wait, so nothing else limits
+        // the memory that many stalled clients hold in small messages.
         state.waiting.value() > 0
             || state.small.load(SeqCst) > self.capacity(pool) / 4 * 3
             // A watch holds memory from both pools.
@@ -256,8 +259,8 @@ impl Reservation {
         self.has_waited = true;
     }
 
-    /// A reservation that is larger than `capacity` is granted once the pool is nearly empty. Small messages don't wait,
-    /// so it might never be entirely empty.
+    /// A reservation that is larger than `capacity` is granted once the pool is nearly empty. Requiring an entirely
+    /// empty pool could take forever, because small messages enter it without waiting.
     fn resize_within(&mut self, bytes: usize, capacity: usize) -> bool {
         let pool = self.pool_for(bytes);
         let kept = if pool == self.pool {

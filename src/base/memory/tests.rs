@@ -139,7 +139,7 @@ fn overfull_pool_is_no_shortage_while_nobody_waits() {
 fn raised_limit_ends_a_wait_and_a_lowered_one_starts_it() {
     let memory = memory();
     let _held = holding(&memory, 40 * MIB).unwrap();
-    // Under the second limit, the same size no longer counts as a list.
+    // Under a limit of 8000 MiB, the 60 MiB fit in the `Responses` pool, so the waiter also changes pools.
     for limit in [512 * MIB, 8000 * MIB] {
         memory.set_budget(Budget {
             limit: Some(256 * MIB),

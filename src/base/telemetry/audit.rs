@@ -95,7 +95,8 @@ impl AuditLog {
         &self.lost
     }
 
-    /// Like [`Self::lost`], but 0 if the number hasn't grown in the last 15 minutes. The caller must ask regularly.
+    /// Like [`Self::lost`], but 0 if the number hasn't grown in the last 15 minutes. Call this regularly, because a
+    /// loss is dated by the call that first sees it.
     pub fn lost_if_recent(&self) -> u64 {
         let mut last = self.last_loss.lock();
         let (lost, now) = (self.lost.value(), self.clock.unix_ms());

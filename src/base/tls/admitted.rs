@@ -9,7 +9,8 @@ use tokio::time::Instant;
 
 /// How many holders without a connection are remembered.
 const CLOSED_MAX: usize = 1024;
-/// How long a holder is remembered after it disconnects. It is over a day, so that a nightly job stays listed.
+/// How long the holder of a certificate is remembered after it disconnects. It is over a day, so that a nightly job
+/// stays listed.
 const REMEMBERED: Duration = Duration::from_hours(25);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -17,11 +17,12 @@ use std::path::{Path, PathBuf};
 
 const DAYS_A_YEAR: u64 = 365;
 
-/// A certificate is replaced this long before it expires. Replacing it earlier would only break the clients that trust
-/// a copy of it sooner.
+/// A certificate is replaced this long before it expires. It is replaced this late, because clients that trust a copy
+/// of the old certificate reject the new one.
 const RENEWAL_SECONDS: u64 = 86_400;
 
-/// As in etcd, the certificate is kept when the addresses change, because clients might have a copy.
+/// A member's self-signed certificate. As in etcd, it isn't regenerated when the member's addresses change, because
+/// clients might trust a copy of it.
 #[derive(Clone)]
 pub struct OwnCertificate {
     pub files: CertificateFiles,
@@ -103,7 +104,8 @@ impl OwnCertificate {
         };
         wanted.not_before = midnight(now)?;
         wanted.not_after = midnight(end)?;
-        // rcgen would derive it from the key, and browsers reject a repeated number.
+        // By default, rcgen derives the serial number from the key, which a renewal keeps. Browsers reject a repeated
+        // serial number.
         wanted.serial_number = Some(env.clock.unix_ms().into());
         let key = if let Some(key) = kept {
             key

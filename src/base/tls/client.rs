@@ -33,7 +33,8 @@ pub struct ClientTlsSettings {
 }
 
 impl ClientTlsSettings {
-    /// The settings for a member's outgoing connections, derived from those of its own port of the same kind.
+    /// The settings for a member's outgoing connections. For example, it dials its peers with settings derived from
+    /// those of its own peer port.
     pub fn of_member(settings: &TlsSettings) -> Self {
         let own = settings.client_certificate.as_ref();
         Self {

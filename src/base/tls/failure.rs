@@ -48,7 +48,7 @@ fn describe_certificate_error(error: &CertificateError) -> String {
 "x509: invalid signature (a different CA with the same name, or an RSA key under 2048 bits)".to_owned()
 }
         CertificateError::Revoked => "certificate is revoked".to_owned(),
-        // Only our own allowlists return this variant, which has no name attached.
+        // This variant doesn't say which name was rejected. Only our own check against the allowed names returns it.
         CertificateError::NotValidForName => "client certificate authentication failed".to_owned(),
         other => format!("x509: {other}"),
     }

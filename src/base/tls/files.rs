@@ -88,7 +88,7 @@ impl Files {
             "every certificate in {} is marked as not trusted for TLS",
             path.display()
         );
-        // During a rotation, a CA file holds the old certificate beside the new one.
+        // Use the latest expiry, because during a rotation a CA file holds the old certificate beside the new one.
         self.note_expiry(path, found.iter().filter_map(expiry).max());
         Ok(found)
     }

@@ -44,7 +44,8 @@ pub(super) async fn run_handshake(
     let mut step = begun.await??;
     let mut splits = splits_first;
     loop {
-        // If a link loses large packets, members must still be able to reconnect, to relay small calls and to diagnose it.
+        // Send small packets, so that members can reconnect even over a link that loses large ones. They can then still
+        // relay small calls, and diagnose the link.
         match std::mem::replace(&mut splits, true) {
             true => stream.write_in_small_packets(&step.answer).await?,
             false => stream.write_all(&step.answer).await?,

@@ -31,7 +31,7 @@ pub(super) struct Live<T> {
 
 struct Followed {
     files: Files,
-    /// For the certificates in use, which can be older than the files.
+    /// When the certificates in use expire. The files can already hold newer ones.
     expiries: Expiries,
     /// The current error, which has already been logged.
     logged_error: Option<String>,
@@ -106,8 +106,8 @@ impl<T> Live<T> {
         followed.expiries.clone()
     }
 
-    /// Why the files wouldn't work after a restart, when there is no previous value to fall back on. This can read the
-    /// disk.
+    /// Why the files on disk wouldn't work after a restart. A running process can fall back on the value that it loaded
+    /// earlier, but a restarted one can't. This can read the disk.
     pub(super) fn error_on_disk(&self, unix_ms: u64) -> Option<String> {
         let mut guard = self.files.lock();
         let followed = guard.as_mut()?;

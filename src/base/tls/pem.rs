@@ -35,7 +35,8 @@ pub(super) fn has_joined_blocks(file: &[u8]) -> bool {
     ascii(file).contains(JOINED)
 }
 
-/// PEM is ASCII. Anything else comes from a web page or from joining files, such as a byte order mark in the middle.
+/// Drops all characters that aren't ASCII, because PEM has none. They come from copying a web page, or from joining
+/// files, which can leave a byte order mark in the middle.
 fn ascii(file: &[u8]) -> String {
     let mut text = UTF_8.decode(file).0.into_owned();
     text.retain(|it| matches!(it, '\u{1}'..='\u{7f}'));
@@ -55,7 +56,8 @@ pub(super) fn apply_trust_settings(
     (settings.is_empty() || allow_tls(settings).ok()?).then(|| certificate.to_vec().into())
 }
 
-/// `SEQUENCE { trust SEQUENCE OF OID, reject [0] SEQUENCE OF OID, ... }`, each field optional.
+/// Whether OpenSSL's trust settings allow TLS. Their format is
+/// `SEQUENCE { trust SEQUENCE OF OID, reject [0] SEQUENCE OF OID, ... }`, and each field is optional.
 fn allow_tls(settings: &[u8]) -> der::Result<bool> {
     let mut fields = SliceReader::new(AnyRef::from_der(settings)?.value())?;
     let mut is_allowed = true;

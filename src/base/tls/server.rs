@@ -135,7 +135,8 @@ impl ServerTls {
             .unwrap_or_default()
     }
 
-    /// Who is connected with a certificate, or was within about a day, unless it has been revoked since.
+    /// The clients that are connected with a certificate, or were within about a day. Those whose certificate has since
+    /// been revoked are left out.
     pub fn holders(&self) -> Vec<(Holder, Usage)> {
         let verifier = self.0.port.latest().and_then(|it| it.verifier.clone());
         let mut holders = self.0.admitted.recent();
@@ -263,8 +264,8 @@ impl ServerTls {
         }
     }
 
-    /// Whether to log this rejection, which is the case unless it was logged recently. Rejected clients retry
-    /// immediately and indefinitely.
+    /// Returns `false` if the same rejection of this host was logged recently. Rejected clients retry immediately and
+    /// indefinitely, which would flood the log.
     fn should_warn(&self, remote: &str, error: &io::Error) -> bool {
         let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
         let (what, now) = (format!("{host} {error}"), Instant::now());
@@ -301,7 +302,8 @@ struct Admission {
     /// The version of the configuration that last verified the chain.
     version: u64,
     presented: Vec<CertificateDer<'static>>,
-    /// The chain is verified as of this time, so an expiring certificate doesn't close the connection.
+    /// When the connection was accepted. The chain is always verified as of this time, so a certificate that expires
+    /// later doesn't close the connection.
     since: UnixTime,
 }
 

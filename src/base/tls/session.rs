@@ -46,7 +46,7 @@ impl TlsSession {
         }
     }
 
-    /// Attaches the other end's common name, and the chain with which it was accepted.
+    /// Attaches the other end's common name, and the check that its certificate is still trusted.
     pub(super) fn of(mut self, common_name: Option<String>, check_trust: TrustCheck) -> Self {
         self.common_name = common_name.map(Into::into);
         self.check_trust = Some(check_trust);

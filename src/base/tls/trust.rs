@@ -105,7 +105,7 @@ impl Trust {
         Self::of(usable, provider)
     }
 
-    /// The subjects of all listed CAs but the newest, in DER. The newest one's own issuer isn't among them.
+    /// The subjects of all listed CAs, in DER, except for the newest CA and the CA that issued it.
     pub(super) fn old_authorities(&self) -> Vec<Vec<u8>> {
         let mut all = Vec::from_iter(self.listed.iter().map(|it| &it.1).filter(|it| it.is_ca));
         all.sort_by_key(|it| it.valid_from());

@@ -96,8 +96,8 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     let endpoint = endpoints.into_iter().find(is_healthy);
     let endpoint = endpoint.ok_or("no member is healthy")?;
     ctl::partial_file::remove_abandoned(&*env.disk, &directory, |it| it.starts_with("db-"));
-    // Save under a temporary name, because a snapshot from the same minute with a higher revision may already have the
-    // final name.
+    // Save under a temporary name. A snapshot from the same minute may already have the final name, and must not be
+    // overwritten if its revision is higher.
     let new = directory.join(format!("{name}{NEW}"));
     let shown = new.to_string_lossy();
     let save = ["snapshot", "save", "--format=etcd", &shown];
@@ -146,7 +146,7 @@ fn rotate(
     let is_snapshot = |name: &str| name.len() == newest.len() && name.starts_with("db-");
     let stem = |name: &String| name.strip_suffix(NEW).unwrap_or(name).to_owned();
     names.retain(|name| stem(name) != newest && is_snapshot(&stem(name)));
-    // The files of interrupted runs come last, and never take the place of a finished snapshot.
+    // Sort the finished snapshots first, so that a file from an interrupted run is never kept instead of one of them.
     names.sort_unstable_by_key(|name| Reverse((is_snapshot(name), name.clone())));
     let kept = kept.min(names.iter().filter(|name| is_snapshot(name)).count());
     for name in names.iter().skip(kept) {

@@ -168,7 +168,8 @@ impl RestoreFlags {
         self.at.is_some() || self.entry.is_some() || self.access.line.is_some()
     }
 
-    /// Chooses the revision for a snapshot file of the cluster whose archive is at `url`.
+    /// Chooses the revision at which a cluster starts after a restore from a snapshot file. `url` is that cluster's
+    /// archive.
     pub(super) fn revision_for_file(
         &self,
         url: &BucketUrl,

@@ -9,7 +9,8 @@ use tokio::time::Instant;
 /// The time between two lines, and before the first one, so that a short restore prints nothing.
 const PAUSE: Duration = Duration::from_secs(5);
 
-/// Prints whole lines even without a terminal, because restores often run in a job whose log is all there is to see.
+/// Reports a restore's progress. It prints whole lines, even without a terminal, because restores often run in a job
+/// whose log is all there is to see.
 pub(super) struct Meter {
     last: Mutex<Instant>,
 }

@@ -172,7 +172,7 @@ async fn datascale(
     let (start, next) = (Instant::now(), AtomicU32::new(0));
     let writing = join_all(clients.iter().map(|client| async {
         let mut mine = Measured::default();
-        // One error fails the check, and more timeouts would only delay the report.
+        // Stop at the first error. The check has already failed, and more timeouts would only delay the report.
         while mine.errors.is_empty() && next.fetch_add(1, Ordering::Relaxed) < keys {
             write_one(session, client, prefix, DATASCALE_BYTES, &mut mine).await;
         }

@@ -320,7 +320,8 @@ fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> 
     let is_chosen =
         options.bump_revision > 0 || options.continue_at.is_some() || options.keep_revisions;
     if !is_chosen && options.archive_url.is_none() {
-        // The member's settings name the archive, which knows the revisions that clients have seen.
+        // Fall back on the archive that the member is configured with, because it records which revisions clients have
+        // seen.
         let configured = std::env::var("QUORATE_ARCHIVE").ok();
         options.archive_url = configured.and_then(|url| url.parse().ok());
     }

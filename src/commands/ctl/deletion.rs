@@ -20,8 +20,10 @@ pub(super) async fn run(session: &Session, options: &Del) -> Result<Done, Failur
     session.print(&Answer::Delete(response))
 }
 
-/// Succeeds if the deletion can go ahead. Two slips need a confirmation: `del a b`, which deletes two keys in other
-/// stores, and an empty key with `--prefix` or `--from-key`, which is what an unset variable gives.
+/// Succeeds if the deletion can go ahead. Two likely mistakes need a confirmation.
+///
+/// One is `del a b`, which deletes two keys in other stores, but a range here. The other is an empty key with
+/// `--prefix` or `--from-key`, as in `del --prefix "$UNSET"`.
 pub(super) async fn check(session: &Session, options: &Del) -> Result<(), Failure> {
     let request = kv::delete_request(options)?;
     let (key, end) = (&request.key[..], &request.range_end[..]);

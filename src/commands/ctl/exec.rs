@@ -36,7 +36,8 @@ pub(super) async fn run(command: &[OsString], variables: &[(&str, OsString)]) ->
 /// A command that was started as for [`run`].
 pub(super) struct Running {
     child: Child,
-    /// The first of its variables, as `NAME=value`. It marks the processes that the command starts.
+    /// The first variable that was added to the command's environment, as `NAME=value`. The processes that the command
+    /// starts inherit it, so it identifies them.
     mark: Option<Vec<u8>>,
 }
 
@@ -84,7 +85,7 @@ impl Running {
         // Spare our other children. They were inherited from a shell that replaced itself with this program.
         let mut others = children().unwrap_or_default();
         others.retain(|&child| Some(child) != command);
-        // Without this, a process would drop out of the list when its parent exits.
+        // Adopt orphans, so that a process whose parent exits is still found among our descendants.
         adopt_orphans().unwrap_or_default();
         let mut running = || {
             // Without `/proc`, only the command itself is known.

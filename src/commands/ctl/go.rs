@@ -215,8 +215,8 @@ pub(super) fn words(line: &str) -> Option<Vec<OsString>> {
     split(line, false)
 }
 
-/// Like [`words`], but also rejects a line in which bash would see fewer words. An extra word would turn `del KEY`
-/// into the deletion of a range.
+/// Like [`words`], but also rejects a line that bash would split into fewer words, such as `del a\ b`. The extra word
+/// would turn the deletion of one key into that of a range.
 pub(super) fn unambiguous_words(line: &str) -> Option<Vec<OsString>> {
     split(line, true)
 }

@@ -73,7 +73,8 @@ pub(super) async fn put(session: &Session, options: &Put) -> Result<Done, Failur
     session.print(&Answer::Put(response?))
 }
 
-/// Whether a put certainly had no effect. Only then is it safe to revoke its lease, which would delete a written key.
+/// Whether a put certainly had no effect. Only then is it safe to revoke its lease, because that would delete the key
+/// if it had been written.
 fn is_rejection(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied))
 }

@@ -33,7 +33,8 @@ pub mod print;
 pub mod session;
 pub mod usage;
 
-// The chart's backup job names each file differently, so it has to clean up by itself.
+// This is public for the backup job of Bitnami's chart. A download removes only abandoned files with its own name, and
+// that job uses a new name each time, so it has to remove them itself.
 pub mod partial_file;
 
 mod adopt;

@@ -1,4 +1,5 @@
-//! `ls`: the keys and folders directly under a prefix. A folder is what several keys can share up to the next `/`.
+//! `ls`: the keys and folders directly under a prefix. A folder is the part of a key up to the next `/`. For example,
+//! under `a/`, the key `a/b/c` is in the folder `a/b/`.
 
 use super::kv::{bytes_of, range};
 use super::options::Ls;

@@ -33,7 +33,8 @@ pub(super) fn keep(path: &Path, replacement: &Path, env: &Env) -> Result<(), Fai
     Ok(())
 }
 
-/// `None` if there is no readable backup. Our own format names its revision, which saves reading the whole file.
+/// The revision of the backup at `path`, or `None` if there is no readable backup. In Quorate's own format, the
+/// manifest has the revision, which saves reading the whole file.
 fn revision(path: &Path, env: &Env) -> Option<Revision> {
     match read::manifest(env.disk.as_ref(), path) {
         Ok(manifest) => Some(manifest.revision),

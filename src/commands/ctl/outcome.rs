@@ -28,7 +28,7 @@ impl Failure {
         Self::new(text, 1)
     }
 
-    /// The failure for the commands that etcdctl runs without a deadline, which have their own exit code.
+    /// A failure with exit code 2, which etcdctl uses for the commands that it runs without a deadline.
     pub(super) fn bad_connection(text: impl Into<String>) -> Self {
         Self::new(text, 2)
     }

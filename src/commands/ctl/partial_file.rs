@@ -58,7 +58,8 @@ fn lock(disk: &dyn Disk, path: &Path, file: &dyn DiskFile) -> io::Result<OwnedFd
 
 /// Whether `stem` is `destination`, with or without the random infix of a concurrent download.
 fn is_download_of(destination: &str, stem: &str) -> bool {
-    // Require a long number, because a short one, such as a date, belongs to another backup's name.
+    // Only a long number counts as the random infix. A short one can be part of another backup's name, as in
+    // `backup.20260101`.
     let is_random = |it: &str| it.len() > 12 && u64::from_str_radix(it, 16).is_ok();
     stem.strip_prefix(destination)
         .is_some_and(|rest| rest.is_empty() || rest.strip_prefix('.').is_some_and(is_random))

@@ -1,4 +1,4 @@
-//! The revision at which `snapshot restore` continues, and what it says about that.
+//! Chooses the revision at which a restored cluster starts, and the warnings that `snapshot restore` prints about it.
 
 use anyhow::{Context, ensure};
 use quorate_archive::Bucket;
@@ -24,7 +24,7 @@ pub(super) struct Chosen {
 }
 
 impl Asked {
-    /// The bump for a backup of the revision `restored`, according to the flags alone.
+    /// How much to add to the backup's revision, `restored`. This uses only the flags, and not the archive.
     pub(super) fn literal(self, restored: Revision) -> anyhow::Result<Revision> {
         let Some(first) = self.continue_at else {
             return Ok(self.bump);
@@ -36,7 +36,8 @@ impl Asked {
         Ok(first.saturating_sub(restored))
     }
 
-    /// Chooses the revision with the help of the cluster's archive, and reserves it there.
+    /// Chooses the revision at which the restored cluster starts, using the archive's record of used revisions.
+    /// Reserves it in the archive, so that another restore doesn't reuse it.
     pub(super) async fn choose(
         self,
         bucket: &Bucket,
@@ -95,8 +96,8 @@ fn repeated(earlier: Revision) -> String {
     )
 }
 
-/// Rejects a `--continue-at` that would make revisions go backward, unless this could be a late member of an earlier
-/// restore. In that case, returns a warning.
+/// Rejects a `--continue-at` that would make revisions go backward, unless the other members of this cluster may
+/// already have been restored at that revision. In that case, returns a warning.
 fn check(
     used: &UsedRevisions,
     first: Revision,

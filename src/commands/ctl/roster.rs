@@ -1,4 +1,4 @@
-//! The member list: finds a member by its name, and still lists the members without a quorum.
+//! The member list: finds a member by its name, and lists the members even if the cluster has no quorum.
 
 use super::outcome::Failure;
 use super::print::Names;
@@ -13,8 +13,10 @@ pub(super) const LOCAL: MemberListRequest = MemberListRequest {
     linearizable: false,
 };
 
-/// The current members. Without a quorum, a terminal gets one member's own list along with the error. The command must
-/// still fail then, because scripts use it to wait for a quorum.
+/// The current members. If there is no quorum and stdout is a terminal, returns one member's own list along with the
+/// error.
+///
+/// The command must still fail then, because scripts use it to wait for a quorum.
 pub(super) async fn list(
     session: &Session,
     client: &Client,

@@ -45,7 +45,8 @@ impl Global {
             ("--cert", self.cert.as_deref()),
             ("--key", self.key.as_deref()),
             ("--user", user),
-            // Repeat secure discovery, because it checks certificates against the domain instead of the endpoints.
+            // Pass on the flags for secure discovery. With them, certificates are checked against the domain instead of
+            // the endpoints.
             (
                 "--discovery-srv",
                 (!self.insecure_discovery).then_some(self.discovery_srv.as_str()),

@@ -61,7 +61,7 @@ pub(super) fn one_line(bytes: &[u8]) -> String {
     escaped(bytes).replace('\n', "\\n")
 }
 
-/// A key or a name as one word, quoted if needed. `quorate shell` reads it back.
+/// A key or a name as one word, quoted if needed. The result can be pasted into `quorate shell`.
 pub(super) fn word(bytes: &[u8]) -> String {
     let is_special = |it: char| is_control(it) || it.is_whitespace();
     match str::from_utf8(bytes) {

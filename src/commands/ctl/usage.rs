@@ -10,7 +10,8 @@ use quorate_base::config::serve_command;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// The error for a command that has its own parser, but was passed to the client's parser.
+/// The error for a command such as `serve`, which has its own parser, if it reaches the client's parser because it was
+/// abbreviated or came after a flag.
 pub(super) fn elsewhere(commands: &str) -> Failure {
     Failure::error(format!(
         "{commands} must be spelled out and come before any flags"

@@ -35,7 +35,7 @@ const ATTEMPTS_MAX: usize = 3;
 /// The running cluster's state at one log entry.
 struct ClusterState {
     applied: u64,
-    /// A header with the cluster's newest revision, read after that log entry was applied.
+    /// A header with the cluster's newest revision, read after the log entry at index `applied` was applied.
     header: ResponseHeader,
     hash: HashKvResponse,
 }
@@ -116,8 +116,8 @@ pub(super) async fn run(
     })
 }
 
-/// Chooses a timeline as a restore does, but also accepts one that has lost its bases, so that the proof reports the
-/// damage.
+/// Chooses a timeline as a restore does. Unlike a restore, it also accepts a timeline whose bases have all disappeared,
+/// so that the verification reports that damage.
 async fn newest_line(bucket: &Bucket, all: &[Timeline]) -> Result<ArchiveLine, RestoreError> {
     let current = descent::current(all);
     if let [only] = current[..]
@@ -219,8 +219,8 @@ async fn save(
     };
     let gaps = Vec::from_iter(gaps.iter().map(|gap| gap.before.index));
     let record = json!({"proven": outcome.is_ok(), "compared": is_compared, "result": text, "gaps_after": gaps});
-    // Read the timeline's position before saving the proof. A base that the leader uploads in response to the failed
-    // proof then also satisfies the request below.
+    // Read the timeline's position before saving the proof. The leader may upload a base as soon as it sees the failed
+    // proof. With the earlier position, that base also satisfies the request below.
     let damaged = match outcome {
         Ok(_) => None,
         Err(_) => bucket.timeline(line).await?,
@@ -258,7 +258,8 @@ async fn prove_cluster(
             own.push(timeline);
         }
     }
-    // A cluster that was restored or restarted empty can have its predecessor's ID, so prefer the latest timeline.
+    // Several timelines can have this cluster's ID, because a cluster that was restored or restarted empty can have the
+    // same ID as before. Prefer the latest one.
     let mut ranked = own.clone();
     ranked.sort_by_key(|timeline| {
         let is_followed = |it: &&Timeline| it.relation_to_ended(timeline).is_some();
@@ -285,8 +286,8 @@ async fn prove_cluster(
     };
     let outcome = attempt(likeliest.line, limit).await;
     if outcome.is_err() {
-        // Try the other timelines, because a practice restore can have the same cluster ID too. Only a success counts
-        // here, because a mismatch says nothing about a timeline that another cluster wrote.
+        // Try the other timelines, because the latest may belong to a practice restore with the same cluster ID. Ignore
+        // their failures: a mismatch is no sign of damage if another cluster wrote that timeline.
         ranked.retain(|it| it.has_data() && it.end.revision <= revision);
         for other in ranked.into_iter().rev() {
             if let Ok(proof) = attempt(other.line, Duration::ZERO).await {
@@ -370,8 +371,10 @@ async fn wait_for(
     }
 }
 
-/// Fails if the timeline has a gap, unless a base has bridged it and the last proof has reported it. So each gap fails
-/// one proof, rather than every proof until retention removes it. Returns the gaps that remain.
+/// Fails if the timeline has a gap. A gap is tolerated, and returned, once there is a base after it and the last proof
+/// has reported it.
+///
+/// So each gap fails only one proof, instead of every proof until retention removes the gap.
 async fn known_gaps(bucket: &Bucket, line: ArchiveLine) -> Result<Vec<Gap>, RestoreError> {
     // The leader can delete old chapters while the bucket is being listed. So report missing objects only if a second
     // listing also has some missing.

@@ -80,7 +80,7 @@ pub(super) async fn run(dir: &Path, options: &Options, env: &Env) -> Result<()> 
     Ok(())
 }
 
-/// Runs the write load whenever the page is open, so that a cluster in the background doesn't keep the machine busy.
+/// Runs the write load only while the page is open, so that a cluster in the background doesn't keep the machine busy.
 async fn write_while_watched(cluster: &Cluster) {
     let is_wanted =
         || cluster.live.is_page_open() && cluster.load.tally().acknowledged < LOAD_WRITES_MAX;

@@ -20,13 +20,13 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;
 
-/// The five minutes that the charts show. The feed keeps at most five frames a second.
+/// Enough frames for the five minutes that the charts show, because the feed keeps at most five frames a second.
 const FRAMES_MAX: usize = 1_500;
 /// How long a leader keeps receiving traffic after it is partitioned. This is well below the election timeout.
 ///
-/// The delay lets pending acknowledgements arrive. A leader has one entry in flight at a time, so if the partition
-/// dropped the acknowledgement of an entry that the followers already have, the leader would never append another. The
-/// page would then have no entry to show that only the leader has.
+/// The page shows that a partitioned leader has an entry that no follower has, so the leader must append one more
+/// entry. But it has only one entry in flight at a time, and would never append another if the partition dropped the
+/// acknowledgement of the current one. The delay lets that acknowledgement arrive.
 const LAST_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(150);
 /// How many events are buffered for a terminal that falls behind.
 const EVENTS_MAX: usize = 256;
@@ -112,7 +112,8 @@ impl Live {
     pub(super) async fn run(self, env: Env, storm: impl Fn() -> Option<Value>) {
         let mut polling = Polling::start(env.network, self.members.clone(), self.pace()).await;
         let polled = polling.polled();
-        // A random ID lets the page detect a new cluster at the same address, which has the same cluster ID.
+        // The page needs a random ID to notice that a new cluster runs at the same address, because the cluster ID
+        // would be the same.
         let origin = id_text(env.randomness.next_u64());
         tokio::join!(polling.run(), self.publish_frames(&polled, storm, origin));
     }

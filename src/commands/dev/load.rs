@@ -37,7 +37,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) acknowledged: u64,
-    /// The rest were acknowledged, but later found to be missing or to have the wrong value. See [`Cause`].
+    /// This field and the next two count the acknowledged writes that were later missing or had the wrong value, by
+    /// [`Cause`].
     pub(super) lost: u64,
     pub(super) changed: u64,
     pub(super) unexplained: u64,
@@ -201,7 +202,8 @@ impl Load {
             .expected
             .retain(|number, _| *number >= first_kept);
         loop {
-            // Ask which keys exist, because writes that timed out may have been applied too.
+            // Read the keys to delete from the store. Our own list lacks the writes that timed out, which may have been
+            // applied too.
             let oldest = RangeRequest {
                 key: key(0),
                 range_end: key(first_kept),

@@ -2,7 +2,8 @@
 //!
 //! An interactive cluster uses etcd's well-known ports on 127.0.0.1 if they are free, so that clients find it without
 //! any setup. Every other cluster has its own loopback address (all of 127.0.0.0/8 is local), so that test suites can
-//! run side by side. A process that listens on the web page's address has thereby reserved the members' addresses too.
+//! run side by side. Listening on the web page's address serves as a lock: other clusters then leave the members'
+//! addresses alone too.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_base::env::{Env, Listener};

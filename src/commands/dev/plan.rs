@@ -105,16 +105,16 @@ impl Plan {
         }
         arguments.extend(self.flags.iter().cloned());
         let log = self.home.join(format!("{}.log", name(member)));
-        // Let the members' pages make changes, because the page of `dev` offers undo, and a member runs an undo only
-        // with `--ui write`. Use the variable, because etcd would reject the flag.
+        // Start the members with `--ui write`, because the page of `dev` offers undo, and a member runs an undo only in
+        // that mode. Set it through the variable, because etcd would reject the flag.
         let sets_ui = |flag: &String| flag.trim_start_matches('-').split('=').next() == Some("ui");
         let ui = (!self.flags.iter().any(sets_ui)).then(|| ("QUORATE_UI".into(), "write".into()));
         let process = Process::new(program, arguments, log)
             .without_environment(self.hidden.clone())
             .with_environment(ui.into_iter().collect());
         Ok(match self.server {
-            // A `MEMBER` process exits by itself when its parent does, so `quorate dev` doesn't need `setpriv` for
-            // that.
+            // A process started with the `MEMBER` subcommand exits by itself when its parent does. So it doesn't need
+            // `killed_with_parent`, which depends on the `setpriv` program.
             Server::This => process,
             Server::Quorate(_) | Server::Etcd(_) => process.killed_with_parent(),
         })

@@ -130,7 +130,8 @@ impl Polling {
             .collect();
         let added = roster.iter().filter(|it| !own.contains(&it.id));
         for address in added.filter_map(|it| it.peer_urls.first()?.strip_prefix("http://")) {
-            // An added member can reuse the address of a member that was removed.
+            // The address can already be in `wanted`, because an added member can reuse that of a member that was
+            // removed.
             wanted.entry(address.to_owned()).or_default();
         }
         self.polls.retain(|address, (_, task)| {

@@ -133,7 +133,8 @@ impl Inner {
         }
     }
 
-    /// If the request says [`LEADER`], the response names that member, so that a script can repair it later.
+    /// If the request targets [`LEADER`], the response has the name of the member that was leading, so that a script
+    /// can heal the same member later.
     async fn try_inject(&self, body: RequestBody) -> anyhow::Result<Value> {
         let body = read_body(body).await.map_err(anyhow::Error::msg)?;
         let leader = match Fault::names_leader(&body) {
@@ -145,7 +146,8 @@ impl Inner {
             word => self.members.lock().find(word),
         });
         let fault = fault.map_err(anyhow::Error::msg)?;
-        // After a cut, "leader" means the new leader, which is rarely the member to heal.
+        // Once the leader has been cut off, "leader" refers to its successor, which is rarely the member that needs
+        // healing.
         if let (Fault::Heal(member), Some(_)) = (fault, leader) {
             anyhow::ensure!(
                 self.members.lock().can_heal(member),

@@ -203,7 +203,7 @@ impl Storm {
 
     async fn check(&self) -> Result<()> {
         let healed = self.heal_all();
-        // Check even if healing failed, because this also resumes the load's cleanup.
+        // Call `check_recording` even if healing failed, because it also resumes the load's cleanup.
         let checked = self.load.check_recording().await;
         healed.context("cannot heal the cluster")?;
         // The error's source would only repeat its text.

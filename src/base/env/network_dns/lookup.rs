@@ -92,8 +92,9 @@ async fn lookups() -> io::Result<&'static SharedLookups> {
 }
 
 /// Starts looking up hosts, and waits until they are resolved or an unresponsive first name server has timed out.
-/// Short-lived commands call this before their own timeout starts. Otherwise they would give up just before the lookup
-/// falls back to the second server's answer.
+///
+/// Short-lived commands call this before their own timeout starts. Otherwise, if the first name server is down, they
+/// would time out just before the lookup falls back to the second server's answer.
 pub async fn look_up_ahead(hosts: &[String]) {
     if !hosts.is_empty()
         && let Ok(conf) = resolv_conf().await

@@ -1,7 +1,8 @@
 //! Lookups that outlive their callers.
 //!
-//! A member gives up on a connection after two election timeouts, which is much less than a lookup can take. Its next
-//! attempt joins the same lookup, or finds its result. Meanwhile it dials the address that the host had before.
+//! A member gives up on dialing a peer after two election timeouts, and a lookup can take much longer. So the lookup
+//! keeps running, and the member's next attempt joins it or finds its result. Meanwhile the member dials the address
+//! that the host had before.
 
 use crate::env::tasks::spawn_on;
 use futures_util::future::{Either, FutureExt, TryFutureExt, select_ok};
@@ -35,7 +36,7 @@ type Lookup = watch::Receiver<Option<LookupResult>>;
 /// A connection to a host.
 pub enum Dialed<T> {
     Current(T),
-    /// To the address that the host had before. Another machine may have it by now.
+    /// A connection to the host's last known address, which may belong to another machine by now.
     LastKnown(T),
 }
 
@@ -145,7 +146,8 @@ pub(super) fn addresses(host: &str, found: LookupResult) -> io::Result<Vec<IpAdd
 mod tests {
     use super::*;
 
-    /// Only the address that ends in `listening` accepts. Returns the one that was reached, and the milliseconds until then.
+    /// Connects to a host that listens only on 10.0.0.N, where N is `listening`. Returns N if it was reached, and how
+    /// many milliseconds the attempt took.
     async fn connect(
         lookups: &SharedLookups,
         (delay_ms, found): (u64, Result<&[u8], ()>),

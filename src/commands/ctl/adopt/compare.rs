@@ -47,7 +47,8 @@ pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, 
         );
         return Err(diagnose(old, new, here, difference).await);
     }
-    // Check this before `hash` compacts the new cluster, which might hold unrelated data.
+    // Compare some keys first, because `hash` compacts the new cluster. That would destroy its history if it holds
+    // unrelated data.
     if first_keys(old, here).await? != first_keys(new, here).await? {
         let difference = format!(
             "the new cluster is not a copy of the old one: their keys differ at revision {here}"

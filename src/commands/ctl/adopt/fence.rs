@@ -1,7 +1,7 @@
 //! The CORRUPT alarm that makes the old cluster reject writes.
 //!
-//! Each run raises its alarm under its own unique member ID. So a run that fails cannot clear the alarm of another run,
-//! earlier or later, whose cutover succeeded.
+//! An alarm carries a member ID, and each run makes up a unique one for its alarm. So a run that fails cannot clear the
+//! alarm of another run, earlier or later, whose cutover succeeded.
 
 use crate::outcome::Failure;
 use crate::session::Session;

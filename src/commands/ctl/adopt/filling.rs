@@ -40,8 +40,8 @@ pub(super) async fn is_needed(old: &Side, new: &Side) -> Result<bool, Failure> {
     Ok(alarms || (revision(&new.client).await? <= 1 && revision(&old.client).await? > 1))
 }
 
-/// Waits until the lock is free, and takes it. This also works on a partly filled cluster, whose alarm rejects the
-/// lock's lease.
+/// Waits until the lock is free, and takes it. If an interrupted import has left its alarm, that is cleared briefly,
+/// because it would make the cluster reject the lock's lease.
 pub(super) async fn acquire_lock<'c>(
     new: &'c Side,
     env: &'c Env,
@@ -95,7 +95,7 @@ pub(super) async fn fill(run: Run<'_>) -> Result<Option<users::State>, Failure> 
     let database = open(fetched.file())?;
     let contents = Contents::read(&database)?;
     let all = users::rows(&database)?;
-    // An import cannot delete users, so it is only for a cluster that has none.
+    // Import the users only if the new cluster has none, because an import cannot delete users.
     let is_blank = users::has_no_users_or_roles(&new.client).await?;
     let state = is_blank.then(|| users::State::read(&all.auth));
     let users_and_leases = async {

@@ -1,8 +1,8 @@
 //! Applies each revision of the old cluster to the new one as one transaction, exactly once.
 //!
-//! A transaction compares its keys with the versions that they had before it. A duplicate, whether a retry or from
-//! another `adopt`, therefore changes nothing and returns the cluster's revision. So `adopt` needs no persistent state,
-//! and a lost response is harmless.
+//! Each transaction first checks that its keys still have the versions that they had before that revision. A duplicate,
+//! whether a retry or from another `adopt`, therefore changes nothing and returns the cluster's revision. So `adopt`
+//! needs no persistent state, and a lost response is harmless.
 //!
 //! Many transactions are in flight at once. Each also compares the mod revision of a key that its predecessor wrote, so
 //! one that overtakes its predecessor changes nothing and is resent.
@@ -304,8 +304,10 @@ fn marker(changes: &[Event]) -> Option<Compare> {
     })
 }
 
-/// Whether the response to a revision's transaction shows that the new cluster has that revision. A failed comparison
-/// at this revision or a later one means that an earlier attempt succeeded, even if its response was lost.
+/// Whether the response to a revision's transaction shows that the new cluster has that revision.
+///
+/// If the comparison failed, but the cluster is already at this revision or a later one, an earlier attempt has
+/// succeeded, even if its response was lost.
 fn is_applied(
     revision: Revision,
     changes: usize,

@@ -1,11 +1,13 @@
 //! A lock that lets only one `adopt` replicate at a time. The one that started last gets it.
 //!
-//! A duplicate transaction is harmless as long as its sender waits for it ([`follower`](super::follower)). Two `adopt`
-//! processes don't wait for each other's transactions, so one could recreate a key that the other has since deleted.
+//! A duplicate transaction is harmless as long as its sender waits for its response ([`follower`](super::follower)).
+//! Two `adopt` processes don't wait for each other's transactions, so a late put from one could recreate a key that the
+//! other has since deleted.
 //!
 //! The lock consists of leases in the new cluster, because granting a lease doesn't change the revision. A process
-//! grants one with a random reserved ID, and holds the lock if it then finds no other. No ID is used twice, so a late
-//! renewal or release cannot affect the next holder. A waiting process asks for the lock by granting [`WANTED`].
+//! grants a lease with a random ID from a reserved range, and holds the lock if it then finds no other lease in that
+//! range. No ID is used twice, so a late renewal or release cannot affect the next holder. A waiting process asks for
+//! the lock by granting [`WANTED`].
 
 use super::leases::{self, RESERVED, RESERVED_BITS, is_reserved, time_to_live};
 use super::side::Side;
@@ -59,8 +61,8 @@ impl<'c> Lock<'c> {
                 revoke(lock.new, lock.id).await?;
                 return Ok(None);
             }
-            // Revoke the expired lease ourselves. The cluster doesn't while an alarm is active, and a new leader would
-            // revive it.
+            // Revoke the expired lease ourselves. The cluster revokes no leases while an alarm is active, and a new
+            // leader would restart the lease's TTL.
             revoke(lock.new, other).await?;
         }
         revoke(lock.new, WANTED).await?;
@@ -72,13 +74,15 @@ impl<'c> Lock<'c> {
         self.id.cast_unsigned()
     }
 
-    /// Runs `work` and renews the lock. After a stall, `work` continues only once a renewal has succeeded.
+    /// Runs `work` and renews the lock. If no renewal has succeeded for `TRUSTED_FOR`, `work` is suspended until one
+    /// does.
     pub(super) async fn while_held<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         let mut work = pin!(work);
-        // This needs no waker, because it is polled again after every step of the renewal.
+        // Returning `Pending` without a waker is safe here, because the `select!` below polls `work` again after every
+        // step of the renewal.
         let work = poll_fn(|context| match self.is_trusted() {
             true => work.as_mut().poll(context),
             false => Poll::Pending,
@@ -134,7 +138,8 @@ pub(super) async fn is_held(cluster: &Side) -> Result<bool, Failure> {
     Ok(false)
 }
 
-/// Asks the holder to stop. That has no effect while it is filling the cluster, because its alarm rejects new leases.
+/// Asks the holder to stop. That has no effect while the holder is filling the cluster, because the import's alarm
+/// makes the cluster reject new leases.
 pub(super) async fn ask_for(new: &Client) -> Result<(), Failure> {
     match grant(new, WANTED).await {
         Err(ClientError::Status(status)) if status.code() == Code::DataLoss => Ok(()),

@@ -99,8 +99,8 @@ impl<'c> Leases<'c> {
         while let Some((id, renewed)) = renewals.next().await {
             match renewed {
                 Ok(ttl) => self.hold(id, ttl),
-                // The lease has expired in the new cluster. If the old cluster still has it, the next change or the
-                // hash comparison detects any keys that the expiry deleted.
+                // The lease has expired in the new cluster. If it is still alive in the old one, the expiry may have
+                // deleted keys wrongly. Applying the next change, or comparing the hashes, detects that.
                 Err(error) if error.reason() == Reason::LeaseNotFound => self.forget(id),
                 Err(error) => return Err(error.into()),
             }
@@ -154,8 +154,8 @@ impl<'c> Leases<'c> {
         all(over.into_iter().map(|id| self.end(id))).await
     }
 
-    /// Revokes a lease, but only after the watch has delivered the deletion of its keys. Otherwise the revisions would
-    /// diverge.
+    /// Revokes a lease, but only after the watch has delivered the deletion of its keys. Otherwise the revocation would
+    /// delete them in a revision of its own, and the clusters would diverge.
     async fn end(&self, id: LeaseId) -> Result<(), Failure> {
         let new = &self.new.client;
         if !time_to_live(new, id, true).await?.keys.is_empty() {

@@ -141,7 +141,8 @@ impl<'c> Run<'c> {
             session: self.from,
         };
         let cut_over = async {
-            // Don't let a signal cancel this request, or the request that clears the alarm could overtake it.
+            // Wait for the response even after a signal. Otherwise the request that clears the alarm could arrive
+            // before the one that raises it.
             self.interrupts.postpone(fence.raise()).await?;
             adoption.cut_over(&users).await
         };

@@ -1,9 +1,9 @@
 //! Gives the new cluster the old one's users and roles: before any data that they protect, and again at the cutover.
 //!
-//! They arrive with the snapshot that fills the new cluster, but no watch reports later changes. So if there are any
-//! users or roles, the cutover starts with another snapshot, which is the only source of password hashes. They are
-//! written with the ordinary auth calls, which etcd supports too. The new cluster's auth revision cannot show whether
-//! both match, because it also counts those calls.
+//! Users and roles arrive with the snapshot that fills the new cluster, but no watch reports later changes to them. So
+//! if there are any, the cutover starts with another snapshot, which is the only source of password hashes. The users
+//! and roles in it are written with the ordinary auth calls, which etcd supports too. Those calls raise the new
+//! cluster's auth revision, so that revision cannot show whether both clusters have the same users and roles.
 //!
 //! If both clusters have authentication enabled, it stays enabled in the new one throughout: `root` and the caller are
 //! updated in place, and all other users are recreated.
@@ -136,7 +136,8 @@ pub(super) async fn protect(run: Run<'_>) -> Result<(), Failure> {
     protect_if_enabled(run).await
 }
 
-/// Like [`protect`], but cheap enough to repeat, because it does nothing if the old cluster is etcd 3.4.
+/// Like [`protect`], but only if the old cluster reports that authentication is on. That makes it cheap enough to
+/// repeat: for etcd 3.4, which can't report it, `protect` could copy the users each time.
 pub(super) async fn protect_if_enabled(run: Run<'_>) -> Result<(), Failure> {
     if is_open(&run.new.client).await?
         && (State::of(&run.old.client).await?).is_some_and(|state| state.is_enabled)

@@ -1,4 +1,5 @@
-//! Names the largest user and prefix, if space is short or a client causes much load. Only root can ask for those.
+//! Names the busiest client and the largest prefix, if space is short or a client causes much load. The calls for this
+//! need the root role.
 
 use super::sources::Source;
 use crate::teams::prefixes::{self, Sizes};
@@ -25,16 +26,16 @@ const MANY_HELD: u64 = 10_000;
 const MANY_CALLS: f64 = 10_000.0;
 const MANY_BYTES: f64 = 20e6;
 
-/// Adds the largest prefix and its writer to the findings about space, and returns a note about the load. Failed calls
-/// are ignored.
+/// Extends each finding about space with the largest prefix and the client that writes the most. Returns a note about
+/// the busiest client, if its load matters. Failed calls are ignored.
 pub(super) async fn describe(source: &Source, report: &mut Report) -> Option<String> {
     let (client, verdict) = (&source.client, &mut report.verdict);
     let is_about_space = |kind: &str| ABOUT_SPACE.iter().any(|it| it.name() == kind);
     let is_about_quota = |kind: &str| kind == Kind::PrefixQuotaLow.name();
     let has = |is: &dyn Fn(&str) -> bool| verdict.findings.iter().any(|it| is(&it.kind));
     let (lacks_space, has_full_prefix) = (has(&is_about_space), has(&is_about_quota));
-    // If a member is unhealthy, skip this unless space is short. `top` would wait for an unresponsive member, and delay
-    // the diagnosis.
+    // The `top` call below would wait for an unresponsive member, and delay the diagnosis. So if a member is unhealthy,
+    // go on only if space is short.
     if !source.shows_clients || !(lacks_space || has_full_prefix || verdict.unhealthy.is_empty()) {
         return None;
     }

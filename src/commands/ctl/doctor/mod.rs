@@ -53,7 +53,8 @@ pub(super) async fn run(
     };
     sources::settle(session, &mut sources).await?;
     let conflict = agreement::finding(&sources::views(&sources));
-    // Unrelated clusters can share a machine, and even an address. Only the endpoints that the user named prove a split.
+    // Members that disagree prove a split only if the user named their endpoints. Members that were found on this
+    // machine can belong to unrelated clusters, even if they share an address.
     let are_named = has_endpoints
         && reports(&sources).all(|(it, _)| session.global.endpoints.contains(&it.endpoint));
     if !are_named
@@ -235,8 +236,8 @@ fn endpoint_advice(errors: &[String]) -> String {
     }
 }
 
-/// Adds one of this command's own findings. Only a split ranks above the members' findings, because those usually
-/// explain any other problem.
+/// Adds one of this command's own findings. It goes after the members' findings, because those usually explain it. Only
+/// a split goes before them.
 fn add_finding(verdict: &mut Verdict, finding: Finding) {
     let (health, status) = match verdict.health {
         _ if finding.kind == agreement::SPLIT => (Health::Down, "Split"),
@@ -270,7 +271,8 @@ fn reason(error: &ClientError) -> String {
     }
 }
 
-/// The report if no member has made one. Fails if a member refused, because the cluster may then be healthy.
+/// Builds a report when no member has returned one. Fails instead if a member rejected the call, because the cluster
+/// may then be healthy.
 fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
     let mut evidence = Vec::new();
     for source in sources {

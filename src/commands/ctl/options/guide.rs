@@ -148,7 +148,8 @@ fn closest<'k>(known: &[&'k str], typed: &str) -> Vec<&'k str> {
     if let Some(meant) = synonyms.flat_map(|it| it.1).find(|it| known.contains(*it)) {
         return vec![*meant];
     }
-    // An ambiguous abbreviation counts as an exact match. In a typo, at most half of the letters can differ.
+    // Every command that starts with `typed` counts as an exact match. Any other command matches if at most half of its
+    // letters differ.
     let rank = |path: &str| {
         let (is_nested, name) = path
             .split_once(' ')

@@ -79,7 +79,7 @@ pub(super) enum Command {
     /// Runs commands interactively, with history and completion
     Shell,
     /// Runs several requests in one transaction
-    // Scripts can use this abbreviation, which is also a prefix of `top`.
+    // Scripts can abbreviate this to `t`. Without the alias, that would be ambiguous with `top`.
     #[command(alias = "t")]
     Txn(Txn),
     /// Discards the history before a revision
@@ -105,7 +105,7 @@ pub(super) enum Command {
     /// Prints out the status of endpoints (etcdctl: endpoint status)
     Status(Cluster),
     /// Says what is wrong with the cluster, and what to do next
-    // Scripts can use this abbreviation, which is also a prefix of `downgrade`.
+    // Scripts can abbreviate this to `do`. Without the alias, that would be ambiguous with `downgrade`.
     #[command(alias = "do")]
     Doctor(Doctor),
     /// Shows who is using the cluster, or which prefixes take its space
@@ -127,7 +127,7 @@ pub(super) enum Command {
         command: AuthCommand,
     },
     /// User related commands
-    // Scripts can use this abbreviation, which is also a prefix of `upgrade`.
+    // Scripts can abbreviate this to `u`. Without the alias, that would be ambiguous with `upgrade`.
     #[command(alias = "u")]
     User {
         #[command(subcommand)]

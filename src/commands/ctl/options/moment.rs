@@ -55,7 +55,8 @@ fn split_zone(text: &str) -> Option<(&str, Option<FixedOffset>)> {
         .iter()
         .find_map(|name| text.strip_suffix(name));
     let rest = named.unwrap_or(text).trim_end();
-    // An offset follows a time of day. Any other `-` is part of a date.
+    // A sign starts an offset only after a time of day, as in `14:05-0700` or `9am+02`. Any other `-` is part of a
+    // date.
     let sign = rest
         .rfind(['+', '-'])
         .filter(|at| rest[..*at].contains([':', 't', 'm']));
@@ -152,7 +153,7 @@ impl Time {
         self.in_zone(now, &Local).unwrap_or(0)
     }
 
-    /// For a time of day without a date, its first occurrence after `now`.
+    /// If this is a time of day without a date, such as `14:05`, returns its first occurrence after `now`.
     pub fn next_after(self, now: u64) -> Option<u64> {
         let is_of_day = matches!(self, Self::Shown(Reading::OfDay(_), _));
         is_of_day.then(|| self.unix_ms(now).saturating_add(DAY_MS))

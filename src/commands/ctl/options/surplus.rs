@@ -9,7 +9,8 @@ use crate::outcome::{Failure, complain};
 use std::ffi::OsStr;
 
 impl Command {
-    /// Rejects the ignored arguments if `is_strict`. Otherwise it only reports them, because scripts rely on the exit code.
+    /// Fails if `is_strict` is set and there are extra arguments, which etcdctl would ignore. Without `is_strict`, it
+    /// only prints a hint, because scripts rely on the exit code.
     pub(crate) fn check_surplus(&self, is_strict: bool) -> Result<(), Failure> {
         let surplus = self.surplus();
         let what = match surplus.as_slice() {

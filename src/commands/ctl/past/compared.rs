@@ -49,7 +49,8 @@ impl<'c> Pages<'c> {
         }
     }
 
-    /// Returns the first pairs, and whether there are more. A compacted revision can still be retained for undo.
+    /// Returns the first pairs, and whether there are more. If the revision is compacted, this tries the `Past` call,
+    /// because the cluster may still retain it for undo.
     async fn page(&self, request: &RangeRequest) -> Result<(Vec<KeyValue>, bool), ClientError> {
         let refused = match self.client.range(request.clone()).await {
             Ok(answer) => return Ok((answer.kvs, answer.more)),

@@ -56,7 +56,7 @@ impl<'c> Differences<'c> {
         }
     }
 
-    /// Retries while the cluster is unavailable, and fills in `lease_ended` for members that can't.
+    /// Retries while the cluster is unavailable, and also sets `lease_ended` when the comparison runs in the client.
     pub(super) fn for_undo(mut self) -> Self {
         self.is_for_undo = true;
         self
@@ -85,8 +85,9 @@ impl<'c> Differences<'c> {
                 if let Some(now) = difference.now.as_mut().filter(|_| self.older.is_some())
                     && Some(now.create_revision) != created
                 {
-                    // Mark the key as created after the target. The check for locks compares this revision with the
-                    // target's, which can be from another history.
+                    // Mark the key as created after the revision that the undo goes back to. The check for locks
+                    // compares the two revisions, but a revision from an archive or a snapshot can belong to another
+                    // history.
                     now.create_revision = Revision::MAX;
                 }
                 return Ok(Some(difference));

@@ -131,7 +131,8 @@ async fn as_text(
         if answer.next <= from.max(0) {
             break true;
         }
-        // A page that only continues an already listed mass deletion doesn't count toward the page limit.
+        // Don't count a page toward `HIDDEN_PAGES_MAX` while paging through the keys of a mass deletion that is already
+        // listed.
         let is_skipping = listing.listed.iter().any(|it| answer.next >= it.revision);
         hidden_pages += usize::from(listing.is_full() && !is_skipping);
         if listing.hidden >= HIDDEN_MAX.into() || hidden_pages > HIDDEN_PAGES_MAX {
@@ -208,7 +209,8 @@ struct Listing<'a> {
     oldest: Revision,
     /// The mass deletions that have not been listed yet, newest first.
     deletions: &'a [Deletion],
-    /// The listed mass deletions that still have older changes to come. Bursts can overlap.
+    /// The mass deletions that are already listed, and whose remaining changes must be skipped. There can be several,
+    /// because a mass deletion can span many revisions and overlap another.
     listed: Vec<&'a Deletion>,
     lines: Vec<String>,
     /// The number of changes that the limit left out.
@@ -220,9 +222,11 @@ impl Listing<'_> {
         self.lines.len() >= self.options.changes_max()
     }
 
-    /// Whether the mass deletions are printed on stdout, after the changes. The default limit is too low to list a
-    /// deletion's keys, so a script without `--limit` must be looking for the undo command. With `--limit`, a script
-    /// gets only one line for each change.
+    /// Whether the mass deletions are printed on stdout, after the changes. That is the case for a script that passes
+    /// no `--limit`.
+    ///
+    /// The default limit is too low to list a deletion's keys, so such a script must be looking for the undo command.
+    /// With `--limit`, a script gets only one line for each change.
     fn appends_deletions(&self) -> bool {
         !self.folds_deletions && self.options.limit.is_none()
     }

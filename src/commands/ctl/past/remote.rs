@@ -36,7 +36,8 @@ impl Cluster for Remote<'_> {
         request: DeletionsRequest,
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
         if self.1.is_some() {
-            // The target comes from an archive or a snapshot, so the cluster has no history from before it.
+            // The state to go back to comes from an archive or a snapshot. The cluster has no history from before that
+            // state, so there is nothing to search.
             return Box::pin(async { Err(Status::unimplemented("no history").into()) });
         }
         let client = self.0;

@@ -150,7 +150,8 @@ async fn carry_out(
         Ok(checked) => {
             let text = checked_text(plan, &checked) + &earlier_text(session, options, &checked);
             let is_complete = checked.is_complete(announced, &written);
-            // Unless a lease is gone, scripts expect the summary on the last line, whatever other clients have written.
+            // Scripts expect the summary on the last line, so the check's remarks go first, even if other clients have
+            // written meanwhile. They go last only if the revert is incomplete or a lease is gone.
             done.stdout = match is_complete && checked.lease_gone == 0 {
                 true => [text.into_bytes(), done.stdout].concat(),
                 false => [done.stdout, text.into_bytes()].concat(),
@@ -173,7 +174,8 @@ async fn carry_out(
     Ok(done)
 }
 
-/// The key and the range end. Only `revert` takes a range, because the web page suggests it to users with a range grant.
+/// The key and the range end. Only `revert` accepts an explicit range end, because the web page suggests that form to
+/// users whose permission covers a range.
 fn keys_of(options: &Revert) -> Result<(Bytes, Bytes), Failure> {
     match options.range.arguments.as_slice() {
         [key, end] if !options.range.prefix => Ok(range(key, Some(end), false, false)),

@@ -9,8 +9,8 @@ use quorate_base::types::Revision;
 use quorate_client::{Client, ClientError};
 use quorate_proto::quorate::{Note, TimesResponse};
 
-/// Two consecutive time samples have a gap between them if their distance exceeds both `GAP_MS` and their age divided
-/// by `GAP_SHARE`.
+/// The record has a gap where two consecutive samples are more than `GAP_MS` apart. For old samples, the threshold
+/// grows to their age divided by `GAP_SHARE`, which is about 14 seconds after an hour.
 const GAP_SHARE: u64 = 256;
 const GAP_MS: u64 = 3_000;
 
@@ -126,7 +126,7 @@ impl Times {
         next.unix_ms.saturating_sub(before.unix_ms) > GAP_MS.max(age / GAP_SHARE)
     }
 
-    /// When a revision was written, unless it falls in a gap of the record.
+    /// When a revision was written, or `None` if the member recorded no times around then.
     pub(super) fn when(&self, revision: Revision) -> Option<u64> {
         let first = self.notes.partition_point(|note| note.revision < revision);
         let before = &self.notes[first.checked_sub(1)?];

@@ -92,8 +92,8 @@ pub async fn replay(
         if answer.compact_revision > 0 {
             return Ok(Some(answer.compact_revision));
         }
-        // In a response with events, the header has the cluster's revision. The last event shows the watcher's
-        // progress.
+        // The header shows the watcher's progress only in a response without events. Otherwise it has the cluster's
+        // revision, and the last event shows the progress.
         reached = answer.header.map_or(0, |header| header.revision);
         for event in answer.events {
             reached = event.kv.as_ref().map_or(0, |pair| pair.mod_revision);

@@ -36,8 +36,10 @@ fn descriptor(name: &str) -> MessageDescriptor {
     found.expect("the message is defined in proto/")
 }
 
-/// Reads prost's own encoding, which already has the fields in order and omits zeros. A `DynamicMessage` would hold a map
-/// for every key of a range.
+/// Converts a message to JSON straight from the bytes that prost encoded, which already have the fields in order and
+/// omit zeros.
+///
+/// Decoding it into a `DynamicMessage` would allocate a map for every key of a range.
 fn object(kind: &MessageDescriptor, mut encoded: &[u8], hex_fields: &[&str]) -> Object {
     let mut all = iter::from_fn(|| Value::read(&mut encoded)).peekable();
     let mut object = Object::new();

@@ -95,7 +95,7 @@ pub(super) fn health(borders: &Borders, all: &[EndpointHealth]) -> String {
     )
 }
 
-/// A member's table row. The simple format prints the same columns as this function and the next two.
+/// A member's table row. The simple format also uses this function, `status_row` and `hash_row`.
 pub(super) fn member_row(member: &Member) -> [String; 6] {
     let state = if member.name.is_empty() {
         "unstarted"

@@ -50,7 +50,8 @@ pub(super) async fn complete(session: &Session, line: &str) -> Option<Completion
     Some((start, pairs))
 }
 
-/// The start of the last word, the words before it, and that word. Its quote can still be open.
+/// Returns the offset of the last word, the words before it, and the last word itself, which can lack its closing
+/// quote.
 fn split(line: &str) -> Option<(usize, Vec<OsString>, Bytes)> {
     let mut starts = line.rmatch_indices(' ').map(|(at, _)| at + 1).chain([0]);
     let (start, before) = starts.find_map(|at| Some((at, go::words(&line[..at])?)))?;

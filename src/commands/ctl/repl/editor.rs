@@ -102,7 +102,8 @@ fn history_file() -> Option<PathBuf> {
         None => PathBuf::from(std::env::var_os("HOME").filter(|it| !it.is_empty())?)
             .join(".quorate_history"),
     };
-    // People turn a history off by pointing it at /dev/null, whose mode must not change.
+    // Don't use special files. People turn the history off by pointing it at /dev/null, and rustyline would change that
+    // file's mode.
     (file.is_file() || !file.exists()).then_some(file)
 }
 

@@ -72,8 +72,8 @@ fn try_parse(text: &str, global: &Global) -> Result<Line, Failure> {
             "unclosed quote, invalid escape, partly quoted word, or unquoted carriage return or Unicode space",
         )
     })?;
-    // People paste examples and hints, so remove the leading program name, and the connection flags that hints repeat
-    // from this shell.
+    // People paste whole commands from examples and hints. So remove the leading `quorate`, and also the connection
+    // flags if they are this shell's own, which is what hints print.
     if words.first().is_some_and(|it| it == "quorate") {
         words.remove(0);
         let target = global.target(&global.endpoints);

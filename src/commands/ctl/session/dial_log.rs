@@ -79,7 +79,8 @@ impl Network for LoggingNetwork {
     }
 }
 
-/// A stream that records why it ended. With TLS 1.3, a member rejects a client certificate after the handshake.
+/// A stream that records why it ended. Recording only the dial isn't enough: with TLS 1.3, a member's rejection of a
+/// client certificate arrives after the handshake.
 struct LoggingStream {
     stream: Stream,
     address: String,
@@ -279,7 +280,7 @@ impl DialLog {
                 Outcome::Connected if failure.contains("transport error") && has_certificate => {
                     format!("closed the connection. {CHECK_CERTIFICATE}")
                 }
-                // The member sent an alert, but the connection can close before it is read.
+                // The cause has to be guessed, because the connection can close before the member's TLS alert is read.
                 Outcome::Connected if failure.contains("transport error") => {
                     "closed the connection, probably because it requires a client certificate. \
                      Pass yours with --cert and --key"

@@ -42,8 +42,8 @@ pub(crate) fn discard() {
 
 /// Reads byte by byte, so that later input stays in stdin.
 ///
-/// The shell catches SIGINT, so that signal can't end a blocking read. There, Ctrl-C is read as a character instead,
-/// and makes the read fail.
+/// `quorate shell` catches SIGINT, so that signal can't end a blocking read. In that shell, Ctrl-C is therefore read as
+/// a character, which makes the read fail.
 pub(crate) fn unbuffered() -> impl BufRead {
     let saved = tcgetattr(stdin()).ok().filter(|_| is_shell());
     if let Some(mut modes) = saved.clone() {

@@ -137,7 +137,7 @@ impl Session {
         let dial_log = self.dial_log.clone();
         let client =
             client.with_observer(move |address, reason| dial_log.record_reason(address, reason));
-        // A login needs a quorum, and the admin socket is for the times without one.
+        // Don't log in on an admin socket. It must work without a quorum, and a login needs one.
         if are_admin_sockets(&endpoints) {
             return Ok(client);
         }
@@ -253,7 +253,8 @@ fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
         Some((name, password)) => Credentials::password(name, password),
         None => {
             let password = password::ask("Password: ")?;
-            // Without a password, the user is ignored, and the command would run as the certificate's user.
+            // Reject an empty password here. Otherwise `--user` would be ignored, and the command would run as the
+            // certificate's user.
             if password.is_empty() && global.cert.is_some() {
                 let text = format!(
                     "no password was given for {user:?}: type it at the prompt, or set ETCDCTL_PASSWORD"

@@ -14,7 +14,8 @@ const DEPTH_MAX: usize = 4;
 pub(crate) struct Sizes {
     /// Largest first. A folder that was opened appears beside its children.
     pub(crate) rows: Vec<ChildUsage>,
-    /// The innermost folder that was the largest at its level, or else the largest key.
+    /// The deepest folder found by following the largest child at each level. It is a key only if the largest child at
+    /// the top level is one.
     pub(crate) largest: Option<ChildUsage>,
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
@@ -36,8 +37,8 @@ pub(crate) async fn measure(
                 (usage.keys, usage.bytes, usage.complete);
         }
         let first = usage.children.first().filter(|it| it.folder || depth == 0);
-        // If the folder's largest child is a key, report the folder itself as the largest, and list only its
-        // subfolders.
+        // Below the top level, stop if the largest child is a key. `largest` then remains the enclosing folder, and
+        // only its subfolders are listed.
         let Some(first) = first.cloned() else {
             sizes
                 .rows
