@@ -158,7 +158,10 @@ impl ArchiveMonitor {
     }
 
     /// Returns the last index covered, and the timestamp records and digest samples for the entries after `sent`, up to
-    /// `last`. The range ends early if the clock was set back within it, so that the jump shows in the object names.
+    /// `last`.
+    ///
+    /// If the clock was set back within that range, the range ends at the jump. The name of an archive object holds the
+    /// time of its last entry, so the jump then shows in the names.
     pub(super) fn between(
         &self,
         sent: Point,

@@ -250,8 +250,10 @@ impl Inspector {
         seen.collect()
     }
 
-    /// Asks the other members. For those that don't answer within `time_limit`, this returns what the probes know, and a
-    /// later call returns their answer.
+    /// Asks the other members for their reports.
+    ///
+    /// For a member that doesn't answer within `time_limit`, this returns the result of the last regular probe. Its
+    /// request stays in `pending`, so that a later call can return the answer.
     pub async fn ask_others(
         &self,
         pending: &mut PendingInspections,
@@ -306,7 +308,8 @@ impl Inspector {
     fn combine(&self, probed: Observation, answer: Observation) -> Observation {
         let expected = (self.replica.identity.cluster_id, probed.member);
         let Some(response) = &answer.response else {
-            // Don't wait for the next probe if the other connections have failed too.
+            // The poll failed. If the other connections to the member have failed too, report the failure now.
+            // Otherwise use the last probe's result.
             let is_reachable = self.links.peers().of(probed.member).is_reachable();
             return if is_reachable { probed } else { answer };
         };
@@ -329,7 +332,7 @@ impl Inspector {
         self.ask_all(ask, || self.bundle_part(), deadline).await
     }
 
-    /// What the clients use of each member, or why that is missing.
+    /// Each member's report on its clients and their certificates, or why the report is missing.
     pub async fn client_uses(
         &self,
         deadline: Instant,

@@ -85,9 +85,10 @@ impl Opinions {
     }
 }
 
-/// Returns the members that confirm the state that `me` has copied. Such a member has the same hash, and its state
-/// doesn't come from the same original. If there is no such member, returns all voters, provided that all their hashes
-/// match.
+/// Returns the members that confirm the state that `me` has copied: those that have the same hash, and whose state
+/// isn't a copy of the same original.
+///
+/// If there is no such member, agreement among all voters is enough, and this returns the voters.
 pub(super) fn witnesses(
     me: NodeId,
     hashes: &Hashes,

@@ -1,6 +1,7 @@
-//! Finds a link that loses large packets before a large write does.
+//! Detects a link that loses large packets, before a large write runs into the problem.
 //!
-//! Some of the polls of a peer are padded. If those get no response while the ones in between do, size is the cause.
+//! Some of the polls of a peer are padded. If the padded polls get no response while the small ones do, size is the
+//! cause.
 
 use std::time::Duration;
 

@@ -61,8 +61,9 @@ impl PrefixQuotas {
                 return Err(QuotaError::Conflict(conflict));
             }
             let counted = match quotas.get(&wanted.prefix) {
-                // No count is needed, because the state machine keeps the usage of an existing quota. If the quota is
-                // removed first, the command is refused because this revision is too old.
+                // No count is needed, because the state machine keeps the usage of an existing quota. If that quota is
+                // removed before the command is applied, `Revision::MIN` is too old to count from. The command is then
+                // refused, and the loop retries.
                 Some(existing) => Ok(Counted {
                     quota: existing.clone(),
                     revision: Revision::MIN,

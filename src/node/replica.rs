@@ -38,7 +38,7 @@ pub struct Replica {
     pub(super) pacing: Arc<Pacing>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) randomness: Arc<dyn Randomness>,
-    /// Read once for each store, so that health reports never wait for the disk.
+    /// Caches the result of `restoration` for the current store, so that health reports never wait for the disk.
     pub(super) restoration: Mutex<(Weak<Store>, Option<Restoration>)>,
 }
 

@@ -21,7 +21,8 @@ pub(super) fn id(replica: &Replica, index: u64) -> Option<u64> {
     (entries.len() as u64 == end - first).then_some(hash)
 }
 
-/// The newest unannounced timeline of this cluster, unless the cluster has announced a chapter since.
+/// The newest unannounced timeline of this cluster, unless the cluster has announced a base backup since that timeline
+/// began.
 pub(super) fn find(replica: &Replica, timelines: &[Timeline]) -> Option<ArchiveLine> {
     let announced = replica.store().archived().map(|it| it.chapter.index);
     let own = timelines.iter().filter_map(|timeline| {

@@ -304,7 +304,7 @@ impl Authenticator {
     }
 
     /// Ends a private token on every member. Returns false for a token that can't be ended: a JWT, one that other
-    /// clients may share, or any token while some member is too old.
+    /// clients may share, or any token while the cluster's feature level is too low.
     pub async fn log_out(&self, token: &str, deadline: Instant) -> Result<bool, NodeError> {
         let Some(id) = tokens::id(token).filter(|_| tokens::is_private(token)) else {
             return Ok(false);

@@ -81,7 +81,8 @@ impl LoginThrottle {
         if let Some(turn) = *next_turn {
             sleep_until(turn).await;
         }
-        // The attempt counts in advance, because a client could otherwise cancel each guess that isn't accepted at once.
+        // Count the attempt as a failure before checking it. Otherwise a client could avoid the delays by canceling
+        // each guess that isn't accepted at once.
         let failures = count_failure();
         let is_right = match passwords.recall(&attempt) {
             Some(is_right) => is_right,

@@ -11,7 +11,8 @@ use tokio::sync::Notify;
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const LETTERS_BEFORE_DOT: usize = 16;
-/// Maximum number of cached tokens. A full cache reports its usage early, and is then cleared.
+/// Maximum number of cached tokens. When the cache is full, the tokens in it are reported as used without waiting for
+/// the next expiry round, and the cache is cleared.
 const IN_USE_MAX: usize = 100_000;
 /// A token that was used within this many expiry rounds cannot have expired yet, so its cache entry can be trusted.
 const ROUNDS_TRUSTED: u64 = 2;
@@ -35,13 +36,15 @@ pub(super) fn draw(randomness: &dyn Randomness, number: u64) -> String {
     token + "." + &number.to_string()
 }
 
-/// Generates a token that no other login gets, so that its client can end it. It is marked by a leading zero in the
-/// number. The older version at commit 6fea425 ignores that zero.
+/// Generates a token that no other login gets, so that its client can log out without affecting others.
+///
+/// A leading zero in the number marks the token as private. Release 0.1.0 (commit 6fea425) gives that zero no meaning.
 pub(super) fn draw_private(randomness: &dyn Randomness, number: u64) -> String {
     draw(randomness, number).replace('.', ".0")
 }
 
-/// Whether a token comes from [`draw_private`]. The mark can't be forged, because it is part of the token's id.
+/// Whether a token comes from [`draw_private`]. A client can't add or remove the leading zero, because that would
+/// change the token's id.
 pub(super) fn is_private(token: &str) -> bool {
     let number = token.as_bytes().get(LETTERS_BEFORE_DOT + 1..);
     matches!(number, Some([b'0', _, ..]))

@@ -9,8 +9,10 @@ use quorate_base::types::NodeId;
 use quorate_raft::HUNG_AFTER;
 use std::time::Duration;
 
-/// A member is cut off after this many election timeouts without a leader, in addition to the two that it takes to
-/// detect the loss. That is long enough for calls to wait out an ordinary election.
+/// A member is cut off once it has known for this many election timeouts that it has no leader. That is long enough for
+/// calls to wait out an ordinary election.
+///
+/// Detecting the loss of the leader takes two more timeouts, which come before these.
 const ELECTIONS_MAX: u32 = 2;
 /// The same limit for a member that can't reach a majority. It is lower because there is no election to wait for. Also,
 /// if the leader is in the same minority, its heartbeats have already hidden the loss for one more timeout.
@@ -64,8 +66,10 @@ pub(super) struct Health {
     verdict: Verdict,
     symptoms: Symptoms,
     /// Whether the member has given up waiting for a leader that it can call. This stays set until it has such a
-    /// leader. The wait's limit grows with every slow write or round trip, so checking it again could drop a working
-    /// detour.
+    /// leader.
+    ///
+    /// The wait's limit grows with every slow write or round trip. If this were recomputed at each step, it could turn
+    /// false again, and the member would drop a working detour.
     is_lost: bool,
     /// Whether the member has found a detour since `is_lost` was set.
     has_found_detour: bool,
@@ -85,7 +89,8 @@ impl Health {
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
         match self.symptoms.leaderless {
             _ if self.is_starved => Duration::MAX,
-            // The detour's report was recent enough when it was chosen. A growing timeout must not invalidate it.
+            // The report was recent enough when the detour was chosen. The age limit below shrinks when the election
+            // timeout grows, and that must not invalidate the detour.
             _ if self.is_lost && self.has_found_detour => Duration::MAX,
             Duration::ZERO if self.seeks_detour() => Duration::MAX,
             leaderless => leaderless.saturating_sub(election_timeout * ELECTIONS_MAX),
@@ -104,7 +109,8 @@ impl Health {
     /// delete.
     pub(super) fn step(&mut self, elapsed: Duration, seen: &Observation) {
         let (now, is_on_standby) = (self.verdict.state, seen.disk.is_on_standby);
-        // A new member has no data to read, and considers itself a learner.
+        // Treat a member that is still joining as connected, so that it doesn't become `Stranded`. That state allows
+        // reads, but this member has no data yet, and considers itself a learner.
         let is_new = now == Starting && !seen.is_in_membership;
         let leader = match is_new {
             true => Leader::Connected,
@@ -114,7 +120,8 @@ impl Health {
         if seen.disk.is_low || is_on_standby {
             self.symptoms.starved = Duration::ZERO;
         }
-        // A member that is starting may simply not have probed its peers yet.
+        // Use the lower limit only after the start. Until then, the member may seem to be in a minority just because it
+        // hasn't probed its peers yet.
         let elections = match seen.is_in_minority && now.has_started() {
             true => ELECTIONS_MAX_IN_MINORITY,
             false => ELECTIONS_MAX,
@@ -129,8 +136,8 @@ impl Health {
         self.is_starved = self.starves(seen);
         self.verdict.fault = self.fault(seen, is_lost);
         self.verdict.stuck = self.stuck(seen);
-        // Record standby even while there is no leader. Standby ends when the other members are gone, but the entries
-        // that this member skipped are still missing then.
+        // Set `has_relayed` on standby even while there is no leader to relay to. Standby ends when the other members
+        // are gone, but this member then still lacks the entries that it skipped.
         self.verdict.has_relayed |= is_on_standby;
         let lag = self.symptoms.lag.waited;
         let next = match now {
@@ -142,8 +149,9 @@ impl Health {
             _ if is_on_standby => Relaying,
             Serving | Relaying | CutOff if self.shares_long_delete(seen) => Serving,
             Serving if lag > LAG_MAX.max(silence_max(seen)) => Relaying,
-            // Relay earlier if this member's own disk is slow, because that rules out a silent leader as the cause of
-            // the lag. A call can have to wait for the lag twice.
+            // Relay without waiting for `silence_max` if this member's own disk is slow, because that rules out a
+            // silent leader as the cause of the lag. Relaying early matters because one call can wait for the lag
+            // twice.
             Serving if lag > LAG_MAX && seen.disk.write_delay > LAG_MAX / 4 => Relaying,
             // Relay earlier still if the disk hangs. If this member was replaced as leader for that reason, its calls
             // have already waited for seconds.
@@ -212,12 +220,14 @@ impl Health {
     }
 
     fn starves(&self, seen: &Observation) -> bool {
-        // After a full disk, the leader may just be slow to send a snapshot. So the member keeps relaying, unless it
-        // has a detour or its relayed calls get lost too.
+        // A member that relays because its disk was full may get no entries just because the leader is slow to send a
+        // snapshot. So it counts as starved only after `LAG_MAX`, and only if it has a detour or its relayed calls get
+        // lost too.
         let loses_calls = seen.leader == Leader::Connected && !seen.can_relay;
         let keeps_relaying = self.relay_cause(seen) == Some(NodeError::DiskFull)
             && (self.symptoms.starved <= LAG_MAX || (seen.detour.is_none() && !loses_calls));
-        // A stretched timeout delays the start of starvation, but must not end starvation that was already detected.
+        // Slow links increase the election timeout. That may delay the detection of starvation, but must not undo it.
+        // So once the member is starved, compare with the configured timeout.
         let timeout = match self.is_starved {
             true => seen.election.configured,
             false => seen.election.timeout,
@@ -246,7 +256,8 @@ impl Health {
                 && !self.report_age_max(seen.election.timeout).is_zero()
                 && (self.verdict.fault != Some(WriteFault::Disconnected)
                     || self.symptoms.missed.waited > LAG_MAX);
-            // A member that can't send gets no reports from its peers, and its leader soon stops contacting it.
+            // A member that can't send anything gets no reports from its peers, so `is_left_out` misses it. Its leader
+            // soon stops contacting it, so its streams get no more events.
             let is_given_up = self.symptoms.is_left_behind && seen.leader == Leader::Unknown;
             let is_stuck = is_left_out || is_given_up || self.verdict.is_starved();
             return is_stuck.then_some(NodeError::NoQuorum);
@@ -257,7 +268,8 @@ impl Health {
     }
 }
 
-/// A follower keeps reporting a silent leader for two election timeouts, and that time must not be mistaken for lag.
+/// The longest lag that a silent leader alone can explain. A follower still names its leader for two election timeouts
+/// after the leader goes silent, and that time must not be mistaken for lag.
 fn silence_max(seen: &Observation) -> Duration {
     seen.election.configured * 3
 }

@@ -41,8 +41,8 @@ const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// machine or two may just be restarting. So we wait as long as etcd would before reporting a missing leader, even
 /// though our elections are faster.
 const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
-/// The extra wait while a peer has a leader. Finding a detour can take one probe longer than etcd's three election
-/// timeouts.
+/// How much longer streams survive without a leader while a peer has one. Finding a detour through that peer can take
+/// etcd's three election timeouts plus one probe.
 const DETOUR_GRACE: Duration = Duration::from_secs(2);
 
 /// Counts the responses that this member relayed from the leader. They can reflect a newer revision than its own state.
@@ -147,8 +147,10 @@ impl AvailabilityWatch {
         self.verdict.borrow().detour
     }
 
-    /// Returns once this member no longer sends calls to `peer`, and that peer has stopped responding. Calls that are still
-    /// waiting there would otherwise wait for as long as it is paused.
+    /// Returns once this member no longer sends calls to `peer`, and that peer has stopped responding.
+    ///
+    /// Calls that were relayed to it should end then. If its process is paused, they would otherwise wait until it
+    /// resumes.
     pub async fn abandons(&self, peer: NodeId) {
         let meter = self.links.peers().of(peer);
         loop {
@@ -161,8 +163,8 @@ impl AvailabilityWatch {
         }
     }
 
-    /// Returns shortly after consensus has stopped. Relayed calls must end then, because they delay the member's restart, and
-    /// the quorum may need it.
+    /// Returns shortly after consensus has stopped. Relayed calls must end then, because they delay the member's
+    /// restart, and the quorum may need this member.
     pub async fn must_restart(&self) {
         self.replica.consensus.stopped().await;
         sleep(self.election()).await;
@@ -174,7 +176,8 @@ impl AvailabilityWatch {
         tokio::select! {
             biased;
             _ = self.wait_for(|it| matches!(it.state, Serving | Relaying) || it.detour.is_some()) => {}
-            // A call was just relayed successfully. Even a member that is cut off and frozen keeps trying the leader.
+            // A call was just relayed successfully. That can happen without a detour, because a member that is cut off
+            // still tries to relay to the leader while `is_frozen` holds.
             _ = relayed.changed() => {}
         }
     }

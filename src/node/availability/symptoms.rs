@@ -83,16 +83,16 @@ impl Symptoms {
             let deleted = log.applied + u64::from(log.is_deleting);
             self.delete.update(log.applied, deleted, passed);
         } else {
-            // Ignore the first update without a leader, because it can show the last commit of a leader that has since
-            // died.
+            // Don't set `is_left_behind` at the first update without a leader. The commit index may have risen just
+            // before the leader died.
             self.is_left_behind |=
                 !self.leaderless.is_zero() && log.cluster_committed > cluster_committed;
             self.leaderless += passed;
             (self.commit, self.delete) = Default::default();
         }
         // Measure the lag even if this member can't call the leader, because entries arrive over connections that the
-        // leader opens. This member's own connections can flap, so that it is neither leaderless nor connected for
-        // long.
+        // leader opens. If this member's own connections flap, `leaderless` keeps being reset, and only the lag shows a
+        // problem.
         if leader != Leader::Unknown {
             self.update_lag(passed, log);
         }
@@ -103,8 +103,8 @@ impl Symptoms {
         self.lag.update(applied, leader_applied, passed);
         let intake = (last, log.arrivals);
         let before = std::mem::replace(&mut self.intake, intake);
-        // The end of the log isn't enough, because a deposed leader keeps uncommitted entries until new ones replace
-        // them.
+        // Compare with the commit index too, not just the end of the log. A deposed leader's log ends with uncommitted
+        // entries, which it can't apply and keeps until new ones replace them.
         let applicable = log.committed.min(last);
         let is_waiting =
             before.0 == last && (applicable..leader_applied).contains(&applied) && !log.is_writing;
@@ -118,12 +118,16 @@ impl Symptoms {
     }
 }
 
-/// How long a trailing log index has taken to reach an earlier value of the index that it follows. This detects both a
-/// complete stall and a growing delay.
+/// How long one log index has trailed another. For example, if the leader applied entry 10 three seconds ago and this
+/// member still hasn't, the wait is three seconds.
+///
+/// This detects both a complete stall and a growing delay.
 #[derive(Default)]
 pub(super) struct Wait {
-    /// The values not yet reached, in rising order, and when each was first seen. With only one target at a time, an index that
-    /// advances in bursts would always be timed on the last entry of a burst, which has waited least.
+    /// The values not yet reached, in rising order, and when each was first seen.
+    ///
+    /// One target at a time isn't enough. If the index advances in bursts, that target would always be the last entry
+    /// of a burst, which has waited least.
     targets: VecDeque<(u64, Duration)>,
     clock: Duration,
     pub(super) waited: Duration,

@@ -64,7 +64,8 @@ pub(super) struct Verdict {
 }
 
 impl Verdict {
-    /// Standby must take effect at once, because the log stops accepting entries before the next check.
+    /// Applies the current standby state to this verdict. That can't wait for the next health check, because the log
+    /// stops accepting entries as soon as standby begins.
     pub(super) fn with_standby(mut self, is_on_standby: bool) -> Self {
         if is_on_standby {
             (self.has_relayed, self.has_lagged) = (true, false);

@@ -91,8 +91,8 @@ impl<'n> DiskAlarm<'n> {
         let node = self.node;
         node.writes.alarms.clear_no_space(why, deadline).await?;
         self.forget().await?;
-        // Wait until the change is applied here. On standby nothing is applied, so the member would keep reporting the
-        // alarm.
+        // Wait until the change is applied here. This member may go on standby next, where it applies nothing, and it
+        // would then keep reporting the alarm.
         node.reads.barrier(deadline).await.ok();
         Ok(())
     }

@@ -10,7 +10,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Sizes that depend on RocksDB vary slightly between runs, so they are rounded up to a multiple of this.
+/// Sizes that depend on RocksDB are rounded up to a multiple of this, because they vary slightly even between
+/// simulation runs with the same seed.
 const SIZE_STEP: u64 = 1 << 20;
 
 #[derive(Clone)]
@@ -55,12 +56,13 @@ impl DiskCheck {
                 self.compactor.hurry();
             }
         }
-        // Probing for room briefly takes space and could fail a concurrent write, so only probe when space is short and
-        // RocksDB isn't compacting.
+        // Under a file system quota, `look_for_more_room` measures free space by briefly filling it, which could fail a
+        // concurrent write. So call it only when space is short and RocksDB isn't compacting.
         if plan.space.free < plan.space.wanted_for_recovery() && !facts.state.is_compacting {
             budget.disk.look_for_more_room();
         }
-        // Files may have been removed meanwhile. That frees space, but makes no more of the disk usable.
+        // Read the free space again, because files may have been removed meanwhile. `facts` still counts those files,
+        // so cap the capacity to keep their bytes from counting twice in the usable space.
         facts.free = facts.free.max(budget.disk.free_bytes(&self.data_dir)?);
         facts.capacity = plan.space.usable;
         Ok(reserve(&facts).space)

@@ -24,7 +24,8 @@ use quorate_raft::{DiskSpace, Role};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Time between checks. It shrinks near the reserve, so that even the fastest load can't get far into it unnoticed.
+/// Time between checks. It shrinks as free space nears the reserve, so that even the fastest load can't use much of the
+/// reserve between two checks.
 const INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
 /// The time between checks while nothing is written and the reserve is far away.
@@ -144,13 +145,13 @@ impl DiskWatch {
         let (before, others) = (consensus.disk_space(), Others::confirmed(node, space).await);
         consensus.set_backlog_room(space.backlog_room);
         consensus.set_spare_disk_bytes(space.free.saturating_sub(space.wanted_for_recovery()));
-        // Update the value only while space is steady and sufficient. Lowering it can start a snapshot, which must not
-        // compete with another program for the last free bytes.
+        // Update the usable size only while space is steady and sufficient. A lower value shrinks the log's limits,
+        // which can start a snapshot. That snapshot must not compete with another program for the last free bytes.
         if space.is_steady && space.free >= space.wanted {
             consensus.set_usable_disk_bytes(space.usable);
         }
-        // While the alarm is raised, always use the higher recovery threshold. Otherwise a restart would clear the
-        // alarm with less free space.
+        // While the alarm is raised, always require `wanted_for_recovery`. After a restart, `before` no longer shows
+        // the shortage, so the alarm would otherwise be cleared at the lower threshold `wanted`.
         let plan = match alarm.is_raised() {
             true => space.plan(DiskSpace::LowButNeeded, &others),
             false => space.plan(before, &others),
@@ -160,8 +161,8 @@ impl DiskWatch {
             _ => space.wanted_for_recovery().saturating_sub(space.free),
         });
         let step = streaks.step(space, plan, &others, Instant::now());
-        // Clearing the alarm must not keep this member on standby for long, because the quorum may need it at any
-        // moment.
+        // Clearing the alarm blocks this loop, and so delays the end of standby. The quorum may need this member at any
+        // moment. So on standby, use a short time limit, and postpone the clearing if standby is about to end.
         let (is_on_standby, is_resuming) = (before == DiskSpace::Standby, plan != Plan::StandBy);
         if step == AlarmStep::Clear && alarm.is_raised() && !(is_on_standby && is_resuming) {
             let time_limit = if is_on_standby {
@@ -315,8 +316,9 @@ impl Streaks {
         if self.holding_out.is_none() {
             self.free_before = space.free;
         }
-        // Another program may have filled the disk while writes still fit. So raise the alarm only once half of the
-        // remaining space has been used, or almost none is left.
+        // The disk may be low only because another program filled it, and writes may still fit for a long time. So
+        // while this member holds out, it raises the alarm only once `free_before` has halved, or almost no space is
+        // left.
         let is_running_out = space.free < (self.free_before / 2).max(space.wanted / 8);
         let lasted = |since: &mut Option<Instant>, holds: bool| {
             *since = holds.then(|| since.unwrap_or(now));
@@ -345,8 +347,8 @@ impl Streaks {
 }
 
 impl Others {
-    /// The state of the other voters. If peers with full disks would keep this member from going on standby, they are
-    /// asked again first.
+    /// The state of the other voters. If the known state would keep this member from going on standby, this first asks
+    /// the peers with full disks whether they have space again.
     async fn confirmed(node: &Node, space: Space) -> Self {
         let (consensus, known) = (&node.replica.consensus, Self::of(node));
         if space.plan(consensus.disk_space(), &known).disk_space() != DiskSpace::LowButNeeded {

@@ -11,11 +11,11 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 const TICK: Duration = Duration::from_secs(1);
-/// No history is dropped for an alarm that lasts less than this. It is also the pause between two cuts, in which
-/// members can delete the files that the first one freed.
+/// No history is dropped for an alarm that lasts less than this. It is also the pause after history was dropped, so
+/// that members can delete the freed files before more is dropped.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
-/// The next search waits this many times as long as the last one took, because a search that finds no cut may read all
-/// events.
+/// The pause after a search for history to drop, as a multiple of the search's duration. A search that finds too little
+/// may read all events.
 const SEARCH_PAUSES: u32 = 10;
 
 pub(super) struct UndoSpace {
@@ -120,8 +120,10 @@ impl UndoSpace {
     }
 }
 
-/// After a compaction during an alarm, waits briefly for the leader to drop the history that exceeds the quota. Operators
-/// disarm the alarm next, and the first put would otherwise raise it again.
+/// After a compaction during an alarm, waits briefly for the leader to drop the history that exceeds the quota.
+///
+/// Operators disarm the alarm right after they compact. If that history were still there, the first put would raise the
+/// alarm again.
 pub async fn wait_for_room(node: &Node, compacted: i64) {
     if !has_alarm(node) || node.replica.store().past().is_none() {
         return;

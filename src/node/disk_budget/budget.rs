@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicU64;
 const GAIN_PER_BYTE_MAX: u64 = 4;
 
 pub(crate) struct DiskBudget {
-    /// The free space that this disk reports accounts for a file system quota, once the member has run into one.
+    /// Once the member has run into a file system quota, this disk reports only the free space within that quota.
     pub(crate) disk: Arc<dyn Disk>,
     ballast: Ballast,
     /// The bytes that deletes in flight are going to write.
@@ -42,7 +42,7 @@ impl DiskBudget {
     }
 
     /// Releases the ballast if the disk is full. Call this before work that must succeed even on a full disk: starting
-    /// up, compacting, or saving deleted files.
+    /// up, compacting, or rewriting files that another program has deleted.
     pub(crate) fn make_room(&self) {
         self.ballast.release_if(Ballast::looks_full);
     }
@@ -58,9 +58,11 @@ impl DiskBudget {
         }
     }
 
-    /// Frees `missing` bytes by shrinking the ballast instead of dropping undo history, because only the ballast can be
-    /// restored. History is dropped only if that frees enough space, so this does nothing if the `retained` bytes of
-    /// history are too few.
+    /// Frees `missing` bytes by shrinking the ballast, so that no undo history has to be dropped. Unlike history, the
+    /// ballast can be restored.
+    ///
+    /// Does nothing if dropping all `retained` bytes of history wouldn't free enough. The history is in no danger then,
+    /// because it is dropped only if that helps.
     pub(crate) fn protect_history(&self, missing: u64, retained: u64) {
         if missing > 0 && retained.saturating_mul(GAIN_PER_BYTE_MAX) >= missing {
             // Ignore errors, because the ballast file may already be gone.

@@ -1,4 +1,7 @@
-//! Shares the last free space of a full disk between deletes, which must copy the compacted values that they remove.
+//! Shares the last free space of a full disk between deletes.
+//!
+//! A delete needs space if it removes values that were written at or before the compacted revision, because it must
+//! copy those into the history.
 
 use super::budget::DiskBudget;
 use crate::NodeError;

@@ -9,11 +9,12 @@ use quorate_store::storage::Headroom;
 
 /// A value is written three times: to the log, under its key, and as an event.
 const COPIES: u64 = 3;
-/// The log's next segment is zero-filled at twice the rate of the current one, up to this size.
+/// The size of a log segment. For each byte that is logged, two bytes of the next segment are zero-filled, up to this
+/// size.
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// A flush or a snapshot leaves this much for the log and RocksDB's small files.
 const FLUSH_MARGIN_BYTES: u64 = 2 << 20;
-/// Catching up leaves this much of the ballast for the next start.
+/// When the ballast file is shrunk to make room for missed entries, this much of it is kept for the next start.
 const BALLAST_KEPT_BYTES: u64 = 8 << 20;
 /// The usable space counts as steady if it shrinks by less than this between two checks.
 const STEADY_BYTES: u64 = 1 << 20;
@@ -54,7 +55,7 @@ pub(crate) struct DiskFacts {
     pub(crate) load: Load,
     /// How much of a snapshot has been copied so far, or `None` if snapshots use hard links.
     pub(crate) copied: Option<u64>,
-    /// The free space that the leader's snapshot needs. Without it, this member is of no use to a quorum.
+    /// The free space that installing the leader's snapshot needs. With less, this member is of no use to a quorum.
     pub(crate) for_snapshot: u64,
     /// The output of a running compaction, and inputs that a snapshot still links to.
     pub(crate) temporary: u64,
@@ -128,9 +129,10 @@ fn backlog_room(spare: u64) -> u64 {
     (spare.saturating_sub(SEGMENT_BYTES) / COPIES).max(spare / (COPIES + 2))
 }
 
-/// Whether to flush the memtables into the ballast's space. Without that, the next delete could start a flush that
-/// doesn't fit, which stops the member. Returns false if almost nothing is free, because another program is then
-/// probably waiting to take the released space.
+/// Whether to shrink the ballast, and flush the memtables now into the space that this frees.
+///
+/// Otherwise the next delete could start a flush that doesn't fit, which stops the member. Returns false if almost
+/// nothing is free, because another program is then probably waiting to take the released space.
 fn flushes_early(free: u64, memtables: u64, ballast: u64) -> bool {
     let needed = memtables + FLUSH_MARGIN_BYTES;
     memtables > FLUSH_MARGIN_BYTES

@@ -225,9 +225,10 @@ impl Keeper {
         })
     }
 
-    /// Builds the answers. Call this only after a quorum has confirmed the term since the questions were asked. The
-    /// lease time advances only if `is_fresh` is set, which means that every confirmation in the round came after
-    /// `receive`.
+    /// Builds the answers. Call this only after a quorum has confirmed the term since the questions were asked.
+    ///
+    /// `is_fresh` means that every member of that quorum confirmed the term after `receive`. That isn't so if an asking
+    /// follower's own request counted as a confirmation. The lease time advances only if `is_fresh` is set.
     pub(super) fn answers(
         &self,
         questions: &[Question],

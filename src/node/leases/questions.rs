@@ -25,9 +25,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 const QUESTIONS_MAX: usize = 16_384;
 /// Maximum number of other members' batches that can be queued, and that are answered concurrently.
 const PEER_BATCHES_MAX: usize = 64;
-/// The largest round that uses the connection for votes and reads. A larger round may not fit in one packet, and could
-/// hold those up on a faulty link. It doesn't use the connection for write batches either, so that renewals don't wait
-/// behind a large write.
+/// A round of at most this many questions uses the connection for votes and reads.
+///
+/// A larger round may not fit in one packet, and could delay votes and reads on a faulty link. So it uses the relay
+/// connection. On the connection for write batches, renewals would wait behind large writes.
 const SMALL_ROUND_MAX: usize = 48;
 /// Pause before asking again about a lease that is being revoked.
 const ENDING_PAUSE: Duration = Duration::from_millis(20);

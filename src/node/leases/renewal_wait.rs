@@ -1,6 +1,7 @@
-//! How long a renewal waits for the leader. The client must be able to try another member before the lease expires,
-//! even if this member doesn't count as cut off. That happens if its links keep flapping, or if its election timeout is
-//! long.
+//! How long a renewal waits for the leader. The client must be able to try another member before the lease expires.
+//!
+//! Waiting until this member counts as cut off isn't enough. With flapping links or a long election timeout, that can
+//! take too long.
 
 use std::time::Duration;
 use tokio::time::Instant;

@@ -164,7 +164,8 @@ async fn ask(
         let mut client = links.to(node, member)?.control;
         let seen = quorate_raft::ask(time_limit, client.hello(peer::HelloRequest::default())).await;
         let is_late = match &seen {
-            // An earlier claim has committed, but its response was lost or is still on its way.
+            // The peer belongs to a restored cluster, and yet accepts this member. So an earlier claim by this member
+            // has committed, but the response to that claim was lost or is still on its way.
             Seen::Answered(hello) => hello.has_joined_restore,
             seen => !together && matches!(seen, Seen::Rejected(Rejection::Latecomer, _)),
         };
@@ -185,7 +186,8 @@ async fn ask(
                 awaited.answered(node);
                 return Ok(());
             }
-            // This also covers a pod whose member was replaced, and no longer has the ID that its URL implies.
+            // For a pod, any rejection means that a cluster exists. That includes a rejection from a pod whose member
+            // was replaced, and so no longer has the ID that its URL implies.
             Seen::Rejected(_, response) if together => {
                 let pod = member.name.clone();
                 return Err(anyhow::Error::new(ClusterExists { pod, response }));

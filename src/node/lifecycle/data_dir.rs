@@ -174,7 +174,8 @@ impl DataDir {
         if let Some(found) = mixture(opened.disk.as_ref(), &opened.member_dir, &opened.identity) {
             return Err(opened.mixed(&found));
         }
-        // This must be durable before any segment gets a name that builds of the first format would overlook.
+        // Store the new format version before any log segment is named `.seg`. A build that knows only format 1 would
+        // overlook such segments, so it must reject the directory.
         if opened.identity.format_version < DATA_FORMAT_VERSION {
             opened.identity.format_version = DATA_FORMAT_VERSION;
             opened

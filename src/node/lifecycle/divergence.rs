@@ -123,14 +123,16 @@ impl Scrubber {
         against(&hashes.await.ok()?)
     }
 
-    /// Confirms a copied state against other members' states. After that, it counts as independent of its source when
-    /// members compare hashes. Runs until it is dropped.
+    /// Checks a state that this member has copied against other members' states. Runs until it is dropped.
+    ///
+    /// Until the check succeeds, the copy and its source count as one vote when members compare hashes.
     pub(super) async fn confirm_copy(&self) {
         let (mut pause, mut seen) = (ALARM_CHECK_INTERVAL, None);
         loop {
             sleep(pause).await;
             let copy = || (self.pins.copy_of(), self.consensus.snapshots_installed());
-            // A snapshot's source is recorded just before it is installed, so wait one more turn.
+            // Continue only if `copy()` hasn't changed since the last iteration. A snapshot's source is recorded just
+            // before the snapshot is installed, so the store may still be the old one.
             if seen.replace(copy()) != Some(copy()) || self.pins.copy_of().is_none() {
                 pause = ALARM_CHECK_INTERVAL;
                 continue;

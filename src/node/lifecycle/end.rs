@@ -80,7 +80,7 @@ impl End {
         matches!(self, Self::Asked | Self::Lost(_))
     }
 
-    /// Whether the directory may be started again, and so is worth saving.
+    /// Whether the member may start from this directory again. Only then is it worth rewriting any lost files.
     pub(super) fn keeps_directory(&self) -> bool {
         !matches!(
             self,

@@ -1,6 +1,7 @@
 //! Saves what a stopping member still has in memory and in open files, if its directory has lost files.
 //!
-//! It runs whatever the reason for stopping, because a failed read or a signal can come before the next check.
+//! This checks for lost files whatever the reason for stopping, because a failed read or a signal can stop the member
+//! before `DirWatch` has noticed the loss.
 
 use super::damage::{Damaged, is_full_disk};
 use super::data_dir::{DataDir, LOCK};

@@ -89,7 +89,8 @@ fn reason_on_disk(identity: &IdentityFile, membership: &Membership) -> Option<&'
     } else if membership.nodes().next().is_none() {
         Some("this member has not received any data yet")
     } else if identity.forced.is_none() && !is_alone && (has_joined || identity.origin != 0) {
-        // Members are added or restored right after a recovery, so they are the most likely to have a leftover flag.
+        // Assume that the flag is left over. Operators add or restore members right after a recovery, when the flag is
+        // most likely still in their configuration.
         Some(
             "an older release added or restored this member, and did not record whether the flag was already set",
         )
@@ -226,7 +227,8 @@ impl Others<'_> {
                 Some(check) => {
                     if let Some(objection) = check().await {
                         progress.set_stage(&format!("--force-new-cluster: {objection}"));
-                        // A pod that has just become reachable needs time to answer as a member.
+                        // Keep waiting for a while after the last objection. A pod that has just become reachable needs
+                        // time before it answers as a member.
                         until = until.max(Instant::now() + POD_RETRY + WAIT);
                     }
                     sleep(POD_RETRY).await;
@@ -283,7 +285,8 @@ impl Others<'_> {
         if seen.cluster_id != self.links.me().cluster {
             return None;
         }
-        // A reported leader counts even if the responder has replaced the member that this directory knows.
+        // Check for a leader before checking who responded. Even if another member has replaced `node` at this address,
+        // its leader shows that the cluster is running.
         if seen.leader != 0 {
             return Some(PeerStatus::HasLeader);
         }

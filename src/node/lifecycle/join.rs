@@ -40,8 +40,8 @@ impl Joining {
         time_limit: Duration,
     ) -> anyhow::Result<()> {
         let mut time_limit = time_limit * 6;
-        // Connect to all other members. Any of them may be the leader, which may depend on connections that this member
-        // opens.
+        // Connect to all other members, because any of them may be the leader. If the leader can't dial this member, it
+        // depends on the connections that this member opens.
         let mut clients = Vec::new();
         for member in self.members.iter().filter(|member| member.id != self.node) {
             let node = MemberNode {
@@ -143,8 +143,8 @@ pub(super) async fn claim_late(
     }
     let is_founder = attempt.members.get(&pins.me().node) == Some(&pins.me().incarnation);
     let is_admitted = is_founder || claim_and_join(client, pins, time_limit * 6).await?;
-    // Join the attempt if no claim has done so. A founder sends no claim, and a leader with older data reports no
-    // attempt.
+    // A successful claim usually joins the attempt too. Join it here in the other cases: a founder of the attempt sends
+    // no claim, and a leader with older data reports no attempt in its response.
     if is_admitted && pins.attempt().is_none() {
         pins.join(attempt)
             .await

@@ -53,8 +53,8 @@ pub(super) async fn locate(
     match located.map_err(|duplicate| anyhow::anyhow!("{}", duplicate.message()))? {
         Location::Registered => {}
         Location::Alone { .. } if Deployment::of(config).registers_own_url() => {}
-        // The default URL doesn't mean that the member has moved, because people remove the flag once their member has
-        // data.
+        // The default URL doesn't mean that the member has moved, because people remove `--initial-advertise-peer-urls`
+        // once their member has data.
         Location::Alone { .. } if advertised == PEER_URL => {}
         Location::Alone { registered } => tracing::warn!(
             registered = registered.join(","),

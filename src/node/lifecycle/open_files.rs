@@ -32,7 +32,7 @@ pub(super) fn check(tables: usize, files_max: Option<u64>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Enough for a state four times as large, and as many client connections.
+/// A limit that allows four times as many tables as now, plus one client connection for each of those tables.
 fn suggestion(tables: u64) -> u64 {
     (tables * 8).max(1024).next_power_of_two()
 }

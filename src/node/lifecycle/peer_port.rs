@@ -61,8 +61,10 @@ pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService,
     }
 }
 
-/// Serves the connections that this member opens on behalf of peers. Each one goes through the handshake of a matching
-/// listener, from `handshakes`.
+/// Serves reversed connections, which this member dials so that a peer can call it without dialing.
+///
+/// Each is treated as if a listener had accepted it. `handshakes` has each listener's TLS handshake, or `None` for a
+/// plain listener.
 pub(super) async fn serve_reversed(
     mut opened: mpsc::Receiver<Reversed>,
     handshakes: Vec<Option<Handshake>>,

@@ -150,8 +150,8 @@ impl Progress {
         *self.failed_download.lock() = (!has_helped).then(Instant::now);
     }
 
-    /// Whether a serving member should stop to repair itself from the archive. After a download that didn't help, it
-    /// first waits for the next day's base.
+    /// Whether a serving member should stop to repair itself from the archive. After a download that didn't help, the
+    /// member waits a day, so that the archive has a new base backup.
     pub(super) fn is_archive_worth_a_stop(&self) -> bool {
         let failed = *self.failed_download.lock();
         self.is_archive_due()

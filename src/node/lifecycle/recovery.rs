@@ -50,7 +50,8 @@ impl Recovery {
         }
     }
 
-    /// Returns the damage in the member's files. If the check fails too, the first failure is the one to report.
+    /// Returns the damage in the member's files. If this check itself fails, it returns `None`, so that the caller
+    /// reports the original error.
     async fn verify(&self, data_dir: &DataDir) -> Option<String> {
         self.progress
             .set_stage("verifying its files after a failure");
@@ -65,8 +66,10 @@ impl Recovery {
         }
     }
 
-    /// Verifies the member's files, with a timeout that grows with their size. `/livez` keeps passing during this
-    /// check, so without the timeout a hung disk would block the process forever.
+    /// Verifies the member's files, with a timeout that grows with their size.
+    ///
+    /// Without the timeout, a hung disk would block the process forever. `/livez` keeps passing during this check, so
+    /// no supervisor would restart the process.
     async fn survey(&self, member_dir: &Path) -> io::Result<Survey> {
         let worker = self.env.threads.worker("scrub")?;
         let (dir, disk) = (member_dir.to_owned(), self.env.disk.clone());

@@ -15,8 +15,10 @@ use tokio::time::{Instant, timeout};
 
 /// Pause before asking a member again that has not responded since the start.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
-/// The minimum timeout for asking when a peer has prompted it. A peer confirms a duplicate only after it has called the
-/// other process, which can take much longer than an election timeout.
+/// The minimum timeout for asking the other members, after a peer has cast doubt on this one's membership.
+///
+/// A peer confirms that this member is a duplicate only after it has called the other process with the same ID. That
+/// can take much longer than an election timeout.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum Dismissal {

@@ -29,7 +29,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest pause after a failed repair attempt. The pause doubles with each failure, because every attempt to copy
 /// a peer's state makes that peer flush its state to disk.
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// After this long, a member whose state still opens stops waiting for silent members. The scrubber notices their return.
+/// After this long, a member whose damaged state still opens stops waiting for silent members, and resumes with the
+/// damage. The scrubber starts another repair when they return.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The pause before a member resumes with unrepaired damage, because its next write may hit the damage again at once.
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
@@ -73,7 +74,7 @@ impl Repair<'_> {
             _ = stop.wait_for(|stop| *stop) => Ok(Ended::Stopped),
         };
         port.tasks.shutdown().await;
-        // The directory stays locked until the worker has finished with its files.
+        // Release the directory's lock on the worker, after its earlier jobs, which may still be using the files.
         let data_dir = self.data_dir;
         timeout(
             LAST_JOB_TIMEOUT,
@@ -90,8 +91,8 @@ impl Repair<'_> {
         let (mut mender, found) = self.survey(port, worker).await?;
         let damage = found.as_deref().unwrap_or(&cause);
         self.back_off(port, damage).await;
-        // If a diverged state isn't replaced, because of a crash or a failed copy, this run only tidies up the files.
-        // The member then compares its state with its peers' again.
+        // A crash or a failed copy can leave a diverged state in place. This run then only tidies up the files, and
+        // afterward the member compares its state with its peers' again.
         let is_repair = cause != divergence::DAMAGE || self.replace_diverged(&mut mender).await;
         let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
         let mut about_archive = String::new();
@@ -332,7 +333,8 @@ impl Repair<'_> {
         Ok((mender, damage))
     }
 
-    /// Whether `--force-new-cluster` passes its usual checks. If not, this records whether it is set, like any start.
+    /// Whether `--force-new-cluster` is set and passes its usual checks. If not, this records in the identity file
+    /// whether the flag is set, as any start does.
     async fn is_forced(&mut self, mender: &Mender) -> anyhow::Result<bool> {
         let is_set = self.config.force_new_cluster;
         if self.data_dir.identity.forced == Some(is_set) || (is_set && !mender.has_intact_state()) {

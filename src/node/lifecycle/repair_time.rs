@@ -55,7 +55,8 @@ mod tests {
         let stops = |voters, others| is_due(Remedy::Known, false, quorum(voters, others));
         assert!(!stops(3, 1) && !stops(5, 2) && !stops(4, 2));
         assert!(stops(3, 2) && stops(5, 3));
-        // There is no quorum to keep, or the others will never have one.
+        // Waiting wouldn't help. Either the quorum is already lost, or the cluster is too small to have one without
+        // this member.
         assert!(stops(3, 0) && stops(1, 0) && stops(2, 1));
         let learner = Quorum {
             is_voter: false,

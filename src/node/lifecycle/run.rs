@@ -327,16 +327,16 @@ impl OpenMember {
             let (disk, machine) = (self.env.disk.as_ref(), &state.machine);
             force_new_cluster::apply(&self.config, disk, data_dir, &self.log, machine).await?;
         }
-        // Don't copy the vote any earlier. Before the checks above, it could be a guess by a repair that accepted data
-        // loss.
+        // Start keeping a second copy of the vote only now, because repairs trust that copy. Before the checks above,
+        // the vote could be a guess by a repair that accepted data loss.
         self.log.start_copying_vote();
 
         self.progress.set_stage("replaying the log");
         let hub = Arc::new(Hub::within(&self.memory));
         let snapshots = state.snapshots.clone();
         let mark = data_dir.member_dir.join(commit_mark::FILE);
-        // With a damaged state, ignore the commit mark and replay after startup, when the member can stop at an entry
-        // that it can't apply.
+        // With a damaged state, ignore the commit mark, so that the log is replayed only after startup. Only then can
+        // the member pause at an entry that it can't apply, and keep running.
         let committed = commit_mark::read(self.env.disk.as_ref(), &mark)
             .filter(|_| must_force || !self.progress.lacks_copy());
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
@@ -545,7 +545,8 @@ impl OpenMember {
             }
             None => {}
         }
-        // A member on its own can continue with an incomplete log, because no other member counts its votes.
+        // Skip the check if a new cluster is forced. Its only member can continue with an incomplete log, because no
+        // other member counts its votes.
         if !must_force {
             self.check_log_is_complete(data_dir, &state.machine)?;
         }
@@ -733,7 +734,8 @@ impl OpenMember {
         });
         stopped.await.context(DISK_HANGS)?;
         let time_left = CLOSE_TIMEOUT.saturating_sub(begun.elapsed());
-        // This comes before the last flush, because the state can't be copied for a base after that.
+        // Let the archive upload before the last flush, because the state can't be copied for a base backup after that
+        // flush.
         self.last_call.send_replace(uploads_rest);
         if uploads_rest && (timeout(LAST_CALL_TIMEOUT, self.last_call.closed()).await).is_err() {
             tracing::error!(

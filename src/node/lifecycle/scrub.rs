@@ -31,9 +31,10 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// The minimum pause between two passes, so that the disk gets idle time however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
 const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How many times in a row a running member can fail to copy a peer's state before it stops for a repair, which has longer
-/// timeouts for a slow link. It doesn't stop after the first failure, because the peer may have died, and the quorum would
-/// then need this member.
+/// How many times in a row a running member can fail to copy a peer's state before it stops for a repair anyway. The
+/// repair has longer timeouts, so it can succeed on a slow link.
+///
+/// One failure isn't enough, because the peer may have died, and the quorum would then need this member.
 const COPY_FAILURES_MAX: u32 = 3;
 const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -70,7 +71,8 @@ impl Scrubber {
     /// A damaged state needs an intact copy. A damaged log doesn't: the stop flushes the state, which makes the older
     /// part of the log unnecessary.
     async fn repairable_damage(&self) -> String {
-        // If a repair has already given up on this damage, the member's own files aren't enough.
+        // `examined` is the damage for which replaying the log has been considered. If a repair has already given up on
+        // the current damage, a replay can't fix it, so count it as examined.
         let mut examined = match self.progress.lacks_copy() {
             true => self.status.lock().state_damage.clone(),
             false => String::new(),
@@ -179,7 +181,7 @@ impl Scrubber {
         }
     }
 
-    /// The members that offer a state, if there is room for it.
+    /// The members that offer a copy of their state. Empty if this member's disk has no room for a copy.
     pub(super) async fn donors(&self) -> BTreeSet<NodeId> {
         let (disk, store) = (self.disk.clone(), self.consensus.store().load_full());
         let fits = move || {

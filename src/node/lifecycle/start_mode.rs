@@ -78,8 +78,10 @@ impl StartMode {
         }
     }
 
-    /// The cluster whose first entry this member writes itself. `None` for a latecomer that starts empty, because its
-    /// entry would be mistaken for the restored data.
+    /// The cluster whose first log entry this member writes itself.
+    ///
+    /// `None` for a member that joins a restored cluster late and without the backup. If it wrote that entry, it would
+    /// seem to have the restored data already.
     pub(super) fn first_entry(&self, pins: &Pins) -> Option<&NewCluster> {
         match self {
             Self::Bootstrap(_) if pins.attempt().is_some() && pins.origin() == 0 => None,

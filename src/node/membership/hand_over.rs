@@ -15,8 +15,10 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
     hand_over_among(consensus, |_| true).await;
 }
 
-/// [`hand_over`] for a member whose state is unusable. It keeps leading if every successor would just hand leadership
-/// back.
+/// [`hand_over`] for a member whose state is unusable. It skips voters that are silent, are on standby or have an
+/// unusable state too, and keeps leading if no voter is left.
+///
+/// Such a successor would just hand leadership back.
 pub(crate) async fn hand_over_to_intact(consensus: &Consensus) {
     let peers = consensus.peers();
     hand_over_among(consensus, |node| {
@@ -42,8 +44,8 @@ async fn hand_over_among(consensus: &Consensus, is_able: impl Fn(NodeId) -> bool
             }
             return;
         }
-        // The transfer ends this leader's heartbeats, and a member that lags can't win the election. So the preferred
-        // successor gets half of the time to catch up.
+        // The transfer ends this leader's heartbeats, and a member that lags can't win the election. So wait up to half
+        // of `time_limit` for the best successor to catch up. After that, choose only among those that have.
         let is_caught_up = |node| status.matched.get(&node).copied().flatten() >= committed;
         let is_eligible = |node| is_caught_up(node) || Instant::now() + time_limit / 2 < until;
         let Some(to) = successor(&status, consensus, |it| is_able(it) && is_eligible(it)) else {

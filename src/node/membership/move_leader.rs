@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// How often a transfer is requested in one term. It is repeated because openraft's transfer can fail silently. But a
 /// transfer stops heartbeats for the rest of the term, and each repeat postpones the election that follows a failure.
 const ASKS_PER_TERM: u32 = 2;
-/// The target may lag by this much, or by one election if that takes longer. etcd waits as long.
+/// The time that the target gets to catch up, or the duration of one election if that is longer. etcd waits as long.
 const LAG_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

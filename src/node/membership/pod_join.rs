@@ -29,7 +29,7 @@ use tokio::time::{Instant, timeout_at};
 /// How long a member must have been silent before it is replaced. A brief disconnection must not count.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
 /// A pod asks for admission every second or two. After a longer gap between requests, the old member's silence timer
-/// restarts, because it could have been connected in between.
+/// restarts, because that member could have been connected during the gap.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Election timeouts after which a membership change is abandoned. The pod then asks again.
 const CHANGE_ELECTIONS_MAX: u32 = 4;

@@ -219,7 +219,7 @@ fn is_ready(status: &Status, node: NodeId) -> bool {
     matched * 10 >= u128::from(status.last_log_index.unwrap_or(0)) * 9
 }
 
-/// A change's fields in the log: its kind, its member, and the new peer URLs, if any.
+/// The fields for a change's log message: its kind, its member, and the new peer URLs, if any.
 fn describe(change: &Reconfiguration) -> (&'static str, NodeId, Option<String>) {
     match change {
         Reconfiguration::Add {

@@ -101,7 +101,8 @@ impl Rules {
         let refusal = match change {
             _ if !self.is_strict => return None,
             Reconfiguration::Remove { id } if voters.remove(id) => Refused::Unhealthy,
-            // The old majority has just confirmed the leader, so it is the learner's answer that is missing.
+            // If this roll call fails, blame the learner, because a majority of the current voters has just confirmed
+            // the leader.
             Reconfiguration::Promote { id } if voters.insert(*id) => Refused::LearnerNotReady,
             _ => return None,
         };
@@ -209,7 +210,7 @@ impl Situation<'_> {
 
     fn may_add(&self, is_learner: bool) -> Result<(), Refused> {
         let voters = self.voters().count();
-        // A single member can always add a second, because that is how a cluster is restored.
+        // A sole member can always add a second. After a restore, that is how the cluster grows back to its size.
         if voters == 1 && self.started() == 1 {
             return Ok(());
         }

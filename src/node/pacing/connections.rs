@@ -23,8 +23,8 @@ const FLOOD_STARTS_WITHIN: Duration = Duration::from_millis(500);
 /// How long a connection stays marked as busy. Even a flood sometimes has no pending writes, because a batch answers
 /// many at once.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-/// The same load keeps more writes pending over a longer distance. Each multiple of this latency adds the usual number
-/// of pending writes once more.
+/// The same load keeps more writes pending over a longer distance. So the threshold for a long queue doubles at this
+/// many milliseconds of distance, triples at twice as many, and so on.
 const NEAR_MILLIS: u128 = 20;
 /// A write is delayed if it takes this long, beyond its time on the network.
 const DELAYED_AFTER: Duration = Duration::from_millis(10);
@@ -50,8 +50,10 @@ pub(super) struct Connections {
     pub(super) flood: FloodDetector,
     /// How long a write travels on the network.
     pub(super) distance: Duration,
-    /// The last two quiet connections that were delayed, and when, the latest first. A flood of lists can have a few
-    /// slow writes of its own, which must not hide another client's delay.
+    /// The last two quiet connections that were delayed, and when, the latest first.
+    ///
+    /// One isn't enough. A client that floods the member with lists can also send a few slow writes, and those must not
+    /// hide another client's delay.
     delayed: [Option<(u64, Instant)>; 2],
     /// The connection that last began to write in the middle of a flood. It counts as delayed at once, because its
     /// writes could pile up and make it look busy before the first one has ended.
@@ -120,8 +122,8 @@ impl Connections {
     pub(super) fn begin(&mut self, id: u64, cost: usize, now: Instant) -> Sender {
         if self.swept.is_none_or(|at| now - at > BUSY_FOR) {
             let period = now - self.swept.replace(now).unwrap_or(now);
-            // Keep idle connections longer while the queue is long, because their usual rates can't be learned again
-            // then.
+            // Keep idle connections longer while the queue is long. A connection's usual rate is learned only while the
+            // queue is short, so a forgotten rate couldn't be learned again.
             let is_queue_long = self.flood.is_queue_long();
             let kept_for = if is_queue_long {
                 REMEMBERED_FOR
@@ -270,7 +272,8 @@ mod tests {
             write(&mut all, 2, &[20_000; 100], &mut now);
         }
         for _ in 0..20 {
-            // Pacing has slowed the flood to less than its former rate, and a stall piles up the heartbeats.
+            // Pacing has slowed the flood (connection 2) to less than its former rate. A stall piles up the steady
+            // writes of connection 1.
             assert!((0..5).all(|_| all.begin(2, 900, now) == Sender::Flood));
             assert!((0..600).all(|_| all.begin(1, 900, now) == Sender::Quiet));
             for _ in 0..600 {

@@ -10,20 +10,21 @@ const LIMIT_MIN: usize = 16 << 10;
 /// At this limit, even the followers' batches are full.
 const LIMIT_MAX: usize = 8 << 20;
 const TARGET_MIN: Duration = Duration::from_millis(6);
-/// The target latency, as a multiple of the fixed time. It leaves a flood about half of its throughput, not counting
-/// the flood's rests.
+/// The target latency, as a multiple of the fixed part of an entry's latency. This leaves a flood about half of its
+/// throughput, not counting the pauses from `rest_after`.
 const TARGET_PER_FIXED_TIME: u32 = 2;
-/// The lowest limit grows by `LIMIT_MIN` for every this many milliseconds of fixed time, so that a slow and uneven disk
-/// still carries 4 MB/s.
+/// The limit is at least `LIMIT_MIN` for every this many milliseconds of fixed time. So even on a slow and uneven disk,
+/// a flood still gets 4 MB/s.
 const MILLIS_PER_LIMIT_MIN: u128 = 4;
-/// A probe ends after this many entries or this long. One entry isn't enough, because it waits for the work of earlier ones.
+/// A probe of the fixed time ends after this many entries or this long. One entry isn't enough, because the first also
+/// waits for the larger entries before it.
 const PROBE_ENTRIES: usize = 10;
 const PROBE_TIME: Duration = Duration::from_millis(80);
 /// The time between probes, as a multiple of their length.
 const PAUSE_PER_PROBE: u32 = 24;
 /// The longest time between probes, so that a measurement that a stall has distorted doesn't stay in use for long.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A flood rests for this multiple of the time by which its entry has missed the target.
+/// After an entry that took longer than the target latency, a flood must wait for this multiple of the excess.
 const REST_PER_EXCESS: u32 = 2;
 const REST_MAX: Duration = Duration::from_millis(30);
 /// A follower has four batches in flight.
@@ -66,8 +67,9 @@ impl EntryLimit {
         TARGET_MIN.max(self.fixed[0].min(self.fixed[1]) * TARGET_PER_FIXED_TIME)
     }
 
-    /// How long the flood must wait after an entry. The limit reacts slowly, and can't split a large write. A rest gives
-    /// the followers and the disks time to catch up at once.
+    /// How long the flood must wait after an entry, so that the followers and the disks can catch up.
+    ///
+    /// The size limit alone isn't enough, because it adapts slowly and can't split a large write.
     pub(super) fn rest_after(&self, cost: usize, took: Duration) -> Duration {
         match cost > self.limit / 2 {
             true => (took.saturating_sub(self.target()) * REST_PER_EXCESS).min(REST_MAX),
@@ -121,7 +123,8 @@ mod tests {
 
     const FULL: usize = 1 << 20;
 
-    /// Returns the slowest entry's microseconds once the limit has settled, and the percentage of throughput that is left.
+    /// Simulates a flood until the limit has settled. Returns the latency of the slowest entry after that, in
+    /// microseconds, and the flood's throughput as a percentage of its throughput without a limit.
     fn flood(limit: &mut EntryLimit, fixed_micros: usize, full_micros: usize) -> (usize, usize) {
         let (mut slowest, mut costs, mut micros) = (0, 0, 0);
         for number in 0..2000 {

@@ -16,10 +16,12 @@ use tokio::time::Instant;
 const WINDOW: Duration = Duration::from_millis(250);
 /// A queue is long from this weight on: about 200 small writes, or four of 200 kB.
 const LONG_QUEUE: usize = 768 << 10;
-/// A queue that sets a new record in this many windows counts as growing without end. A flood's queue can set a few
-/// records too, while its callers start up on a slow machine.
+/// A queue that reaches a new record length in this many windows counts as growing without end, unlike a flood's.
+///
+/// The limit leaves room for the few records that a flood sets while its callers start up on a slow machine.
 const RECORDS_MAX: u32 = 12;
-/// A queue that equals its record in this many windows has a fixed number of callers.
+/// A queue whose peak equals its record length in this many windows is taken to have a fixed number of callers, and so
+/// to be a flood.
 const LEVEL_WINDOWS: u32 = 8;
 /// A write that fails after this long has probably timed out.
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -78,8 +80,10 @@ impl Surge {
 }
 
 impl FloodDetector {
-    /// Takes the weight of a new write, and of all pending ones. Returns how long a flood has lasted, if there is one. A
-    /// queue counts as long only at `slack` times the usual weight, because distance keeps more writes pending.
+    /// Records a write of weight `new`. `pending` is the weight of all pending writes. Returns how long a flood has
+    /// lasted, if there is one.
+    ///
+    /// `slack` multiplies `LONG_QUEUE`, because more writes are pending when members are far apart.
     pub(super) fn observe(
         &mut self,
         new: usize,
@@ -115,8 +119,10 @@ impl FloodDetector {
         Some(now - flood.begun)
     }
 
-    /// Records a failed write. A timeout rules out a flood, because timeouts cap the queue of ordinary load, and its
-    /// steady length would then be mistaken for a flood.
+    /// Records a failed write. A timeout rules out a flood.
+    ///
+    /// When writes time out, even the queue of ordinary load stops growing. Its steady length would otherwise be
+    /// mistaken for a flood.
     pub(super) fn note_failure(&mut self, waited: Duration) {
         if let Some(surge) = self.surge.as_mut().filter(|_| waited >= TIMEOUT_MIN) {
             (surge.is_flood, surge.level) = (Some(false), 0);
@@ -133,8 +139,10 @@ impl FloodDetector {
             .end_period(now - ended.begun, self.is_queue_long());
     }
 
-    /// Whether there is a flood that has exceeded the member's usual rate. A flood that hasn't may come from a
-    /// connection that was already writing as fast as it could.
+    /// Whether there is a flood that has exceeded the member's usual rate.
+    ///
+    /// Only then can a connection that keeps its usual rate be ruled out as the source. Otherwise the flood may come
+    /// from a connection that was already writing as fast as it could.
     pub(super) fn is_sudden_flood(&self) -> bool {
         self.surge
             .as_ref()

@@ -87,8 +87,8 @@ impl Pacing {
                 .is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
     }
 
-    /// Whether to pace this connection. It is exempt if it is this member's only delayed client, because pacing exists
-    /// to protect it.
+    /// Whether to pace this connection. The connection is exempt if it is this member's only delayed client, because
+    /// pacing would then slow down the very client that it protects.
     pub(crate) fn applies_to(&self, connection: u64) -> bool {
         let (is_needed, now) = (self.is_needed(), Instant::now());
         let connections = &self.0.lock().connections;

@@ -239,7 +239,7 @@ impl Batch {
         !self.waiters.is_empty() || !self.forwarded.is_empty()
     }
 
-    /// Whether this member has a command here that it would propose again.
+    /// Whether any of this member's commands in the batch may be proposed again to a later leader.
     pub(super) fn outlives_leader(&self) -> bool {
         self.waiters.iter().any(|it| it.outlives_leader)
     }

@@ -31,8 +31,8 @@ pub(crate) struct Batcher {
     router: Router,
     leaders: LeaderWatch,
     in_flight: InFlight,
-    /// The commands that remain of batches after their clients' commands were rejected. They go out before any new
-    /// batch, because lease checkpoints rely on a leader proposing its commands in order.
+    /// Batches that `reject_clients` has left with commands that can't be rejected. They go out before any new batch,
+    /// because lease checkpoints rely on a leader proposing its commands in order.
     held: VecDeque<Batch>,
     path: Path,
     path_checked: Instant,
@@ -135,8 +135,8 @@ impl Batcher {
         self.scheduler.lock().receive(call);
     }
 
-    /// A member that is cut off keeps rejecting the commands in its queue. Otherwise they would time out behind batches
-    /// that are stuck on a dead link.
+    /// Rejects queued client commands while this member is cut off and can send no batch. Otherwise they would time out
+    /// behind batches that are stuck on a dead link.
     async fn reject_clients(&mut self, now: Instant) {
         let Some(mut batch) = self.next_batch(Opening::default(), now) else {
             return self.wait(true, None).await;
@@ -150,8 +150,8 @@ impl Batcher {
     /// Waits until a batch completes or leadership may have changed. Can also wait for a new write, or for a time.
     async fn wait(&mut self, for_writes: bool, until: Option<Instant>) {
         let is_idle = for_writes && self.in_flight.is_idle();
-        // A closed channel is always ready, so listening to it while commands are pending would spin. With nothing
-        // pending, that wake-up lets `run` end.
+        // Once `arrivals` is closed, it is always ready. Listening to it while commands are pending would then spin.
+        // With nothing pending, listen anyway, so that the closed channel wakes `run` and lets it end.
         let for_own = (is_idle && until.is_none()) || (for_writes && !self.arrivals.is_closed());
         let for_calls = for_writes && self.takes_calls();
         let timer = async {

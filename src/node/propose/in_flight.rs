@@ -48,7 +48,8 @@ pub(super) struct Path {
     pub(super) busy_limit: Option<usize>,
     /// Urgent writes are queued, and so are those of a flood.
     pub(super) has_urgent_beside_flood: bool,
-    /// The member is cut off, or has just been. It sends few batches, since queued commands can be rejected safely.
+    /// The member is cut off, or has just been. It then sends few batches, because a command can be rejected safely
+    /// only while it is unsent.
     pub(super) is_in_doubt: bool,
     /// A batch was lost recently, so the batches in flight are sent one at a time.
     pub(super) sends_in_turn: bool,
@@ -79,8 +80,9 @@ pub(super) struct Flight {
     busy_cost: usize,
     has_internal: bool,
     is_large: bool,
-    /// Whether the batch is small and has no commands from other members. Replies to such commands would take memory
-    /// that this member hasn't reserved.
+    /// Whether the batch is small and has no commands from other members. A leader allows more such batches in flight.
+    ///
+    /// Other members' commands are excluded, because their replies would take memory that this member hasn't reserved.
     is_light: bool,
     /// Whether this is a small batch that overtakes large ones. It takes no regular slot, so that small batches can't
     /// keep large ones waiting.
@@ -167,7 +169,8 @@ impl InFlight {
             })
         };
         let overtaking = self.sum(|it| it.overtakes.into());
-        // The leader paces a forwarded batch as a whole, so send urgent writes separately from a flood if possible.
+        // Send urgent writes in a batch of their own if possible. The leader paces a forwarded batch as a whole, so a
+        // flood's writes in the same batch would delay them.
         if path.has_urgent_beside_flood && overtaking < overtakers {
             return free(true, None);
         }

@@ -48,7 +48,9 @@ fn longest_stored(command: &Command) -> Option<usize> {
     }
 }
 
-/// Both branches count, because the choice is made only after the command is logged. The API refuses deep nesting.
+/// The longest key that either branch puts. Both count, because the branch is chosen only after the command is logged.
+///
+/// The recursion is bounded, because the API refuses deep nesting.
 fn longest_put(txn: &Txn) -> Option<usize> {
     let operations = txn.success.iter().chain(&txn.failure);
     let lengths = operations.filter_map(|operation| match operation {

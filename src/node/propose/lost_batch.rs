@@ -1,15 +1,16 @@
-//! Remembers that a batch was lost with its connection, until the link has proven itself again.
+//! Remembers that a batch was lost with its connection, until the link has proven itself again. Meanwhile, batches are
+//! sent one at a time.
 //!
-//! A link that loses large packets works again after each dial. Its next large batch then blocks the connection, and the outcome
-//! of every batch behind it would stay unknown too.
+//! A link that loses large packets seems to work after each dial, until the next large batch blocks the connection. If
+//! more batches were sent behind that one, their outcome would stay unknown too.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A batch of this size fills a jumbo frame.
 pub(super) const PACKET_BYTES_MAX: usize = 9000;
-/// A loss is forgotten after this long. If no client repeats a large write, nothing else would prove that the link
-/// works.
+/// A loss is forgotten after this long. Otherwise only the delivery of a large enough batch would clear it, and clients
+/// may never send one.
 const REMEMBERED_FOR: Duration = Duration::from_secs(30);
 /// How long a batch waits for its turn before it checks the leader and its callers again.
 pub(super) const TURN_WAIT: Duration = Duration::from_millis(100);

@@ -106,7 +106,7 @@ impl Router {
         };
         callers.answer(match fate {
             Fate::Applied(_, replies) => replies,
-            // This member is too far behind, or got the entry in a snapshot.
+            // This member didn't build the replies in time: it is too far behind, or got the entry in a snapshot.
             Fate::Lost | Fate::Unknown => Vec::new(),
         });
     }
@@ -118,13 +118,15 @@ impl Router {
         {}
     }
 
-    /// Tries until a leader may have taken the batch. Answers it, or returns it if only its receipt can tell the outcome.
+    /// Tries until a leader may have taken the batch. Then either answers the batch's callers, or returns the batch
+    /// with its receipt if only the receipt can tell the outcome.
     async fn deliver(&self, mut batch: Batch) -> Option<(Batch, Receipt)> {
         let mut leaders = self.consensus.leader_watch();
         let mut missed = MissedLeaders::default();
         let outcome = loop {
             // Check on every attempt, so that no command is sent after its deadline, however long an election takes.
-            // The leader knows only the latest deadline of a forwarded batch.
+            // The leader can't do this check, because a forwarded batch carries only the latest of its commands'
+            // deadlines.
             batch.remove_abandoned(Instant::now());
             let (hint, term) = leaders.hint_and_term();
             if hint != LeaderHint::Me {
@@ -151,7 +153,8 @@ impl Router {
                 }
             };
             match attempt {
-                // The leader's term had changed, so the stamp made the commands void.
+                // The batch was stamped for `term`, but was logged in another term. Its stamped commands therefore had
+                // no effect.
                 Attempt::Applied(done) if stamp.is_some() && done.at.term != term => {
                     reached("write-had-stale-stamp");
                     batch.fail_other_members(ProposeFailure::Unknown);
@@ -316,7 +319,8 @@ impl Router {
                 () = self.availability.falls_behind() => false,
             };
             if !is_applied {
-                // The entry may never arrive, so from now on serializable reads need a barrier too.
+                // The entry may never arrive here. Treat the reply like a relayed response, so that serializable reads
+                // don't use the local state until it has caught up.
                 reached("write-acknowledged-before-apply");
                 self.availability.note_relayed();
             }

@@ -22,7 +22,8 @@ const REVOCATION_HEADROOM: usize = 1024;
 const SMALL_ROOM: usize = 64 << 10;
 /// The room that each urgent class gets in a regular batch, before the other classes get any.
 const URGENT_ROOM: usize = 256 << 10;
-/// The flow of this member's clients. Forwarded batches are in the protected flow, so each side gets half of a class.
+/// The top-level flow for this member's own commands. Forwarded batches use the flow `PROTECTED`. The two flows take
+/// turns, so each gets half of a class's share.
 const OWN: u64 = 0;
 
 pub(super) struct Proposal {
@@ -43,7 +44,8 @@ impl Proposal {
     }
 }
 
-/// Boxed, because most flows are short-lived, and each allocates room for several writes.
+/// The variants are boxed to keep this type small. The fair queue allocates room for several writes in each flow, and
+/// most flows are short-lived.
 enum Write {
     Own(Box<Proposal>),
     Forwarded(Box<ForwardCall>),
@@ -248,7 +250,8 @@ impl Scheduler {
     fn take_in_turn(&mut self, batch: &mut Batch, opening: Opening) -> usize {
         let mut room = 0;
         for (place, class) in self.turns.into_iter().enumerate() {
-            // The first writes always fit. Otherwise a very large one would wait for as long as small ones arrive.
+            // Until `URGENT_ROOM` is used, take writes even if they don't fit. Otherwise a very large write would wait
+            // for as long as small ones arrive.
             let taken = self.take(class, batch, opening, |taken, write, batch| {
                 room + taken < URGENT_ROOM || write.fits(batch)
             });
@@ -260,7 +263,7 @@ impl Scheduler {
         room
     }
 
-    /// Moves writes of `class` into the batch while they are `wanted`, which is given the room taken so far.
+    /// Moves writes of `class` into the batch while `wanted` returns true. Its first argument is the room taken so far.
     fn take(
         &mut self,
         class: Class,

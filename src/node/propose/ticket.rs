@@ -1,6 +1,7 @@
 //! Lets a member answer a write that it has only relayed, from its own log.
 //!
-//! The peer that proposes the write puts the ticket's number next to it. So the outcome doesn't depend on that peer's response.
+//! The member sends a ticket number with the write, and the peer that proposes the write stores that number in the log
+//! entry. So the member learns the outcome when it applies the entry, even without the peer's response.
 
 use super::Writes;
 use crate::availability::Availability;
@@ -18,8 +19,9 @@ impl Ticket {
         self.0.stamp().process
     }
 
-    /// Returns only if this member applies the write with success. A refusal isn't final, because the peer may run the call
-    /// again after it has identified the caller.
+    /// Returns once this member has applied the write successfully, and otherwise never.
+    ///
+    /// A refusal in the log isn't final, because the peer may identify the caller and then propose the write again.
     pub async fn applied(self) -> (Revision, Outcome) {
         if let Fate::Applied(_, mut replies) = self.0.fate().await
             && let Some(reply) = replies.pop()
@@ -38,7 +40,8 @@ impl Writes {
         Ticket(replica.consensus.follow(replica.randomness.next_u64()))
     }
 
-    /// Waits until this member has applied all that is committed now. Returns at once if it applies nothing.
+    /// Waits until this member has applied all that is committed now. Returns at once if it is on standby, is stuck or
+    /// has diverged.
     pub async fn catch_up(&self, deadline: Instant) {
         let (reads, replica) = (&self.reads, &self.reads.replica);
         if replica.is_on_standby() || replica.is_stuck() || replica.has_diverged() {

@@ -2,8 +2,9 @@
 //!
 //! With a fixed timeout, a burst of lists would fail together, be retried together, and never let the queue drain.
 //!
-//! Clients share the thread's time. A read is queued with an estimate, and its client is charged afterward.
-//! A client that sends one read at a time has left the queue by then, so its next estimate is raised instead.
+//! Clients share the thread's time. A read is queued with an estimated cost, and its client is charged for any excess
+//! afterward. A client that sends one read at a time has nothing queued by then, and so can't be charged. Its next
+//! estimate is raised instead.
 //!
 //! A flood of lists can also starve a quiet client's writes of CPU time. The thread then rests between the flood's
 //! lists.
@@ -39,7 +40,8 @@ const REST_MAX: Duration = Duration::from_millis(200);
 type Job = Box<dyn FnOnce() + Send>;
 /// A read, and whether its client's [account](crate::accounts) shows a flood.
 type Read = (Kind, bool, Job);
-/// A client and an estimate. The estimate keeps a client's pages apart from its lists.
+/// A client, and the estimated cost of its read. Including the estimate means that a client's cheap pages and its
+/// expensive lists are measured separately.
 pub(super) type Kind = (Flow, usize);
 
 #[derive(Default)]
@@ -49,8 +51,8 @@ struct Queued {
     of_floods: usize,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
-    /// The thread's total time spent waiting for a CPU, as of the end of the last read. `None` if no rest could follow
-    /// that read.
+    /// The thread's total time spent waiting for a CPU, as of the end of the last read. It is measured only to compute
+    /// the pause that paces a flood, so it is `None` if that read wasn't paced.
     waited: Option<Duration>,
 }
 
@@ -78,8 +80,10 @@ impl Queued {
     }
 
     /// Whether only floods are waiting: either every connection in the queue has several reads there, or the last read
-    /// and all queued reads belong to floods. The second case includes an empty queue, because a flood's lists pile up
-    /// elsewhere if sending is slower than reading.
+    /// and all queued reads belong to floods.
+    ///
+    /// The second case includes an empty queue after a flood's read. If sending is slower than reading, the flood's
+    /// other lists wait elsewhere, not in this queue.
     fn has_only_floods(&self, follows_flood: bool) -> bool {
         self.reads.has_several_in_each_flow()
             || (follows_flood && self.of_floods == self.reads.len())
@@ -201,8 +205,8 @@ fn run_next(
     let waited_last = std::mem::replace(&mut queued.waited, waited_after);
     if let Some((before, after)) = waited_before.zip(waited_after) {
         let work = took.saturating_sub(after.saturating_sub(before));
-        // Also count the wait for a CPU since the previous read, because a page is too short to be preempted while it
-        // runs.
+        // Also count the wait for a CPU between the previous read and this one. A small read finishes before it can be
+        // preempted, so the wait during the read alone wouldn't show that CPUs are scarce.
         let waited = after.saturating_sub(waited_last.unwrap_or(before));
         let rest = rest_after(work, waited, is_flood);
         arrived.wait_while_for(&mut queued, |it| it.has_only_floods(is_flood), rest);

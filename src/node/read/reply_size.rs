@@ -1,6 +1,7 @@
 //! Makes a write wait for the memory that its reply needs.
 //!
-//! Nothing can wait or be refused once it is in the log. So the size is estimated beforehand, from the current values.
+//! A write can't be delayed or refused once it is in the log. So the size of its reply is estimated beforehand, from
+//! the current values.
 
 use super::api::Reads;
 use super::read_cost::has_filter;
@@ -60,7 +61,8 @@ struct Estimate<'s> {
     caller: &'s Caller,
     /// How many ranges have been sampled, and their total size.
     sampled: Cell<(usize, usize)>,
-    /// A reply of this size waits for an empty pool, so more makes no difference.
+    /// A reply of this size already waits until its memory pool is completely free, so a larger estimate makes no
+    /// difference.
     bytes_max: usize,
 }
 

@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Without a memory limit, waiting only flattens peaks, and must not make a read fail. So a read goes ahead after this
-/// long, or after a quarter of its client's timeout.
+/// Without a memory limit, a read waits for memory only to reduce peak usage, so the wait must not make it fail. It
+/// goes ahead after this long, or after a quarter of its client's timeout.
 const UNLIMITED_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The minimum stall timeout. An election may have used up most of the request's timeout, and the remainder would be
 /// too short to tell a busy queue from a stuck one.
@@ -24,7 +24,8 @@ const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// How long a read may take, and what its response costs.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits<'c> {
-    /// Waiting for memory or for other reads doesn't count against this, because twenty lists in a row can take longer.
+    /// The server's deadline. Waiting for memory or for other reads doesn't count against it, because twenty queued
+    /// lists can take longer than the request timeout.
     pub deadline: Instant,
     pub client_deadline: Option<Instant>,
     /// How many copies of the result will exist before it is sent.
@@ -145,7 +146,8 @@ impl Reads {
         }
     }
 
-    /// Whether a long list belongs to a flood by now. A flood's first lists arrive together, before its account shows anything.
+    /// Whether a long list belongs to a flood by now. `limits.is_flood` alone isn't enough, because a flood's first
+    /// lists arrive together, before the client's account has recorded any of them.
     pub(super) fn is_flood(&self, limits: ReadLimits<'_>) -> bool {
         let (recent, live_bytes) = (&self.replica.accounts.recent, self.replica.live_bytes());
         limits.is_flood || recent.is_flood(limits.remote, limits.user, live_bytes, Instant::now())

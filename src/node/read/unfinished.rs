@@ -1,4 +1,5 @@
-//! Runs the long reads of a transaction that has been applied. They wait, share and are paced like any other list.
+//! Runs the long reads of a transaction that has been applied. Like any other list, they are queued on the readers'
+//! thread, share it fairly, and are paced.
 
 use super::api::{Reads, unreadable};
 use super::queue::{LIST_COST, PAGE_COST};
@@ -51,7 +52,8 @@ impl Reads {
     }
 }
 
-/// Most errors promise that nothing has changed, so a client would repeat the write.
+/// Converts an error that occurred after the write was applied into one with an unknown outcome. Most errors promise
+/// that nothing has changed, so a client would repeat the write.
 fn after_write(error: NodeError) -> NodeError {
     match error.is_unknown_outcome() {
         true => error,

@@ -22,7 +22,7 @@ const WAIT_BEHIND_DELETE: Duration = Duration::from_secs(120);
 #[derive(Default)]
 pub(super) struct WriteSize {
     pub(super) disk_space: Option<SpaceClaim>,
-    /// The size of the pairs that it reads. It is 0 without a memory limit.
+    /// The size of the pairs that the write reads. This is 0 without a memory limit.
     pub(super) held_bytes: usize,
 }
 
@@ -35,7 +35,8 @@ pub(super) fn deletion_time(replica: &Replica, command: &Command) -> Option<Dura
     Some(Duration::from_micros(keys * MICROS_PER_KEY).min(DELETION_TIME_MAX))
 }
 
-/// Whether the command needs [`Reads::check_write_size`]. Small ones must not queue behind lists.
+/// Whether the command needs [`Reads::check_write_size`]. Small commands skip that check, because it runs on the
+/// readers' thread, where it would queue behind lists.
 pub(super) fn may_be_too_large(replica: &Replica, command: &Command, budget: Budget) -> bool {
     if is_disk_low(replica) && footprint::may_delete(command) {
         return true;
@@ -70,7 +71,8 @@ impl Reads {
         budget: Budget,
         limits: ReadLimits<'_>,
     ) -> Result<WriteSize, NodeError> {
-        // The size depends on the last compaction, which may have gone through another member.
+        // Catch up first. The space that a delete needs depends on the compacted revision, and a client may just have
+        // compacted through another member.
         self.barrier(limits.deadline).await?;
         wait_for_room(limits.deadline, || {
             self.measure_write(caller, command, budget, limits)

@@ -125,9 +125,11 @@ async fn confirmed_note(reads: &Reads) -> Option<Note> {
     (Duration::from_millis(note.unix_ms.abs_diff(asked_ms)) <= CONFIRMATION_MAX).then_some(note)
 }
 
-/// Notes the leader's revision without a confirmation. A leader that loses its quorum can't confirm its last writes, so
-/// the archive would give them a timestamp after the outage. If the leader was confirmed a second ago, its own revision
-/// is accurate to within that second.
+/// Notes the leader's revision without a confirmation, if the `last` confirmed note is about a second old. The new note
+/// is then accurate to within that second.
+///
+/// A leader that loses its quorum can't confirm its last writes. Without this note, the archive would give them a
+/// timestamp after the outage.
 fn leaders_note(reads: &Reads, last: Note) -> Option<Note> {
     let note = Note {
         revision: reads.replica.revision(),

@@ -26,10 +26,11 @@ use tonic::Code;
 /// cluster's clients wait for the result.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause between polls during the week of an upgrade. Polling must continue, because a member that is rolled back
-/// to the previous release doesn't announce that.
+/// The pause between polls while the level is held, or waits for its week to pass. Polling must continue, because a
+/// member that is rolled back to the previous release doesn't announce that.
 const WEEK_PAUSE: Duration = Duration::from_secs(5);
-/// How long a member gets to answer a command's poll. It may have to write its notes first.
+/// How long a member gets to answer a poll that an operator's command has started. The member may have to write its
+/// notes first.
 const COMMAND_POLL_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +82,8 @@ impl Upgrade {
         let (mut pause, mut logged) = (PAUSE_MIN, String::new());
         while self.replica.store().level() < supported_level() {
             let serves = availability.now() == Availability::Serving;
-            // No round trip may have been measured yet, so the limit grows with the pause.
+            // Add the growing pause to the limit. The election timeout allows for slow links only once a round trip has
+            // been measured.
             let time_limit = self.replica.consensus.election_timeout() + pause;
             self.poll(time_limit).await;
             let (is_founder, leads) = (self.notes.is_founder, self.replica.is_leader());

@@ -1,4 +1,5 @@
-//! `member/upgrade.json`: when the week of an upgrade began, and whether the level is held.
+//! `member/upgrade.json`: the start of the week's wait before the feature level rises, and whether an operator has put
+//! the rise on hold.
 //!
 //! These notes can't be in the log, because the previous release must be able to apply every entry. That release
 //! ignores this file. Members exchange their notes, and merging them can only delay the rise of the level.
@@ -75,8 +76,8 @@ impl UpgradeNotes {
     ) -> Self {
         let path = member_dir.join(FILE);
         let stored = read(env.disk.as_ref(), &path).unwrap_or_else(|error| {
-            // Start with empty notes, because the other members have copies. If no member has any, the week starts
-            // again.
+            // Start with empty notes, because the other members have copies. If no member has any, the week's wait
+            // before the level rises starts again.
             tracing::warn!(%error, file = %path.display(), "cannot read the notes of the upgrade");
             Notes::default()
         });

@@ -5,8 +5,8 @@ use quorate_proto::peer::UpgradeReport;
 use quorate_store::mvcc::{FeatureLevel, feature_level};
 
 pub(super) const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
-/// While a member runs an older release, the week's start is set up to this far in the future, so that it needs to be
-/// written only once a minute.
+/// The feature level rises a week after a member last ran an older release. While one does, `since_ms` is set up to
+/// this far in the future, so that it needs to be written only once a minute.
 const LEAD_MS: u64 = 60_000;
 
 /// A member, as of the last poll.
@@ -74,7 +74,8 @@ impl View<'_> {
         self.may_be_new() && voters().filter(is_founder).count() > voters().count() / 2
     }
 
-    /// The notes after this poll. A member that hasn't caught up may not know all members, so it starts no week.
+    /// The notes after this poll. A member that hasn't caught up may not know all members, so it doesn't start the
+    /// week's wait for the next level.
     pub(super) fn learned(mut self, now_ms: u64, has_caught_up: bool) -> Notes {
         let theirs = self.reports().map(|it| Notes::of(it, self.top));
         self.notes = theirs.fold(self.notes, Notes::merge);
@@ -88,7 +89,7 @@ impl View<'_> {
 
     pub(super) fn outlook(&self) -> Outlook {
         let (older, silent) = (self.older(), self.silent());
-        // Use the earliest clock, so that one clock that is ahead can't cut the week short.
+        // Use the earliest clock, so that one clock that is ahead can't raise the level before a week has passed.
         let now_ms = self.reports().map(|it| it.now_ms).min().unwrap_or(0);
         let since_ms = self.notes.since_ms.or(silent.is_empty().then_some(now_ms));
         match since_ms.map(|it| it.saturating_add(WEEK_MS)) {
@@ -102,14 +103,16 @@ impl View<'_> {
         }
     }
 
-    /// The level that this member should propose now. Every member proposes the floor, because a leader of the last
-    /// release raises nothing while a member is down.
+    /// The level that this member should propose now.
+    ///
+    /// Normally only the leader proposes, but every member proposes `FLOOR`. A leader that runs the previous release
+    /// wouldn't raise the level while a member is down.
     pub(super) fn proposal(&self, is_founder: bool, leads: bool) -> Option<FeatureLevel> {
         let floor = feature_level::FLOOR.min(self.top);
         match self.outlook() {
             Outlook::New => Some(self.top),
-            // The founder of what may be a new cluster skips the floor, because that would let clients in before the
-            // other founders have answered.
+            // A founder doesn't propose the floor while its cluster may be new. Reaching the floor would let clients in
+            // before the other founders have answered, and so before the cluster has its top level.
             _ if self.level < floor => (!(is_founder && self.may_be_new())).then_some(floor),
             Outlook::Due if leads => Some(self.top),
             _ => None,

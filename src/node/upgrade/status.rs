@@ -13,7 +13,8 @@ pub struct UpgradeStatus {
     /// The highest level of the member that was asked.
     pub supported_level: FeatureLevel,
     pub is_held: bool,
-    /// When the week ends, in milliseconds since 1970. `None` unless the level waits only for that.
+    /// When the week's wait ends and the level rises, in milliseconds since 1970. `None` unless that wait is the only
+    /// obstacle.
     pub rises_at_ms: Option<u64>,
     /// All of the above, for people.
     pub summary: String,

@@ -120,8 +120,8 @@ impl Compactor {
         }
     }
 
-    /// Merges the small files that earlier stops have left. This runs at startup, because the member may stop again
-    /// before the first pause ends.
+    /// Merges the small files that earlier shutdowns have left. This runs at startup, because the member may stop again
+    /// before the regular merge, which first waits for `PAUSE`.
     async fn merge_leftovers(&self) {
         let store = self.store.load_full();
         if store.has_many_files().is_ok_and(|it| it)

@@ -116,10 +116,11 @@ impl Housekeeping {
         }
     }
 
-    /// RocksDB blocks writers when four memtables are waiting to be flushed, so applying moves off Raft's thread well
-    /// before that.
+    /// Reports the store as slow well before RocksDB would block writers, at four memtables waiting to be flushed.
+    /// Entries are then no longer applied on Raft's thread.
     ///
-    /// Rows that contradict each other stop the member at once, because any of its responses could be wrong.
+    /// Also reports damage. If rows contradict each other, this stops the member at once, because any of its responses
+    /// could be wrong.
     fn watch_store(&self) {
         let store = self.consensus.store().load();
         let damage = store.damage().map(str::to_owned);

@@ -18,8 +18,9 @@ const LOG_BYTES_MAX: u64 = 1 << 30;
 /// For a newcomer, the log can also grow by this multiple of the state's size. A newcomer that misses more than that
 /// during one copy is too slow to ever catch up. The factor allows for the state being compressed, unlike the log.
 const LOG_PER_STATE_BYTE: u64 = 4;
-/// Every log segment of 16 MiB stays open. This value lets the segments kept for a newcomer use a sixteenth of the
-/// limit on open files.
+/// The bytes of log that can be kept for a newcomer, per file that the process may open.
+///
+/// Every log segment of 16 MiB stays open, so those segments use at most a sixteenth of the limit on open files.
 const LOG_BYTES_PER_FILE_ALLOWED: u64 = 1 << 20;
 /// A snapshot is due after this many bytes of log, regardless of the number of entries. This bounds replay time and
 /// disk usage.
@@ -46,8 +47,8 @@ impl LogLimits {
         }
     }
 
-    /// The limits on a disk that other programs have mostly filled. `total` stays, because purging the entries that a
-    /// follower or the archive still needs would make a temporary shortage worse.
+    /// The limits on a disk that other programs have mostly filled. `total` doesn't shrink, because purging the entries
+    /// that a follower or the archive still needs would make a temporary shortage worse.
     pub(super) fn within(self, usable_bytes: u64) -> Self {
         let small = Self::on_disk_of(usable_bytes.max(SHARED_DISK_BYTES_MIN));
         Self {
@@ -137,7 +138,8 @@ impl LogPurge {
             last,
             keep: log.tail_entries(entries_max, limits.catch_up),
             needed_after: archived,
-            // The archive must not get a gap just because a newcomer's entries have filled the log.
+            // Drop unarchived entries only if they alone exceed a quarter of the limit. The archive must not get a gap
+            // just because entries kept for a newcomer have filled the log.
             is_full: log_bytes >= limits.total
                 && log.tail_entries(unarchived, limits.total / 4) < unarchived,
         }
@@ -232,15 +234,19 @@ impl LogPurge {
     }
 }
 
-/// The index after which the log must be kept for the archive, because any member may become the leader and have to upload
-/// it. That is pointless if some entries after `sent` are already purged. But after a crash, the state has an old `sent`
-/// until the log has been replayed.
+/// The index after which the log must be kept for the archive. Every member keeps those entries, because it may become
+/// the leader and have to upload them.
+///
+/// Returns `None` if some entries after `sent` are already purged, because keeping the rest is pointless. That doesn't
+/// apply while the log is replayed after a crash, because `sent` is out of date then.
 fn unarchived_after(sent: u64, kept_after: u64, is_replaying: bool) -> Option<u64> {
     (sent >= kept_after || is_replaying).then_some(sent.max(kept_after))
 }
 
 /// The followers that have received a snapshot, and are still applying the entries that were written during the copy.
-/// After a large copy that takes minutes, and a short pause or a broken stream must not start the copy again.
+///
+/// If the copy was large, applying them takes minutes. A short pause or a broken stream in that time must not start the
+/// copy again.
 #[derive(Default)]
 struct Newcomers(BTreeSet<NodeId>);
 

@@ -131,7 +131,7 @@ fn is_healthy(
         && Duration::from_millis(report.write_delay_ms.into()) < election_timeout / 2
 }
 
-/// Decides who has been fit for long enough. It reads no clock.
+/// Decides which preferred voters have been healthy and caught up for long enough to take over. It reads no clock.
 #[derive(Default)]
 struct Probation {
     now: Duration,

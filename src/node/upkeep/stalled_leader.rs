@@ -166,9 +166,9 @@ impl StalledLeader {
             reached("leader-commits-stalled");
             return Some(("commits", better));
         }
-        // RocksDB blocks writes when the disk can't keep up, so applying can stall while the log still works. Only the
-        // successor has to have applied more than this leader, because the other members may be waiting for a snapshot
-        // from it.
+        // RocksDB blocks writes when the disk can't keep up, so applying can stall while the log still works. Require
+        // only the successor to have applied more than this leader, not a majority. The other members may be behind
+        // only because they are waiting for this leader's snapshot.
         if unapplied > limit * STANDSTILL_TIMEOUTS_MAX + deletion(consensus) {
             let is_ahead = |node| {
                 voters
@@ -240,9 +240,11 @@ struct LossyLinks {
 }
 
 impl LossyLinks {
-    /// Returns the members that have a majority although the leader doesn't. Returns none unless one of the links is
-    /// failing right now, because a link that has stayed up may just be slow. `is_awaited` says whether a stuck commit
+    /// Returns the members that can reach a majority while the leader can't. `is_awaited` says whether a stuck commit
     /// waits for a follower.
+    ///
+    /// The result is empty unless one of the `failed` links is down right now, because a link that has stayed up since
+    /// its failure may just be slow.
     fn update(
         &mut self,
         voters: &Voters<'_>,

@@ -83,8 +83,8 @@ impl<'s> EventReader<'s> {
         loop {
             let mut reservation = self.reads.replica.memory.reserve_if_limited(Pool::Streams);
             if let Some((reservation, needed)) = reservation.as_mut().zip(needed) {
-                // Wait for the client to take the last piece before queuing for memory. A waiter for memory can get
-                // slow clients cut off, including this stream's own.
+                // Wait for the client to take the last piece before queuing for memory. While anyone waits for memory,
+                // slow clients that hold some can be cut off, and that could hit this stream's own client.
                 if let Some(mut last_piece) = self.last_piece.take() {
                     self.wait(last_piece.changed()).await.ok();
                 }

@@ -159,8 +159,8 @@ impl WatchStream {
         self.work = Some(Box::pin(async move {
             let mut reservation = reads.replica.memory.reserve_if_limited(Pool::Streams);
             if let (Some(reservation), Some(needed)) = (&mut reservation, needed) {
-                // Wait for the client to take the last step's events before queuing for memory. A waiter for memory can
-                // get slow clients cut off, including this stream's own.
+                // Wait for the client to take the last step's events before queuing for memory. While anyone waits for
+                // memory, slow clients that hold some can be cut off, and that could hit this stream's own client.
                 if let Some(mut last_step) = last_step {
                     last_step.changed().await.ok();
                 }

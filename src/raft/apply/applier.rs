@@ -196,7 +196,8 @@ impl Applier {
             // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
             for (at, (responder, mut replies)) in responders.into_iter().zip(replies).enumerate() {
                 for (stamp, part) in own[at].iter().rev() {
-                    // If this member proposed the entry, its responder gets all replies, so the receipt needs none.
+                    // If this member proposed the entry as the leader, the responder below delivers all replies. The
+                    // receipt needs none then, so it gets `Unknown`.
                     let fate = match proposed[at] {
                         Some(_) => Fate::Unknown,
                         None => {

@@ -19,8 +19,8 @@ use tokio::time::sleep;
 
 const PAUSE: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A restore that happened more than this long after this member started doesn't supersede it. Someone has merely
-/// reused a dead member's machine.
+/// A restore that happened more than this long after this member started doesn't supersede the member. The restored
+/// cluster has then merely reused the machine of a dead peer.
 const CLOCK_SLACK_MS: u64 = 2000;
 
 #[derive(Clone)]
@@ -98,7 +98,7 @@ impl Neighbors {
         rules::admits(&self.history, theirs) && !is_replaced
     }
 
-    /// The restore that has replaced this member's cluster, if the peer's cluster began with it.
+    /// The restore that the peer's cluster began with, if that cluster has replaced this member's.
     fn succeeding_restore(&self, seen: &InspectResponse, theirs: &History) -> Option<Restoration> {
         let mut restoration = Restoration::decode(&seen.restoration)?;
         // An exact repeat of this member's restore has the same ID, so identify it by its attempt's ID instead.

@@ -8,7 +8,8 @@ use quorate_raft::RestoreAttempt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a majority waits for the rest, because a latecomer can't join while there is no leader.
+/// How long a majority waits for the other members before it proposes an attempt. A member that is left out becomes a
+/// latecomer, which can't join while there is no leader.
 const GRACE: Duration = Duration::from_secs(1);
 /// A proposal that has found no majority for this long can be replaced. Its supporters may be gone.
 const OVERDUE: Duration = Duration::from_secs(5);
@@ -19,7 +20,7 @@ pub(super) struct Standing {
     pub(super) incarnation: u64,
     pub(super) attempt: Option<RestoreAttempt>,
     pub(super) has_joined: bool,
-    /// It has writes from after this restore, which no operator has given up.
+    /// It has writes from after this restore, and no operator has agreed to lose them.
     pub(super) has_writes: bool,
 }
 
@@ -39,7 +40,8 @@ pub(super) enum Step {
     Wait,
 }
 
-/// `size` is the number of initial members. `waited` is how long a majority has been undecided since this member's last step.
+/// `size` is the number of initial members. `waited` is how long a majority of them has been answering without having
+/// joined an attempt. It restarts after each step that this member takes.
 pub(super) fn decide(me: NodeId, all: &Standings, size: usize, waited: Duration) -> Step {
     let Some(own) = all.get(&me) else {
         return Step::Wait;

@@ -34,7 +34,8 @@ const STILL_RUNNING: &str =
 enum Peer {
     /// It has restored the same backup. The fork describes any writes that it has from after the restore.
     SameBackup(Standing, Option<Box<Fork>>),
-    /// It has the same data, but from a restore that needs every member.
+    /// It has the same data, but from another kind of restore, whose first start needs all members and not just a
+    /// majority.
     NeedsAll,
     /// It can't form a cluster with this directory, for this reason.
     Refuses(String),
@@ -236,7 +237,8 @@ impl FirstStart<'_> {
         }
     }
 
-    /// What the peer has written since this restore, unless the operator has given that up.
+    /// What the peer has written since this restore, unless the operator has agreed to lose those writes with
+    /// `--keep-own-data`.
     fn newer_writes(&self, seen: &peer::InspectResponse) -> Option<Box<Fork>> {
         let (own, theirs) = (self.pins.account().logged, account_in(seen).committed);
         let fork = Box::new(Fork::between(&own, &theirs));
