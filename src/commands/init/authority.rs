@@ -88,8 +88,10 @@ fn loopback() -> [Host; 3] {
     ]
 }
 
-/// The certificate for the client port. etcd's JSON gateway also presents it as a client, so it needs both usages. It has
-/// no common name, because that would let it act as the user with the member's name. The loopback hosts are for tunnels.
+/// The certificate for the client port. Its loopback hosts are for clients that connect through a tunnel.
+///
+/// It is valid for both servers and clients, because etcd's JSON gateway also uses it as a client certificate. It has
+/// no common name, because it could then log in as the user with the member's name.
 pub(crate) fn for_server(member: &Member) -> Result<CertificateParams> {
     let wanted = subject(DnType::OrganizationalUnitName, &member.name);
     with_hosts(wanted, member, &loopback())

@@ -126,7 +126,7 @@ impl Cluster {
             expires_at: None,
             _lock: Some(lock),
         };
-        // Add the certificates that are in the folders, because the last release kept no ledger.
+        // Add the certificates that are in the folders, because a release that kept no ledger may have issued them.
         for slot in cluster.slots()? {
             if let Some(held) = cluster
                 .held(&slot)

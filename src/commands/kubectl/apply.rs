@@ -1,9 +1,9 @@
 //! The commands that apply a plan's manifests.
 //!
-//! `kubectl apply`, `create` and `replace` all overwrite the last-applied annotation, and the next apply from git would then
-//! remove every field that git doesn't have. Only a server-side apply keeps it. That makes one manager own every field, so
-//! objects that had other managers get those back with a patch. An object with text that a server-side apply would damage
-//! needs one of the other commands, and a patch for the annotation.
+//! `kubectl apply`, `create` and `replace` all overwrite the last-applied annotation, and the next apply from git would
+//! then remove every field that git doesn't have. Only a server-side apply keeps the annotation. But a server-side
+//! apply makes one manager own every field, so objects that had other managers get those back with a patch. An object
+//! with text that a server-side apply would damage needs one of the other commands, and a patch for the annotation.
 
 use super::plan::{Plan, Stage};
 use super::text::shell_word;

@@ -8,10 +8,12 @@ use quorate_base::types::Revision;
 use quorate_ctl::options::moment::Time;
 use quorate_proto::quorate::Note;
 
-/// If two time samples are further apart than this, a time between them is known only as a lower bound. Even an API
-/// server that runs alone renews its lease every ten seconds.
+/// If two time samples are further apart than this, the time of a revision between them is known only as a lower bound.
+///
+/// Samples are normally closer, because even an API server that runs alone renews its lease every ten seconds.
 const GAP_MS: u64 = 15_000;
-/// A time of day up to this long before the start of the history can be meant for the previous evening.
+/// A time of day can mean the previous evening if that is at most this long before the start of the history, such as
+/// `23:30` for a history that starts at 00:10.
 const EVENING_MS: u64 = 3 * 60 * 60 * 1000;
 
 /// Time samples, in ascending order of both revision and time. Each says that no later revision existed at its time.

@@ -78,8 +78,9 @@ fn workload(location: &Location, pod: &Object) -> String {
     }
 }
 
-/// Adds the commands that stop the pods of these claims, and start them again after the apply. A claim's deletion waits for
-/// its pods, and a StatefulSet would replace the claim at once.
+/// Adds the commands that stop the pods of these claims, and start them again after the apply.
+///
+/// A claim isn't deleted while a pod uses it, and a running StatefulSet would create a deleted claim again at once.
 pub(super) async fn stop(
     timeline: &Timeline<'_>,
     plan: &mut Plan,

@@ -57,8 +57,8 @@ pub(super) fn keep(plan: &mut Plan, present: &Present<'_>, definitions: Option<&
     }
 }
 
-/// Warns that the objects may have changed since the snapshot. Without the running etcd, this file's checks can't see
-/// their current state.
+/// Warns that the objects may have changed since the snapshot. Without the running etcd, the checks in this module
+/// can't see their current state.
 pub(super) fn warn_of_snapshot(plan: &mut Plan) {
     let folders = [
         "controllers",

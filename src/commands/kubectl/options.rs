@@ -293,7 +293,8 @@ pub(super) fn name_with_access(name: &str, arguments: &[OsString]) -> String {
     name.to_owned() + &repeated_flags(arguments)
 }
 
-/// Each of [`ACCESS_FLAGS`] that is among `arguments`, with its value and after a space. [`SWITCHES`] are repeated too.
+/// The [`ACCESS_FLAGS`] and [`SWITCHES`] among `arguments`, with their values. Each has a leading space, so that the
+/// text can be appended to a command.
 fn repeated_flags(arguments: &[OsString]) -> String {
     let words = arguments.iter().map(|it| it.to_string_lossy());
     let mut words = words.take_while(|it| it != "--");

@@ -155,7 +155,8 @@ fn locate<'h>(
         it.text("/kind") == kind
             && (group(&it.0) == group(reference) || reference["uid"] == it.uid())
     };
-    // An unreadable object shows only its folder, whose name is the plural of its kind.
+    // For an unreadable object, only the folder is known, which is the plural of its kind. So match the folder by a
+    // stem, such as `networkpolic`.
     let stem = kind.to_lowercase();
     let stem = stem.strip_suffix('y').unwrap_or(&stem);
     let named = names.get(reference["name"].as_str()?)?.iter().copied();

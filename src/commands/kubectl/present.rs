@@ -138,13 +138,14 @@ pub(super) fn work_done(
     let is_alive = found.exists && timeline.is_live;
     let mut done = progress::of(&found.object);
     if is_custom && is_alive {
-        // An apply doesn't change a live resource's status, so its operator won't repeat the work.
+        // Applying a custom resource that still exists leaves its status alone. So its operator still sees the work as
+        // done, and won't repeat it.
         return None;
     }
     if !runs_once && !is_custom {
         return done;
     }
-    // If the job exists at the end of a snapshot, its outcome is unknown, because it kept running afterward.
+    // If the job still existed when the snapshot was taken, it may have finished afterward, so its outcome is unknown.
     let mut is_unknown = found.exists;
     let versions = history.versions(location).iter();
     for version in versions.filter(|it| it.revision > found.revision) {

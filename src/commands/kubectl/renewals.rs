@@ -65,8 +65,8 @@ impl Renewals {
             let samples = holders.into_iter().flat_map(|it| it.1);
             samples.copied().collect::<Vec<Sample>>()
         });
-        // Use other leases only if the control plane's are of no use. A wrong time in the last write would go
-        // unnoticed, because no later write contradicts it.
+        // Use other leases only if the control plane's are of no use. Each lease is a risk: if the newest write comes
+        // from a wrong clock, no later write contradicts it, so it isn't outvoted.
         let is_renewed = |samples: &[Sample]| samples.iter().any(|it| it.0 > oldest);
         if samples.is_empty() || (is_renewed(&others) && !is_renewed(&samples)) {
             samples.extend(others);
@@ -112,7 +112,8 @@ impl Renewals {
     }
 }
 
-/// Whether one of `other`'s samples has a much earlier time than the sample of `one` before it.
+/// Whether the clock of `one` is ahead of the clock of `other`: a sample of `other` has a much earlier time than the
+/// last sample of `one` at a lower revision.
 fn runs_ahead(one: &[Sample], other: &[Sample]) -> bool {
     other.iter().any(|&(revision, time)| {
         let before = one[..one.partition_point(|it| it.0 < revision)].last();

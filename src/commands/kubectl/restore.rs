@@ -65,7 +65,8 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     }
     respect_present(timeline, &history, &mut plan, &roots).await?;
     drop(history);
-    // If kube-system was deleted or replaced, the history must continue in a different cluster.
+    // Kubernetes doesn't allow deleting kube-system. So if it is gone or replaced, the rest of the history comes from a
+    // different cluster.
     let is_rebuilt = namespaces.deletion(&Location::new(NAMESPACES, "", "kube-system"));
     volumes::rebind(timeline, &mut plan, is_rebuilt.is_some()).await?;
     let is_needed = |it: &Location| wanted.contains(it) || it.folder == manifest::VOLUMES;
@@ -127,8 +128,8 @@ async fn respect_present(
     Ok(())
 }
 
-/// Adds the requested objects (`roots`), and everything that Kubernetes deletes along with them. Returns the objects
-/// around them that are known to exist now.
+/// Adds the requested objects (`roots`), and everything that Kubernetes deletes along with them. Returns the objects in
+/// `history` that are known to exist now.
 fn add_contents(
     timeline: &Timeline<'_>,
     history: &History<'_>,
@@ -208,9 +209,11 @@ fn add_contents(
     living
 }
 
-/// Going back to an earlier version of a definition doesn't change its resources. The same goes for a namespace that is
-/// only in the plan because of its living owner. Removes such contents from `below`, and returns those that have changed
-/// since, each with the flag that includes it.
+/// Removes the contents of `container` from `below`, if they must not be restored with it. Returns those that have
+/// changed since, each with the flag that includes it.
+///
+/// Going back to an earlier version of a definition must leave its resources alone. The same goes for the objects in a
+/// namespace that is only in the plan because of its living owner.
 fn spare<'h>(
     history: &History<'_>,
     plan: &Plan,
@@ -232,7 +235,8 @@ fn spare<'h>(
     } else {
         Include::Contents
     };
-    // With --missing, keep the contents, because the user can only have meant the deleted ones among them.
+    // With --missing, leave the contents in `below`. The container itself exists, so the user must be asking for the
+    // deleted objects in it.
     if !applies || plan.includes(flag) || plan.only_missing && !is_blocked {
         return Vec::new();
     }
@@ -249,8 +253,11 @@ fn spare<'h>(
     changed
 }
 
-/// Reports the namespaces, definitions and owners in foreground deletion that were already terminating at the restored
-/// revision. They are deleted after their contents, so the history may lack any of those contents.
+/// Reports the objects that were already terminating at the restored revision, and may have lost some of their contents
+/// by then.
+///
+/// These are the objects that Kubernetes deletes after their contents: namespaces, definitions, and owners that are
+/// deleted in the foreground.
 fn report_half_deleted(
     timeline: &Timeline<'_>,
     plan: &mut Plan,

@@ -108,7 +108,8 @@ pub(super) fn last_intact(
 }
 
 impl Search<'_> {
-    /// The error for a selection whose objects all exist. Only the user knows whether recreated ones should be replaced.
+    /// The error for a selection whose objects all exist. If they were deleted and recreated, it only suggests `--at`,
+    /// because only the user knows whether the new ones should be replaced.
     fn nothing_is_gone(&self) -> Failure {
         let (timeline, history, target) = (self.timeline, self.history, self.target);
         let existing = history.locations().filter(|it| history.is_intact(it));

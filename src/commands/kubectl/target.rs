@@ -123,7 +123,7 @@ impl Target {
     }
 
     /// Whether the object exists at `revision` and is selected then. Fails if that depends on an unreadable version.
-    /// Events and leases are selected only by their type.
+    /// Events and leases are selected only if the user names their type.
     pub(super) fn matches(
         &self,
         history: &History<'_>,

@@ -287,7 +287,8 @@ impl<'s> Timeline<'s> {
 
     pub(super) fn resolve(&self, moment: Moment) -> Result<Revision, Failure> {
         if self.ends_before(moment) {
-            // Without a date, the day is only a guess, so the end of the history could be the wrong answer.
+            // A time after the end of the history normally resolves to that end. But fail for a time without a date,
+            // because its day is only a guess, and the user may have meant an earlier one.
             return match moment {
                 Moment::Time(time) if self.clock.means_next(time) => Err(self.too_late()),
                 _ => Ok(self.end_instead()),

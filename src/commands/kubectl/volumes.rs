@@ -376,7 +376,8 @@ impl Disks<'_> {
             plan.warn(&pair.volume, &text);
         }
         if !is_live || is_using && !(stays && is_bound) {
-            // Also set Retain again to protect the disk, because the UID of the wrong claim would release the volume.
+            // Also set Retain again to protect the disk. The command looks up the claim's UID by name, and if it finds
+            // the wrong claim, the volume is released.
             let start = r#"{"spec":{"persistentVolumeReclaimPolicy":"Retain","claimRef":{"resourceVersion":null,"uid":""#;
             let start = patch(&pair.volume, start);
             let bind = start + &owners::uid_of(&pair.claim) + &shell_word(r#""}}}"#);

@@ -64,7 +64,8 @@ impl Bucket {
         let Some(mut end) = last_log.map(|last| last.end).or(newest).or(start) else {
             return Ok(None);
         };
-        // Entries go to the previous chapter while a base is copied, and the new chapter may not have them all yet.
+        // While the state is copied for a new base, entries still go to the previous chapter. They are uploaded to the
+        // new chapter afterward, so until that has its base, the previous chapter can end later.
         if let [.., previous, _] = chapters[..]
             && !listed.iter().any(|it| it.name() == BASE)
             && let Some(last) = self.logs(line, previous, end.index).await?.pop()
@@ -86,8 +87,10 @@ impl Bucket {
     }
 
     /// Copies the origin into `chapter`, and uploads the origin itself again unless the timeline starts with this
-    /// chapter. A lifecycle rule expires objects by age, and a store that refuses overwrites keeps the date of the
-    /// first upload. So only the copies are sure to last as long as the bases.
+    /// chapter.
+    ///
+    /// Both keep a lifecycle rule from expiring the origin before the bases. The second upload alone isn't enough,
+    /// because a store that refuses overwrites keeps the date of the first upload.
     pub async fn renew_origin(&self, line: ArchiveLine, chapter: Point) -> Result<()> {
         let Some(bytes) = self.origin_bytes(line).await? else {
             return Ok(());

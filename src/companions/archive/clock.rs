@@ -17,16 +17,20 @@ pub enum Located {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The last point that an object's name shows to be no later than the time.
+    /// The last point at or before the requested time, among those that object names record.
     pub point: Point,
-    /// The first entry of the point's stretch. The times of earlier entries can't be compared with it.
+    /// The first entry since the clock was last stepped back before `point`. The times of earlier entries can't be
+    /// compared with the time of `point`.
     pub since: u64,
-    /// The timeline ends before the time, so it has that time only if its cluster was idle.
+    /// Whether the timeline ends before the requested time. `point` is then the state at that time only if the cluster
+    /// was idle in between.
     pub is_after_end: bool,
 }
 
-/// Whether a chapter's log must be listed to find `time`. The clock can have been stepped anywhere between two bases, so
-/// this includes the neighbors of each likely chapter.
+/// Whether the log of chapter `number` must be listed to find `time`.
+///
+/// A chapter is likely to contain `time` if that lies between its start and the next chapter's, or if the clock went
+/// back in between. Its neighbors are listed too, because the clock can have been stepped anywhere between two bases.
 pub(super) fn is_near(time: u64, chapters: &[Point], number: usize) -> bool {
     let is_likely = |number: usize| match (chapters.get(number), chapters.get(number + 1)) {
         (Some(from), Some(to)) => {
@@ -43,7 +47,8 @@ pub(super) fn points(chapters: &[Point], mut logs: Vec<LogName>) -> Vec<Point> {
     // out: the next leader's object covers the same entries, and sorts first.
     logs.sort_unstable_by_key(|it| (it.first, Reverse(it.end.index), it.end.unix_ms));
     logs.dedup_by(|next, earlier| next.end.index <= earlier.end.index);
-    // A chapter gets its time after the state was copied, which can be seconds after the entries that follow it.
+    // A chapter is timestamped only after the state was copied, so its time can be seconds later than that of its first
+    // entries. Leave such a point out, because it would look like a clock step back.
     let is_in_order = |chapter: &&Point| {
         let next = logs.get(logs.partition_point(|it| it.end.index <= chapter.index));
         Some(*chapter) == chapters.first()
@@ -93,7 +98,7 @@ pub fn locate(time: u64, points: &[Point]) -> Located {
     match (&places[..], skipped) {
         ([only], _) => Located::At(*only),
         ([first, .., last], _) => Located::Unclear(first.point, last.point),
-        // The clock was wrong at that time, so it isn't known which of the writes came before it.
+        // The clock jumped over `time`, so it isn't known which of the writes came before that time.
         ([], Some((before, after))) => Located::Unclear(before, after),
         ([], None) => Located::Nowhere,
     }

@@ -50,8 +50,8 @@ impl Timeline {
     /// How this timeline relates to an earlier one that has received nothing since this one began.
     pub fn relation_to_ended(&self, other: &Self) -> Option<Relation> {
         let (origin, seen) = (self.origin.as_ref()?, self.seen(other)?);
-        // A deposed leader can still upload to `other`. Ignore entries that this timeline already has in its first
-        // base.
+        // If this timeline continues `other`, a deposed leader can still upload to `other`. Such entries don't count as
+        // new if this timeline's first base already includes them.
         let last = match origin.source == (Source::Continued { line: other.line }) {
             true => seen.entry.max(origin.start.index),
             false => seen.entry,
@@ -69,8 +69,9 @@ impl Timeline {
             return matches!(relation, Some(Relation::Ancestor | Relation::Replaced))
                 || passed_over && self.has_data() && !other.has_data();
         }
-        // Without an origin, a restore to an earlier time looks like an empty start. So require that this timeline
-        // began with data, and got at least as far.
+        // Without an origin, a timeline with lower revisions could be a deliberate restore to an earlier time, or a
+        // cluster that started empty by accident. So it replaces a timeline with data only if it began with data
+        // itself, and has reached at least the same revision.
         let follows = other.seen(self).is_none()
             && self.line > other.line
             && self.line.started_ms.saturating_add(CLOCK_SLACK_MS) > other.end.unix_ms;
@@ -78,8 +79,11 @@ impl Timeline {
         follows && (!other.has_data() || began_with_data && self.end.revision >= other.end.revision)
     }
 
-    /// Whether this timeline's cluster kept running when `other` began. If it was silent for days instead, then `other`
-    /// took its place, and its old disks were started again later. `now_ms` is when that cluster last ran.
+    /// Whether this timeline's cluster kept running when `other` began. `now_ms` is when this timeline's cluster last
+    /// ran.
+    ///
+    /// If this timeline has a pause of days at that point, then `other` had replaced its cluster, and the later uploads
+    /// come from old disks that were started again.
     fn ran_beside(&self, other: &Self, now_ms: u64) -> bool {
         let Some(seen) = other.seen(self) else {
             return false;
@@ -91,8 +95,11 @@ impl Timeline {
         !other.has_data() || pause.is_none_or(|pause| pause <= ENDED_AFTER_MS)
     }
 
-    /// Whether `other` was a drill: it began while this cluster was archiving, and it ended days before this timeline's
-    /// last upload. The opposite order proves nothing, because a drill can outlive a lost cluster.
+    /// Whether `other` was a restore drill: it began while this cluster was archiving, and it ended days before this
+    /// timeline's last upload.
+    ///
+    /// A timeline that began later and also ended later can still be a drill, because a drill can outlive a lost
+    /// cluster.
     fn outlives(&self, other: &Self) -> bool {
         let began_meanwhile = match (self.seen(other), &other.origin) {
             (Some(seen), _) => seen.relation == Relation::Concurrent,
@@ -123,7 +130,8 @@ impl Timeline {
     }
 }
 
-/// The timelines that could have the newest moment. If there are several, only the operator knows which one does.
+/// The timelines that could hold the cluster's latest state. If there are several, only the operator knows which one
+/// does.
 pub fn current(all: &[Timeline]) -> Vec<&Timeline> {
     let real = Vec::from_iter(all.iter().filter(|it| !it.is_false_start(all)));
     let is_current = |timeline: &&Timeline| {

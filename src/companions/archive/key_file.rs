@@ -38,8 +38,8 @@ impl Recipient {
 }
 
 impl age::Recipient for Recipient {
-    /// Drops the labels with which age refuses to mix both kinds of keys. A rotation from one kind to the other needs
-    /// both for a while.
+    /// Drops the labels that make age refuse a mix of X25519 and post-quantum keys. A rotation from one kind to the
+    /// other needs both for a while.
     fn wrap_file_key(
         &self,
         file_key: &FileKey,
@@ -139,7 +139,8 @@ fn key(line: &str) -> Result<(Option<Identity>, Recipient), String> {
                 .into(),
         );
     }
-    // The only `1` in a key ends its prefix, and plugins add their name to the prefix.
+    // A plugin's key starts with `age1NAME1`. An ordinary key has no second `1`, because Bech32 doesn't use that digit
+    // for data.
     let is_plugin = starts(&["age1"]) && lower.matches('1').count() > 1;
     let what = if is_plugin || starts(&["age-plugin-"]) {
         "has a key for an age plugin, which isn't supported"

@@ -72,7 +72,7 @@ pub enum Relation {
     Ancestor,
     /// It has no data, a restore passed it over, or an operator gave it up.
     Replaced,
-    /// Another cluster began it while this cluster was already archiving, as in a drill.
+    /// Another cluster began it while the new timeline's cluster was already archiving, as in a restore drill.
     Concurrent,
     /// It has data that the new timeline's cluster never had.
     Unrelated,
@@ -121,7 +121,8 @@ impl Source {
     }
 }
 
-/// A description that is damaged or too new counts as missing, so that the rest of the origin can still be used.
+/// Stores `History` as base64. A history that is damaged or too new counts as missing, so that the rest of the origin
+/// can still be used.
 mod encoded {
     use super::{Deserialize, Deserializer, History, Serialize, Serializer};
     use base64::prelude::{BASE64_STANDARD, Engine};

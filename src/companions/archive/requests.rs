@@ -19,7 +19,8 @@ pub enum Reason {
     OtherTimeline,
     /// Another cluster has started a timeline. The request's name ends in the random part of that timeline's ID.
     Successor,
-    /// A proof asks whether the timeline has the newest writes. Any new entry answers this request, so no base is made.
+    /// `archive verify` asks whether the timeline has the newest writes. Any new entry answers this request, so no base
+    /// is made.
     Newest,
 }
 
@@ -91,7 +92,8 @@ impl Bucket {
 
     /// Whether another timeline began after `line` had ended, and was deleted since.
     pub async fn has_lost_successor(&self, line: ArchiveLine) -> Result<bool> {
-        // A timeline's origin is uploaded before its request, so list the requests before the timelines.
+        // List the requests before the timelines. A successor uploads its origin before its request, so a timeline that
+        // is missing from the second listing was really deleted.
         let mut requests = self.requests(line).await?;
         requests.retain(|it| it.reason == Reason::Successor);
         if requests.is_empty() {

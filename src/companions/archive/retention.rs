@@ -2,8 +2,9 @@
 //! delete anything early.
 //!
 //! A chapter expires when the next base in its timeline is old enough. Any base can turn out to be damaged, so the two
-//! newest stay unless a proof has restored the newest, and nothing is deleted after a failed proof. The last chapters of
-//! another timeline may be a lost cluster's only backup. They go only if the current timeline descends from them.
+//! newest stay unless a proof (`archive verify`) has restored the newest, and nothing is deleted after a failed proof.
+//! The last chapters of another timeline may be a lost cluster's only backup. They go only if the current timeline
+//! descends from them.
 
 use super::bucket::{Bucket, BucketError, Listed};
 use super::descent::{self, EMPTY_REVISION, ENDED_AFTER_MS, Timeline};

@@ -7,7 +7,7 @@ use super::bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use quorate_base::types::{NodeId, Revision};
 
-/// How far a restore continues above the highest revision that the archive knows of.
+/// How far a restored cluster's first revision lies above the highest revision that the archive knows of.
 pub const ADVISED_BUMP: Revision = 1_000_000_000_000;
 /// An upper bound on the number of writes that an archive can have missed.
 pub const MARGIN: Revision = 1_000_000_000;
@@ -56,7 +56,8 @@ pub struct UsedRevisions {
     /// The highest revision in any timeline.
     pub archived: Revision,
     reserved: Vec<Reservation>,
-    /// The first archived revisions of restored clusters. A restore without write access leaves only this trace.
+    /// The first archived revision of each restored cluster. A restore without write access to the bucket makes no
+    /// reservation, so it shows up only here.
     restored: Vec<Revision>,
 }
 
@@ -91,8 +92,9 @@ impl UsedRevisions {
                 let since = (age_ms.min(AGE_MS_MAX) * REVISIONS_PER_MS).cast_signed();
                 advised.saturating_add(MARGIN + since)
             }
-            // The members of one restore share a reservation. A member that already holds it needs a new one, because
-            // it is restoring a second time and may have served since the first.
+            // The members of one restore share a revision: the first member reserves it, and the others reuse it. But a
+            // member that has already reserved it is restoring a second time. That member needs a new revision, because
+            // it may have served clients since its first restore.
             Restorer::ByHand { group, member } => {
                 let mut newest = self.reserved.iter().filter(|it| it.revision == highest);
                 let is_open = highest > self.archived.max(restored)

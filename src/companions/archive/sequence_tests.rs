@@ -143,7 +143,8 @@ impl World {
         self.write().await;
     }
 
-    /// Every set of disks returns, and asks the bucket and each other cluster.
+    /// Checks that each cluster, if its disks came back, would learn from the bucket whether it was replaced, and from
+    /// each other cluster which of them is newer.
     async fn check_returning_disks(&self) {
         let lines = self.bucket.lines().await.unwrap();
         for (number, (own, _)) in self.disks.iter().enumerate() {

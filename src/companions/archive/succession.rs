@@ -8,7 +8,8 @@ use quorate_store::history::{Fork, History, rules};
 use quorate_store::mvcc::{ArchiveLine, Point, Restoration};
 use std::collections::BTreeSet;
 
-/// How far before a member's last entry to look for an object whose name gives the revision.
+/// Object names show which revision a member's log has reached. The search for such a name starts this many entries
+/// before the member's last entry.
 const LOOK_BACK_ENTRIES: u64 = 10_000;
 
 /// What a member's data directory says about its cluster.
@@ -90,8 +91,9 @@ fn has_given_up(timeline: &Timeline, other: &Timeline) -> bool {
 }
 
 impl OwnData {
-    /// Whether `other` is the restore of another cluster, and ran after this cluster began. Unless one cluster descends
-    /// from the other, the answer depends on clocks, so timelines are better evidence.
+    /// Whether the restore `other` created a different cluster, and took place after this cluster began.
+    ///
+    /// Unless one cluster descends from the other, the answer depends on clocks, so timelines are better evidence.
     pub fn precedes(&self, other: Restoration) -> bool {
         match self.restoration {
             Some(own) => own.id != other.id && own.order_ms() < other.order_ms(),
@@ -102,7 +104,9 @@ impl OwnData {
     }
 
     /// Whether a restored cluster with these peer URLs has taken over one of this cluster's URLs. Only then can it be a
-    /// successor, because a stale DNS record can lead to a pod of any other cluster.
+    /// successor.
+    ///
+    /// Answering at a peer's address isn't enough, because a stale DNS record can lead to a pod of any other cluster.
     pub fn shares_peers(&self, peers: &[u64]) -> bool {
         peers.iter().any(|it| self.peers.contains(it))
     }
@@ -112,8 +116,9 @@ impl OwnData {
         let theirs = origin.restoration?;
         let is_own = self.restoration.is_some_and(|own| own.id == theirs.id);
         let is_later = match self.line {
-            // Require that the restore saw our timeline. If this cluster has archived elsewhere until now, this bucket
-            // can't show that it kept running.
+            // Require that the restore saw our timeline. Otherwise this cluster may have archived to another bucket
+            // until now. This bucket then can't show that it kept running, and an old drill would look like its
+            // successor.
             Some(line) => origin.seen(line).is_some(),
             None => self.restoration.is_some() && self.precedes(theirs),
         };
@@ -132,8 +137,10 @@ impl OwnData {
         all.iter().filter(|it| lines.contains(&it.line)).collect()
     }
 
-    /// The last cluster that has taken this cluster's place. A cluster doesn't count if ours has archived anything
-    /// since it began: it was then a drill with the same URLs, or an operator has chosen ours over it.
+    /// The last cluster that has taken this cluster's place.
+    ///
+    /// Another cluster doesn't count if ours has archived anything since the other one began. In that case the other
+    /// one was a drill with the same URLs, or an operator has chosen ours over it.
     pub fn successor(&self, all: &[Timeline]) -> Option<Heir> {
         let own = self.timelines(all);
         let last = own.iter().copied().rfind(|it| !it.is_false_start(all));
@@ -142,7 +149,8 @@ impl OwnData {
                 return Some(Heir::Kept(timeline.line));
             }
             let theirs = self.challenger(timeline.origin.as_ref()?)?;
-            // Use the first timeline of that restore, because a drill's later timelines have seen more of our entries.
+            // To tell whether we have archived anything since that restore, compare with its first timeline. A drill's
+            // later timelines record a later end of ours, so we could seem to have stopped.
             let first = all.iter().find(|it| {
                 restore_id(it) == Some(theirs.id) && own.iter().any(|own| it.seen(own).is_some())
             });
@@ -152,8 +160,9 @@ impl OwnData {
         })
     }
 
-    /// The writes that this cluster archived last, if they belong to a different history than this member's. After a
-    /// rollback, they can have the same positions and revisions as this member's own writes.
+    /// Returns a shortfall if this cluster's newest timeline has writes from a different history than this member's.
+    ///
+    /// Positions and revisions can't show that, because after a rollback both histories can use the same numbers.
     fn fork_in(&self, all: &[Timeline], reach: Reach) -> Option<Shortfall> {
         let newest = self
             .timelines(all)

@@ -1,5 +1,7 @@
-//! What a member's report proves about elections and about its log. Reports are taken at different moments, so a
-//! difference between two members' reports proves neither.
+//! What a member's own reports prove about elections and about entries that it discarded.
+//!
+//! Members report at different moments, so a difference between two members' reports doesn't prove an election or a
+//! discarded entry.
 
 use quorate_base::types::NodeId;
 use quorate_proto::peer::{InspectResponse, Position};

@@ -133,7 +133,7 @@ impl EventDetector {
         let (leader, term) = self.last_leader;
         witness::note(Fact::ReportedLeader { leader, term });
         if led.0 == 0 || term <= led.1 {
-            // This member has just started, or was partitioned, so the election may have happened long ago.
+            // The observer has just started, or was partitioned, so the election may have happened long ago.
             let text = format!("{} is the leader (term {})", name(now.leader), now.term);
             return events.push(Event::new(now.t, "leader", text));
         }

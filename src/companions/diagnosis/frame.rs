@@ -17,7 +17,7 @@ pub struct Frame {
     pub leader: NodeId,
     /// When the leader was first seen leading, or 0 if that is unknown.
     pub since: u64,
-    /// When the cluster last lost a leader with a majority, or 0 if it has one now.
+    /// Since when no leader has had a majority, or 0 if one has a majority now.
     pub leaderless: u64,
     /// The leader's term. Without a leader, the highest term of any responding member.
     pub term: u64,
@@ -68,7 +68,8 @@ pub struct Frame {
     /// The report of the current or last storm in `quorate dev`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storm: Option<serde_json::Value>,
-    /// Changes if another cluster takes this one's address, even with the same ID. `None` while it is unknown.
+    /// Identifies the cluster, so that the page notices when another cluster takes over this address, even with the
+    /// same cluster ID. `None` while it is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub origin: Option<String>,
     /// The diagnosis of the other fields.
@@ -98,10 +99,11 @@ pub struct Margin {
     pub spare: Option<usize>,
 }
 
-/// The state of a member that `quorate dev` has started, and can therefore break.
+/// The state of the fault controls for a member. Only members that `quorate dev` has started have these controls.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Controls {
-    /// Whether the user has cut off this member, rather than all of its peers.
+    /// Whether the user has cut off this member itself. It is false if the member is alone only because all of its
+    /// peers were cut off.
     pub cut: bool,
 }
 

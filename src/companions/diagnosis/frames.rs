@@ -106,7 +106,8 @@ impl Frames {
             0 => live_reports().map(|report| report.term).max().unwrap_or(0),
             _ => claimed_term,
         };
-        // A member that is still starting reports no alarms or sizes, and its `term_ends` is empty.
+        // Skip members that are still starting, because they report no alarms or sizes. An empty `term_ends` identifies
+        // them.
         let related = live_reports().filter(|report| share_history(report, &head));
         let fullest =
             related.filter(|report| is_full_report(report) && !report.term_ends.is_empty());
@@ -166,8 +167,8 @@ impl Frames {
     fn leadership(&self) -> Option<(u64, NodeId)> {
         let claims = Vec::from_iter(self.live_reports().filter_map(claims::leadership));
         let newest = *claims.iter().max()?;
-        // A deposed leader that wakes up reports its old term. Terms really go back only if a majority returns to an
-        // older history.
+        // Accept a term below the last leader's only if a majority reports it, as after a return to an older history.
+        // Otherwise it comes from a deposed leader that has woken up.
         let agreeing = claims.iter().filter(|it| **it == newest).count();
         let voters = self.members.iter().filter(|it| !it.is_learner).count();
         (newest.0 >= self.leader.1 || 2 * agreeing > voters).then_some(newest)

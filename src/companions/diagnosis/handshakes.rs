@@ -13,7 +13,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
-/// HTTP/2's preface and an empty SETTINGS frame. In TLS 1.3, only the response shows that the peer has accepted us.
+/// HTTP/2's preface and an empty SETTINGS frame, sent to get a response. A TLS 1.3 client finishes its handshake before
+/// the peer checks its certificate, so only a response shows that we were accepted.
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);

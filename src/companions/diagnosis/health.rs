@@ -23,7 +23,7 @@ const IDLE_KEPT_MS: u64 = 600_000;
 pub(super) struct Progress {
     /// The log position at which the member is waiting, and when it started waiting.
     waiting: Option<(u64, u64)>,
-    /// How far it had come within a huge entry, as of its last report.
+    /// The member's progress in applying one huge entry, as of its last report.
     applying_bytes: u64,
     /// When its lag was last sampled, and the lag in entries.
     lag: (u64, u64),

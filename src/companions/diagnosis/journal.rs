@@ -200,8 +200,8 @@ pub(super) async fn log_elections(replica: &Replica) {
                 term: last.0,
             });
         }
-        // Poll while the status has no leader. It names a known leader only once this member has heard from that leader
-        // or a majority has answered it, and neither event wakes this loop.
+        // Poll while `status.leader` is `None`. After an election, it is set only once this member has heard from the
+        // leader or, as the leader, from a majority. Neither event wakes this loop.
         let wait = status.leader.map_or(LEADERLESS_CHECK, |_| Duration::MAX);
         leaders.changed(wait).await;
     }

@@ -58,7 +58,8 @@ struct Latest {
     report: Report,
     /// When the poll for `report` began.
     asked: Option<Instant>,
-    /// Every member has answered a poll since this time, or is known to be silent. `None` while there are doubts.
+    /// Every member has answered a poll since this time, or is known to be silent. `None` while the verdict has an
+    /// `Unconfirmed` finding.
     confirmed: Option<Instant>,
 }
 

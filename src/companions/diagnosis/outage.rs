@@ -12,7 +12,8 @@ const SETTLED_MS: u64 = 2_000;
 const SHOWN_MS: u64 = 30_000;
 /// A shorter wait is no worse than a slow write.
 const WAITED_MS_MIN: u64 = 100;
-/// If the frames around an outage's start and end leave this much time unobserved, a short one can't be timed.
+/// An outage begins between two frames, and ends between two others. If those gaps add up to this much, and to a
+/// quarter of the outage or more, its duration is too uncertain to report.
 const UNOBSERVED_MS_MAX: u64 = 900;
 
 /// Times outages from consecutive frames.
@@ -49,7 +50,8 @@ impl Outages {
             return None;
         }
         if let Some((since, waits)) = self.blocked_since.zip(self.open.as_mut()) {
-            // A leader doesn't end the wait until it commits what is waiting.
+            // Having a leader again isn't enough. If there are uncommitted entries, the outage lasts until the commit
+            // index moves.
             if frame.commit == commit && frame.commit < frame.head {
                 return None;
             }
@@ -96,7 +98,8 @@ impl Waits {
 mod tests {
     use super::*;
 
-    /// Plays periods of a length in milliseconds and a leader, or 0 for none. Returns the last frame's text, and the events.
+    /// Plays `periods`, each of which has a length in milliseconds and a leader (0 for none). Returns the last frame's
+    /// text, and the events.
     fn play(step: u64, periods: &[(u64, NodeId)]) -> (String, Vec<String>) {
         let members = [1, 2].map(|id| Member {
             id,

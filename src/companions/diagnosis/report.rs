@@ -42,7 +42,7 @@ pub struct MemberRow {
     pub free_bytes: Option<u64>,
     pub version: Option<String>,
     pub commit: Option<String>,
-    /// When it started. This tells apart two processes that have the same ID.
+    /// When the member's process started. This tells apart two processes that have the same member ID.
     pub started_ms: Option<u64>,
     pub leader_priority: Option<i32>,
 }

@@ -78,8 +78,9 @@ pub(super) fn restarts(runs: &[Run], now_ms: u64) -> Option<Restarts> {
     (restarts.unclean >= UNCLEAN_RESTARTS_MIN || restarts.total >= RESTARTS_MIN).then_some(restarts)
 }
 
-/// When this release last took the directory over from an older release. If all members were stopped for the upgrade,
-/// none of them saw it happen.
+/// When this release last took the directory over from an older release.
+///
+/// This comes from the recorded runs, because no member observes an upgrade for which all members were stopped.
 pub fn upgraded_ms(runs: &[Run]) -> Option<u64> {
     let older = runs.iter().rposition(|it| it.level < supported_level())?;
     Some(runs.get(older + 1)?.started_ms)

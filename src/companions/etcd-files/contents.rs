@@ -54,8 +54,8 @@ pub struct Contents {
     /// The number of members. The source cluster's members and alarms aren't imported.
     pub members: usize,
     pub alarms: Vec<Alarm>,
-    /// The history that this is a backup of, if Quorate took it. An etcd that was restored from the backup keeps this
-    /// row, whatever it writes afterward.
+    /// For a backup that Quorate took, the history of the cluster that it was taken from. An etcd that was restored
+    /// from the backup keeps this row, whatever it writes afterward.
     pub parent: Option<Parent>,
     /// The quotas of a backup that Quorate took, without their usage. etcd doesn't enforce them, so its files have none.
     pub quotas: Quotas,
@@ -138,8 +138,10 @@ fn quotas(row: &[u8]) -> Option<Quotas> {
     Quotas::checked(quotas)
 }
 
-/// Whether a rescue has marked this file, because the rescue may have missed `auth enable`. An etcd that was restored
-/// from the file keeps the mark in its own backups, where the mark is ignored.
+/// Whether this file comes from a rescue that may have missed `auth enable`.
+///
+/// Such a rescue adds a marker row. An etcd that was restored from the file copies the row into its own backups, so the
+/// row is ignored in files that etcd wrote.
 pub fn is_auth_unknown(file: &dyn DiskFile) -> Result<bool, EtcdError> {
     let (mut is_marked, mut is_from_etcd) = (false, false);
     each(&super::open(file)?, b"meta", |rows| {

@@ -72,7 +72,7 @@ impl Process {
         std::mem::replace(&mut self.binary, binary)
     }
 
-    /// From the next start on, the child is spawned by this thread and inherits its settings.
+    /// From the next start on, the thread of `spawner` spawns the child, which inherits that thread's settings.
     pub fn set_spawner(&mut self, spawner: Spawner) {
         self.spawner = Some(spawner);
     }

@@ -1,4 +1,5 @@
-//! The calls that an undo makes. The command line sends them over the network, and the page's member calls itself.
+//! The calls that an undo makes. The command line sends them over the network. For the web page, the member that serves
+//! the page handles them itself.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -24,7 +25,7 @@ pub trait Cluster: Sync {
         request: DeletionsRequest,
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>>;
 
-    /// One page of a range's history. Without it, no deleted key gets its lease back.
+    /// One page of a range's history. If the cluster doesn't implement this call, no deleted key gets its lease back.
     fn changes(&self, _: ChangesRequest) -> BoxFuture<'_, Result<ChangesResponse, ClientError>> {
         Box::pin(async { Err(Status::unimplemented("no history").into()) })
     }

@@ -63,7 +63,8 @@ impl Plan {
         deletion: &Deletion,
     ) -> Result<BTreeSet<Bytes>, ClientError> {
         let mut request = self.deletes_until_seen();
-        // A deletion of a single revision can't include another user's deletes, so that revision needn't be read.
+        // Look for other users' deletes after `floor`. If the deletion is a single revision, skip that revision,
+        // because all of its deletes come from one user.
         let floor = match deletion.last_revision == self.target + 1 {
             true => deletion.last_revision,
             false => self.target,

@@ -22,7 +22,7 @@ pub(super) fn may_be_lock(difference: &Difference, target: Revision, was_swept: 
     // This covers locks with a fixed name, such as Patroni's, even if another client held them at the target.
     let is_new_and_leased = |now: &KeyValue| now.lease != 0 && now.create_revision > target;
     let Difference { then, now, .. } = difference;
-    // Such a lock can also change hands by being overwritten, with the new holder's name and lease.
+    // A lock with a fixed name can also change hands by being overwritten, with the new holder's name and lease.
     let [before, after] = [then, now].map(|pair| pair.as_ref().map_or(0, |it| it.lease));
     let is_taken_over = before != 0 && after != 0 && before != after && !difference.same_value;
     is_taken_over

@@ -64,8 +64,8 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Reverted,
-    /// The key exists, and the user only asked for missing keys. Or it belongs to another deletion, or has already been
-    /// restored without its lease.
+    /// The key exists although the user only asked for missing keys, or is not part of the deletion that the plan is
+    /// limited to, or has already been restored without its lease.
     Ignored,
     Deselected,
     Lock,

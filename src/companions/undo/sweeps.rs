@@ -16,7 +16,7 @@ use quorate_proto::quorate::{Change, PastRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
-/// This many keys are a sweep even if their folder keeps others.
+/// A revision that deletes this many keys counts as a sweep, even if it doesn't empty their folder.
 const MASS_DELETION_KEYS: u64 = 100;
 /// Limits the memory for leased keys. Any further ones count as possible locks.
 const SUSPECT_BYTES_MAX: usize = 64 << 20;
@@ -103,7 +103,8 @@ impl Plan {
         while bytes < SUSPECT_BYTES_MAX
             && let Some(mut difference) = differences.try_next().await?
         {
-            // Ended leases count too. Otherwise a sweep could stop being one between the preview and the writes.
+            // Include keys whose lease has ended. Otherwise, if a lease expired between the preview and the writes, a
+            // sweep could be left with too few leases to count as a sweep.
             difference.lease_ended = false;
             if lost_its_lease_by_deletion(&difference, self.target)
                 && let Some(then) = difference.then

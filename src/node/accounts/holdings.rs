@@ -21,7 +21,7 @@ pub struct Holdings {
     leases: Mutex<Leases>,
 }
 
-/// The replicated state doesn't say whose a lease is, because etcd's leases belong to nobody.
+/// Tracks which client holds each lease. The replicated state doesn't record that, because etcd's leases have no owner.
 #[derive(Default)]
 struct Leases {
     /// The last client to grant or renew each lease, and when to forget that.

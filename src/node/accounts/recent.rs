@@ -30,7 +30,8 @@ const FREE_BYTES_PER_SECOND: u64 = 4 << 20;
 const BURST_BYTES: u64 = 32 << 20;
 /// After this many seconds without reads, a client is allowed a new burst.
 const PAUSE_SECONDS: u64 = 2;
-/// A connection isn't part of its client's flood if it reads less than this fraction of the average connection's bytes.
+/// A connection isn't part of its client's flood if it reads less than the client's average per connection, divided by
+/// this number.
 const BYSTANDER_FRACTION: u64 = 4;
 
 /// An address and a user name, which is empty without authentication or a certificate.

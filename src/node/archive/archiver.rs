@@ -23,8 +23,8 @@ const SURVEY_INTERVALS: u32 = 300;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// A persistent error is logged this often.
 const ERROR_PAUSE: Duration = Duration::from_secs(60);
-/// A member that was the leader within this time doesn't rely on its successor, which may not have taken over the
-/// archive yet.
+/// A stopping member that was the leader within this time uploads the remaining entries itself, because its successor
+/// may not have taken over the archive yet.
 const RECENTLY: Duration = Duration::from_secs(30);
 
 pub(super) struct Archiver {

@@ -11,7 +11,8 @@ const PURGED: &str = "the log was purged before it could be archived";
 
 pub(super) struct Uploaded {
     pub(super) name: LogName,
-    /// The state's change digest at the object's newest recorded position, if it has one.
+    /// The hash of all changes to the state (`Digest::changes`), as of the object's last entry for which it was
+    /// recorded. `None` if there is no such entry.
     pub(super) changes: Option<u64>,
     pub(super) bytes: u64,
 }

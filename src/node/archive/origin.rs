@@ -46,7 +46,8 @@ pub(super) async fn record(
     let is_confirmed = barrier.is_ok() && replica.consensus.leads(term);
     if !is_confirmed {
         // This member may have been deposed, and must not claim to replace a timeline that its successor has started.
-        // It can't just give up, because the last member of a stopping cluster has no quorum either.
+        // So leave such timelines out. Failing instead would also block the last member of a stopping cluster, which
+        // has no quorum to confirm it.
         let parent = existing.iter().find(|it| Some(it.line) == source.parent());
         let parent = parent.cloned();
         existing.retain(|it| {
@@ -63,8 +64,8 @@ pub(super) async fn record(
     }
     origin.restoration = replica.restoration();
     if is_confirmed {
-        // Until the term is signed, `history` can't distinguish this leader's term from the same term in a cloned
-        // cluster.
+        // Sign the term, which commits a batch with this leader's stamp. Until then, `history` can't distinguish this
+        // leader's term from the same term in a cloned cluster.
         timeout(CONFIRM_TIMEOUT, replica.consensus.sign_term())
             .await
             .ok();

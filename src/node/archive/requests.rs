@@ -1,4 +1,5 @@
-//! Looks in the bucket for reasons to upload early: an operator's request, a failed proof, or a proof that is under way.
+//! Looks in the bucket for reasons to upload early: an operator's request, or a proof (a run of `archive verify`) that
+//! has failed or is under way.
 //!
 //! The bucket itself shows which of them a base has answered, so a leader change neither loses nor repeats one.
 
@@ -15,14 +16,15 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVALS: u32 = 10;
 const POLL_PAUSE_MIN: Duration = Duration::from_secs(1);
 const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// The longest pause between two bases for failed proofs. It is short enough that every nightly proof gets one.
+/// A failed `archive verify` triggers a new base. This is the longest pause between two such bases. It is short enough
+/// that a failure every night gets a base each time.
 const PROOF_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wanted {
     /// A new base, for this reason.
     Base(&'static str),
-    /// Any new log entry, so that a running proof can see how far the cluster has come.
+    /// Any new log entry, so that a running `archive verify` can see how far the cluster has come.
     Entry,
 }
 
@@ -32,7 +34,7 @@ pub(super) struct Requests {
     poll: TaskSet<Result<BTreeSet<String>, BucketError>>,
     /// The listed requests for which this leader has already started a base.
     answered: BTreeSet<String>,
-    /// When a failed proof last started a base, and the pause before another one can.
+    /// When a failed `archive verify` last triggered a base, and the pause before another failure can.
     last_proof: Option<(Instant, Duration)>,
 }
 
@@ -95,8 +97,8 @@ impl Requests {
         Some(Wanted::Base(reason))
     }
 
-    /// Whether a failed proof can trigger a new base now. A proof can fail for a reason that no base fixes, so the
-    /// pause grows with each failure.
+    /// Whether a failed `archive verify` can trigger a new base now. It can fail for a reason that no base fixes, so
+    /// the pause grows with each failure.
     fn admit_proof(&mut self, now: Instant) -> bool {
         let pause = match self.last_proof {
             Some((at, pause)) if now < at + pause => return false,

@@ -43,7 +43,8 @@ pub(super) struct Sender {
     /// When the sender last recorded the applied log position.
     noted: Instant,
     sent: Point,
-    /// The state's change digest at the newest recorded position that was uploaded.
+    /// The hash of all changes to the state (`Digest::changes`), as of the newest uploaded entry for which it was
+    /// recorded.
     changes: Option<u64>,
     is_restorable: bool,
     base: Base,
@@ -300,9 +301,10 @@ impl Sender {
         }
     }
 
-    /// Copies the state for a new base backup. That can take seconds under load, so entries are uploaded to the current
-    /// chapter meanwhile. Their upload isn't announced, because the next chapter needs them too. The inner error means
-    /// that the copy failed.
+    /// Copies the state for a new base backup. The inner error means that the copy failed.
+    ///
+    /// Copying can take seconds under load, so entries are uploaded to the current chapter meanwhile. Their upload
+    /// isn't announced, because the log must keep them until they are uploaded to the next chapter too.
     async fn copy_state(&mut self) -> anyhow::Result<anyhow::Result<(Backup, Head)>> {
         let node = self.archiver.node.clone();
         let mut copy = pin!(node.backups.for_archive());
@@ -330,7 +332,8 @@ impl Sender {
             }
         };
         let chapter = self.archiver.chapter_at(&head);
-        // A chapter must contain every entry after its base backup, so that it can be restored without other chapters.
+        // Upload from the base's position on, even if the previous chapter already has later entries. A chapter must
+        // contain every entry after its base backup, so that it can be restored without other chapters.
         if self.archived.is_none() || self.sent.index > chapter.index {
             (self.sent, self.changes) = (chapter, Some(head.digest.changes));
         }

@@ -182,7 +182,8 @@ async fn find_end(
     let mut all = logs.iter().chain(later.iter().flat_map(|it| &it.1));
     let holder = all.find(has_applied).copied();
     if let Some((next, logs)) = later.filter(|_| holder.is_none()) {
-        // A base without entries comes from another member that stopped, with a newer state.
+        // If the later chapter has a base but no entries, another member uploaded its newer state when it stopped. That
+        // base includes everything that this member has applied.
         if !logs.is_empty() {
             return Ok(End::Broken("the bucket is ahead of this member"));
         }

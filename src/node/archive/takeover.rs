@@ -117,7 +117,8 @@ pub(super) async fn position(
     }))
 }
 
-/// Whether the archive has yet to learn that an operator chose this cluster. Only a new timeline's origin can say so.
+/// Whether `--keep-own-data` gives up a timeline, and the archive doesn't record that yet. Only a new timeline's origin
+/// can record it.
 async fn must_record_choice(archiver: &Archiver, line: ArchiveLine) -> anyhow::Result<bool> {
     if archiver.given_up.is_empty() {
         return Ok(false);

@@ -81,8 +81,10 @@ impl<'s> Known<'s> {
         }
     }
 
-    /// The candidate sets of fields for identifying a list's items. The schema's keys are added one at a time, because
-    /// two ports can have the same merge key. The usual keys are tried last.
+    /// The candidate sets of fields for identifying a list's items, in the order in which to try them.
+    ///
+    /// Two ports can have the same merge key, so each set has one more of the schema's keys: first `containerPort`,
+    /// then that and `protocol`. `USUAL_KEYS` are tried last.
     fn key_sets(self) -> impl Iterator<Item = &'s [&'static str]> {
         let keys: &[_] = match self {
             Self::Collection(field) => &field.keys,

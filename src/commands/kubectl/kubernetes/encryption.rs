@@ -15,7 +15,8 @@ use std::collections::BTreeMap;
 
 /// An encrypted value is `k8s:enc:PROVIDER:VERSION:KEY_NAME:` and the ciphertext.
 pub(super) const ENCRYPTED: &[u8] = b"k8s:enc:";
-/// Go doesn't require the unused bits of the last character to be zero, and keys that people type often have some.
+/// Like Go, accepts base64 in which the unused bits of the last character aren't zero. Keys that people make up by
+/// typing often end that way.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     general_purpose::PAD.with_decode_allow_trailing_bits(true),

@@ -68,9 +68,11 @@ pub fn of(stored: &Object, manifest: &Object) -> Vec<Value> {
     entries
 }
 
-/// Whether the programs in `entries` can continue as before after `manager` has applied the whole manifest. A program's
-/// next server-side apply removes the fields that it owns and doesn't send, and fails on those that another one owns.
-/// A field without an owner isn't always a default: scaling records no manager if the replicas had none.
+/// Whether the programs in `entries` can continue as before after `manager` has applied the whole manifest.
+///
+/// A program's next server-side apply removes the fields that it owns and doesn't send, and fails on those that another
+/// one owns. So `manager` must not take over even a field without an owner, which isn't always a default value: scaling
+/// records no manager if the replicas had none.
 pub fn is_enough(manager: &str, entries: &[Value], manifest: &Object) -> bool {
     let owns_everything = |fields: &Value| {
         let mut content = manifest.clone();

@@ -316,8 +316,8 @@ fn job(job: &mut Object) {
 fn unbind(object: &mut Object) {
     // A volume that names the UID of a deleted claim counts as released. With the reclaim policy Delete, that destroys its disk.
     object.remove("/spec/claimRef", &["uid", "resourceVersion"]);
-    // `kubectl apply` doesn't remove the old claim's UID from a volume that still exists. So restoring the reclaim
-    // policy Delete would also destroy the disk.
+    // If the volume still exists, `kubectl apply` leaves the old claim's UID in it, so it stays released. Set the
+    // reclaim policy Retain, because restoring Delete would then destroy the disk.
     if object.built_in_kind() == "PersistentVolume" {
         object.set("/spec", "persistentVolumeReclaimPolicy", "Retain");
     }

@@ -101,8 +101,9 @@ impl Client {
         work: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T> {
         let limit = SILENCE_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
-        // Our own stores need no limit here. The HTTP transport has one, and can tell a slow transfer from a stalled
-        // one. A file system call can't be cancelled, so a retry would only block another thread.
+        // The limit applies only to a store that the environment supplied. The HTTP transport has its own limit, which
+        // can tell a slow transfer from a stalled one. A directory gets none: a file system call can't be cancelled, so
+        // a retry would only block another thread.
         let done = tokio::select! {
             biased;
             done = work => done.map_err(|error| BucketError::of(&error))?,

@@ -27,10 +27,10 @@ impl Listing<'_> {
         let (mut objects, parent, began) = (Vec::new(), self.directory.parent(), Instant::now());
         let mut round = 0;
         while round < ROUNDS_MAX || began.elapsed() < LONG {
-            // If the second request finds more, a leader may be adding objects faster than we can list them, so that no
-            // response would ever be empty. From then on, list the parent directory, where a name beyond our directory
-            // also marks the end. A chapter has such a name after it, because the timeline's origin sorts after its
-            // chapters.
+            // A listing normally ends with an empty response. That never comes if a leader adds objects faster than we
+            // list them. So from the third request on, list the parent directory, where the first name beyond our
+            // directory also marks the end. Every chapter is followed by such a name, because the timeline's origin
+            // sorts after its chapters.
             let wider = parent.as_ref().filter(|_| round >= 2);
             let from = after.as_ref();
             let attempt = |store| self.some_objects(store, wider, from);

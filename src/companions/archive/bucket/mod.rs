@@ -190,8 +190,10 @@ impl Bucket {
     }
 
     /// Whether both are log objects with the same entries. Their bytes can still differ, because each leader adds its
-    /// own name, and encryption is randomized. The name alone isn't enough: the stored object may be damaged, or come
-    /// from a copy of the cluster, and the log is purged once we report success.
+    /// member name, and encryption is randomized.
+    ///
+    /// Finding an object at the same path isn't enough. It may be damaged, or come from a copy of the cluster, and the
+    /// log is purged once we report success.
     fn have_same_entries(&self, stored: &[u8], own: &[u8]) -> bool {
         let keys = self.keys();
         let entries = |bytes: &[u8]| {

@@ -151,8 +151,10 @@ impl Profile {
             .map_or_else(|| self.config.get(name), |it| Ok(Some(it)))
     }
 
-    /// Fails if the profile has one of these unsupported settings, unless there are other credentials. Setups that rely
-    /// on the other credentials must keep working, although the AWS CLI would select a different identity.
+    /// Fails if the profile has one of these unsupported settings, and there are no other credentials.
+    ///
+    /// With other credentials it only warns, so that setups that rely on them keep working. The AWS CLI would follow
+    /// the setting instead, and use a different identity.
     fn refuse(&self, names: &[&str], has_role: bool) -> anyhow::Result<()> {
         let has_others = has_role || self.credentials.get("aws_access_key_id")?.is_some();
         for name in names {
@@ -266,7 +268,7 @@ impl Profile {
         )
     }
 
-    /// Puts the bucket's name into the endpoint's host if that style is selected. object_store expects it to be there.
+    /// With virtual-hosted addressing, puts the bucket's name into the endpoint's host, where object_store expects it.
     fn add_addressing(&self, variables: &mut Variables, bucket: &str) -> anyhow::Result<()> {
         let by_variable = variables.get(VIRTUAL_HOSTED).map(|it| is_true(it));
         let is_virtual = match (by_variable, self.get("s3.addressing_style")?) {

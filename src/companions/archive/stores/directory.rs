@@ -1,4 +1,5 @@
-//! Keeps an archive in a directory private, and usable by its owner. object_store only applies the umask.
+//! Sets the permissions and the owner of a `file://` archive, so that it stays private and its owner can use it.
+//! object_store only applies the umask.
 
 use quorate_base::env::Disk;
 use quorate_base::env::disk_real::RealDisk;
@@ -19,8 +20,8 @@ pub(crate) async fn prepare(root: Option<&Path>, object: &str) -> Option<Handove
 
 fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
     let (mut path, top) = (root.join(object), object.split_once('/').map(|it| it.0));
-    // Hand over these small folders as a whole. Commands write to them, so root may already own one if an earlier
-    // command was killed.
+    // In these small folders, change the owner of the whole folder, not only of the new object. Commands that run as
+    // root write to them, so root may still own one if an earlier command was killed.
     let is_in = |folder| path.parent().is_some_and(|it| it.ends_with(folder));
     if ["proof", "request", "revisions"].into_iter().any(is_in) {
         path.pop();
@@ -29,8 +30,8 @@ fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
         Some(top) if top.parse::<ArchiveLine>().is_ok() => {
             (Handover::of(&path), vec![root.join(top)])
         }
-        // Every start writes an object outside the timelines. Use that chance to make all timelines private, including
-        // those that no member writes to any more.
+        // A member writes a probe object outside the timelines whenever it starts. Use that chance to make all
+        // timelines private, including those that no member writes to any more.
         _ => {
             let mut folders = timelines(root);
             // Prefer a timeline's owner, because root can own the top directory while the service writes through its
@@ -41,7 +42,8 @@ fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
         }
     };
     for folder in folders {
-        // Some shares have no modes. If the folder can't be created, the write itself reports that.
+        // Ignore errors, because some network shares don't support permissions. If the folder can't be created, the
+        // write itself reports that.
         private::ensure_dir(&folder).ok();
     }
     // Change the owner now too, because writing a base takes long, and this process may be killed before it finishes.

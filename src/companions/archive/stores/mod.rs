@@ -201,8 +201,11 @@ impl Recipe {
     }
 }
 
-/// Returns the URL of the container's credentials and its token, unless the token is in a file. object_store uses the URL
-/// only together with a file, so it gets an empty one, and the HTTP client adds the token.
+/// Returns the URL that serves the container's credentials, and the token to send there. Returns `None` if the token is
+/// in a file.
+///
+/// object_store uses the URL only if it also has a token file. So this sets that file to `/dev/null`, and our HTTP
+/// client adds the real token.
 fn container_token(
     variables: &mut Variables,
 ) -> anyhow::Result<Option<(Uri, Option<HeaderValue>)>> {

@@ -60,7 +60,8 @@ pub(super) struct Connector {
     pub(super) proxies: Proxies,
     /// Set after the bucket's client is built, because that client finds the credentials.
     pub(super) signer: Arc<OnceLock<Signer>>,
-    /// The URL of the container's credentials and its token, if any, unless object_store reads the token from a file.
+    /// The URL that serves the container's credentials, and the token to send there, if any. `None` if there is no such
+    /// URL, or if object_store reads the token from a file.
     pub(super) container: Option<(Uri, Option<HeaderValue>)>,
 }
 

@@ -13,7 +13,8 @@ use quick_xml::Reader;
 use quick_xml::events::Event;
 use std::ops::Range;
 
-/// Starts a token that was made here for a store that sent none. The rest of the token is the page's last name.
+/// The prefix of the continuation tokens that we make up when a store sends none. The rest of such a token encodes the
+/// last name on the page.
 const OWN_TOKEN: &str = "quorate-after-";
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -81,7 +82,8 @@ impl Page {
         })
     }
 
-    /// Returns the page without foreign names, and with a token if more pages follow.
+    /// Returns the page without the names that object_store can't represent, and with a continuation token if more
+    /// pages follow.
     pub(super) fn checked(&self, body: &[u8]) -> anyhow::Result<String> {
         let text = UTF_8.decode(body).0;
         let text: &str = &text;
@@ -158,7 +160,8 @@ impl Page {
         Ok(entries)
     }
 
-    /// The name to continue after. That skips nothing only if the store lists in order.
+    /// The name to continue after. Fails unless the store lists in order, because continuing could otherwise skip
+    /// names.
     fn last_name<'n>(
         &self,
         keys: &'n [String],

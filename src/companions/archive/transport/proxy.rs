@@ -154,8 +154,8 @@ impl Proxy {
         if !stream.is_secure() && rest.read_buf.is_empty() {
             return Ok(stream);
         }
-        // Wrap the stream in a new one. A `Stream` holds only one TLS session, and its unread bytes bypass that
-        // session.
+        // The caller adds TLS next, so wrap the stream in a new one. A `Stream` holds only one TLS session, which the
+        // connection to the proxy may already use. And bytes that are pushed back into a `Stream` bypass its session.
         Ok(Stream::new(stream.unread(rest.read_buf), place.to_owned()))
     }
 }

@@ -49,7 +49,8 @@ pub(super) fn cut_to_range(reply: &mut Response<Bytes>, wanted: &Range<u64>) -> 
             let (sent, size) = content_range(value).with_context(wrong)?;
             (sent, size, wanted.end.min(size))
         }
-        // Only a body that reaches the end of the range is certain to be the whole object.
+        // Without `Content-Range`, treat the body as the whole object. A body that ends before `wanted.end` is
+        // rejected, because it could also be just the requested part.
         None => (0..bytes, bytes, wanted.end),
     };
     let is_covered = sent.start <= wanted.start && wanted.start < end && end <= sent.end;

@@ -131,7 +131,8 @@ impl<'a> Cluster<'a> {
         self.votes(|_| true) / 2 + 1
     }
 
-    /// `quorate dev` observes from outside, and knows which links it has cut.
+    /// Whether the frame comes from `quorate dev`, which observes from outside. Only its frames list the links that are
+    /// cut.
     pub(super) fn is_dev(self) -> bool {
         self.frame.cuts.is_some()
     }
@@ -204,7 +205,7 @@ impl<'a> Cluster<'a> {
         })
     }
 
-    /// Whether the member lacks a majority, and can't reach a voter that is up.
+    /// Whether the member can't reach a majority, and at least one of the voters that it can't reach is up.
     fn is_split_off(self, state: &MemberState) -> bool {
         let reachable = self.votes_around(state);
         reachable < self.majority() && reachable < self.votes(|it| self.is_up(it))
@@ -249,8 +250,10 @@ impl<'a> Cluster<'a> {
         self.spare_without(None).unwrap_or(0)
     }
 
-    /// Like `spare`, but without the member `removed`. `None` if there is no quorum even without a failure. If `n`
-    /// voters fail, one of the `n + 1` best-connected voters remains, and it loses at most `n` votes.
+    /// Like `spare`, but without the member `removed`. `None` if there is no quorum even without a failure.
+    ///
+    /// The cluster survives any `n` failures if `n + 1` voters each reach `n` more voters than a majority needs. At
+    /// least one of those voters remains, and it loses at most `n` votes.
     pub(super) fn spare_without(self, removed: Option<NodeId>) -> Option<usize> {
         let stays = |it: &MemberState| Some(it.id) != removed;
         let majority = self.votes(stays) / 2 + 1;

@@ -9,11 +9,12 @@ use crate::text::{agreeing, duration_text, listed};
 use crate::verdict::{Finding, Kind, Severity};
 use std::collections::BTreeSet;
 
-/// This many spikes are too few for a finding. But they show which end of a slow link is at fault.
+/// A spike is a round trip that took as long as if a packet had been lost. This many are too few for a finding, but
+/// they show which end of a slow link is at fault.
 const HINT_SPIKES: u64 = 2;
 /// Heavy packet loss breaks connections, but they come back within this time.
 const DROPOUT_MS_MAX: u64 = 20_000;
-/// A port counts as closed once several dials in a row have failed.
+/// A port counts as closed once dials to it have failed for this long, which covers several attempts.
 const CLOSED_MS_MIN: u64 = 4000;
 
 /// The evidence describes this many failing directions, and counts the rest.
@@ -31,7 +32,8 @@ fn links(cluster: Cluster<'_>, test: impl Fn(&MemberState, &MemberState) -> bool
         .collect()
 }
 
-/// The members that all these links have in common, or else all their ends. Also returns a sentence about the links.
+/// The members that are an end of every one of these links. If there are none, the members that are an end of any of
+/// them. Also returns a sentence about the links.
 fn blame<'a>(
     cluster: Cluster<'a>,
     links: &[Link<'a>],
@@ -153,7 +155,8 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
     })
 }
 
-/// Ports that members can't dial, although reversed connections keep their calls working.
+/// Peer ports that some members can't dial. Their calls still work, over connections that the unreachable member opened
+/// to them.
 fn closed_port(cluster: Cluster<'_>) -> Option<Finding> {
     let reversed = links(cluster, |from, to| {
         // Over a slow link, dials time out although the port is open.
@@ -251,7 +254,8 @@ fn dropout(cluster: Cluster<'_>) -> Option<Link<'_>> {
 pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
     let ((from, to), blamed, headline) = slowness(cluster)?;
     let mut finding = cluster.fault(Kind::SlowLink, &blamed);
-    // A leader's slow links make its followers lag, and the cause must not be listed after that symptom.
+    // A leader's slow links make its followers lag. Findings are sorted by severity, so make this cause at least as
+    // severe as that symptom.
     if matches!(blamed[..], [only] if only.id == cluster.frame.leader) {
         let lagging = [Trouble::Behind, Trouble::FarBehind]
             .map(|it| cluster.with_trouble(it))

@@ -74,7 +74,7 @@ impl NetworkConditions {
         self.links.borrow().clone()
     }
 
-    /// The view from a connection that `from` dialed, in the direction of `to`.
+    /// The link from `from` to `to`, as it affects a connection that `from` dialed.
     pub fn view(self: &Arc<Self>, from: usize, to: usize) -> View {
         View {
             conditions: Arc::clone(self),

@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep_until};
 
 /// The maximum size of one read.
 const READ_BYTES_MAX: usize = 64 << 10;
-/// tokio rounds a timer up to a millisecond, and then rounds its sleep up again.
+/// How late a tokio timer can fire. tokio rounds the deadline up to a millisecond, and then rounds its own sleep up
+/// again.
 const TIMER_LATENESS: Duration = Duration::from_millis(2);
 
 /// A pump ended for a reason other than EOF. Both sockets must be reset.
