@@ -71,7 +71,8 @@ impl<'a> ApiSide<'a> {
         );
         let Running { peers, .. } = running;
         let mut tasks = TaskSet::new();
-        // Answer relayed calls on the main runtime, because another member can relay all of its calls.
+        // Answer relayed calls on the main runtime, because they can be a heavy load: another member can relay all of
+        // its clients' calls.
         tasks.spawn_on(service.clone().answer_relayed(peers.relayed_calls()), &main);
         let monitor = Monitor::new(
             node.clone(),
@@ -193,7 +194,8 @@ impl<'a> ApiSide<'a> {
                 _ if is_protected && node.availability.detour().is_some() => {
                     front.open_to_all(&self.service, &self.site);
                 }
-                // Admit all clients, because there is no other member for those that `show_data` would keep waiting.
+                // `show_data` keeps some clients waiting so that they use another member. There is no other member, so
+                // admit them all.
                 true if node.replica.is_stuck_alone() => {
                     front.open_to_all(&self.service, &self.site);
                 }
@@ -231,9 +233,10 @@ impl<'a> ApiSide<'a> {
         }
     }
 
-    /// Keeps the advice on `/readyz` up to date, and logs a conflict of histories. This continues after startup,
-    /// because a member that its peers can't call may finish starting over its own connections, and then lose its
-    /// leader.
+    /// Keeps the advice on `/readyz` up to date, and logs a conflict of histories.
+    ///
+    /// This continues after startup. A member that its peers can't dial may still complete its startup, using the
+    /// connections that it opened itself. It needs the advice when it later loses its leader.
     async fn keep_advising(&self) {
         let mut logged = None;
         loop {

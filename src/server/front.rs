@@ -118,14 +118,16 @@ impl Front {
         }
     }
 
-    /// Answers every request that arrives. Of the gRPC clients that wait at the gate, only the Go client is admitted,
+    /// Lets clients read this member's data before it is ready. Every request that arrives is answered.
+    ///
+    /// Most gRPC clients wait at the gate, and send nothing until they are admitted. Only the Go client is admitted,
     /// because other libraries would not retry a refused call on another member.
     pub(super) fn show_data(&self, service: &EtcdService, site: &Site) {
         self.set(service, site, Admission::GoOnly);
     }
 
-    /// Admits all clients before the member has started. This is for when a peer can answer their calls, or when
-    /// waiting wouldn't help them.
+    /// Admits all clients before the member has started. Use it if their calls can be relayed to a peer, or if keeping
+    /// them waiting wouldn't help them.
     pub(super) fn open_to_all(&self, service: &EtcdService, site: &Site) {
         self.set(service, site, Admission::All);
     }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Startup has no time limit, because the other initial members might not be installed until tomorrow. So the service
-/// manager's timeout is extended repeatedly, as long as this thread is responsive.
+/// Startup has no time limit, because the other initial members might be installed much later. So the service manager's
+/// timeout is extended repeatedly, as long as this thread is responsive.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 const EXTENSION: Duration = Duration::from_secs(60);
 /// How often to check for a status change.

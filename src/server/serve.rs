@@ -46,7 +46,7 @@ enum Phase {
     Serve(RaftSide, Box<Running>),
     /// Waits until Raft's side has released the directory.
     Close(RaftSide),
-    /// A pod has tried to found a cluster, but another pod has one.
+    /// This pod tried to bootstrap a cluster, but another pod already belongs to one.
     Yield(ClusterExists),
     AwaitDirectory(DirectoryId),
     Stopped,
@@ -122,8 +122,10 @@ struct Member<'a> {
     /// `None` once the member was asked to stop.
     front: Option<Front>,
     progress_log: TaskSet<()>,
-    /// The data directory, if this is the cluster's only member. If the directory vanishes, the member waits for it to
-    /// return, because no peer would keep it from starting empty.
+    /// The data directory, if this is the cluster's only member.
+    ///
+    /// If the directory vanishes, the member waits for it to return. Starting again would bootstrap an empty cluster,
+    /// because there is no peer to reject that.
     alone: Option<DirectoryId>,
     /// Why the API's side has ended, if that wasn't asked for.
     failure: Option<anyhow::Error>,
@@ -247,10 +249,10 @@ impl Member<'_> {
                  ({lost}); if it was moved, move it back, and otherwise replace this member or restore a backup"
             ),
             (Ended::Stopped, _) => Phase::Stopped,
-            // A directory that needs a repair is marked, so the repair can wait for the next start.
+            // Skip any repair while stopping. The directory is marked as needing one, so the next start runs it.
             _ if is_stopping => Phase::Stopped,
-            // If the directory is being deleted, the member can notice missing files before the directory itself is
-            // gone.
+            // While the directory is being deleted, missing files can first look like damage. If it is gone by now,
+            // wait for it instead of starting again.
             (Ended::StartAgain(_), Some(id)) if is_gone() => Phase::AwaitDirectory(id),
             (Ended::StartAgain(_), _) => Phase::Inspect,
             (Ended::ClusterExists(refused), _) => Phase::Yield(refused),

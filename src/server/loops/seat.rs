@@ -1,8 +1,9 @@
 //! Runs gRPC connections on Raft's loop while that is mostly idle, and on their own threads otherwise.
 //!
-//! Every call ends up on Raft's loop. On a quiet member, passing a call to that loop and back costs more than all of
-//! the member's other work. Under load, many calls share each wake-up, and the loop's time is scarce. A connection
-//! moves with its socket and its open streams, so its client notices nothing.
+//! Every call needs some work on Raft's loop. On a quiet member, passing a call from another thread to that loop and
+//! back costs more than all of the member's other work. Under load, passing it is cheap, because many calls share each
+//! wake-up, and the loop has no time to spare for connections. A connection moves with its socket and its open streams,
+//! so its client notices nothing.
 
 use crate::loops::raft_loop::RaftLoop;
 use futures_util::future::{BoxFuture, Either};
@@ -35,7 +36,8 @@ pub(crate) struct SharedLoop {
     is_busy: AtomicBool,
     /// When `is_busy` was last decided, and the totals at that time.
     decided: Mutex<(Instant, Work)>,
-    /// Keeps the client threads running, as `raft` does for Raft's loop, because a task can hold timers on both.
+    /// Keeps the client threads running, as `raft` keeps Raft's loop running. A task that has moved can still hold
+    /// timers on the runtime that it left.
     _running: watch::Sender<()>,
 }
 
@@ -128,7 +130,8 @@ impl Seat {
         }
     }
 
-    /// Runs `task` to its end, wherever the seat is. Dropping the future cancels the task.
+    /// Runs `task` to its end, and moves it whenever its connection changes runtimes. Dropping the future cancels the
+    /// task.
     pub(crate) async fn carry(self, mut task: Task) {
         while let Some(moving) = self.clone().run_here(task).await {
             let mut away = TaskSet::new();

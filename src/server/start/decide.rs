@@ -18,8 +18,8 @@
 //! killed, one of these rows matches at the next start.
 //!
 //! [`node::run`](quorate_node::run) carries out the decision: it checks that no other directory has this member's id
-//! and that no restored cluster has replaced its own, then starts Raft.
-//! Clients are let in once the member is [available](quorate_node::Availability).
+//! and that no restored cluster has replaced this member's cluster, then starts Raft. Clients are let in once the
+//! member is [available](quorate_node::Availability).
 //!
 //! A pod can miss a running cluster, because DNS lags behind new pods. Its attempt to bootstrap is then rejected, and
 //! it decides again ([`prepare_to_join`]).
@@ -100,9 +100,10 @@ pub async fn decide(
     Ok(StartMode::Bootstrap(new_cluster))
 }
 
-/// Whether a restored cluster can start with only a majority of its members. That requires a manual restore, because
-/// only an operator can know that the old cluster of the missing members is gone. A pod could mistake slow DNS for a
-/// lost cluster.
+/// Whether a restored cluster can start with only a majority of its members.
+///
+/// That requires a manual restore, because only an operator can know that the missing members aren't still running the
+/// old cluster. A pod never qualifies, because slow DNS can make running members look lost.
 fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Result<bool> {
     let identity = data_dir::read_identity(
         start.env.disk.as_ref(),
@@ -114,8 +115,9 @@ fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Resu
         && identity.is_some_and(|it| it.etcd_log_end.is_none()))
 }
 
-/// Prepares a pod to [`decide`] again, after it tried to bootstrap a cluster and another pod `refused`. Fails if the pod
-/// brings data of its own, because joining would discard that.
+/// Prepares a pod to [`decide`] again, after another pod rejected its attempt to bootstrap a cluster.
+///
+/// Fails with that rejection, `refused`, if this pod brings data of its own, because joining would discard the data.
 pub async fn prepare_to_join(start: &Start<'_>, refused: anyhow::Error) -> anyhow::Result<()> {
     let (dir, disk) = (&start.config.data_dir, start.env.disk.as_ref());
     let member_dir = dir.join("member");
@@ -217,8 +219,9 @@ async fn join_or_bootstrap(
     }
     quorate_node::check_nothing_is_misplaced(start.env.disk.as_ref(), &config.data_dir)?;
     let new_cluster = NewCluster::of(initial)?;
-    // After an automatic restore, the flags give another cluster ID. So the running members wouldn't recognize this
-    // member and reject it, and enough empty members could form a second cluster.
+    // An automatically restored cluster has a different ID from the one that the flags produce. If this member
+    // bootstrapped with the flags' ID, the running members wouldn't reject it, because they wouldn't recognize it.
+    // Enough empty members could then form a second cluster.
     if let Some(running) = running.filter(|running| *running != new_cluster.cluster) {
         bail!(
             "member {} has already been bootstrapped: a member of cluster {} is running; to bring this machine back, \

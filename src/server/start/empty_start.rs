@@ -27,7 +27,7 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// How soon a member that has missed a running cluster tries again to join it.
 const JOIN_RETRY: Duration = Duration::from_secs(2);
-/// How long a pod relies on its list of members.
+/// How long a pod waits here before it decides again, because the StatefulSet's members may have changed.
 const POD_REFRESH: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,8 +53,10 @@ pub(super) fn setting(config: &Config) -> &'static str {
     )
 }
 
-/// Returns once this member can go on to bootstrap `cluster`, or should decide again. `can_restore` says that an
-/// automatic restore has found the archive empty.
+/// Returns once this member can go on to bootstrap `cluster`, or should decide again.
+///
+/// `can_restore` means that automatic restore is on, but found the archive empty. If data appears there after all, the
+/// member decides again, so that it can restore the data.
 pub(super) async fn wait(
     start: &Start<'_>,
     initial: &InitialCluster,
@@ -197,7 +199,8 @@ fn watch_archive(
 }
 
 async fn look(bucket: &Bucket, random: u64, env: &Env) -> anyhow::Result<Found> {
-    // The write comes first. Otherwise a share could be mounted between an empty listing and a successful write.
+    // Test the write before listing. An unmounted network share lists as empty. If it were mounted between the listing
+    // and the write, it would pass both checks although it has data.
     let written = bucket.probe(random).await;
     let mut keyless = Vec::new();
     for line in bucket.lines().await?.into_iter().rev() {

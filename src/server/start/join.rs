@@ -41,8 +41,10 @@ fn reasons(errors: &BTreeMap<String, String>) -> String {
     )
 }
 
-/// Asks the listed members for their cluster: once, or repeatedly if `is_expected`. A member that has been added waits
-/// through an outage of any length, as in etcd.
+/// Asks the listed members for their cluster: once, or until `TIMEOUT` if `is_expected`.
+///
+/// If a response shows that this member was added and has never run, it keeps asking until there is a leader, however
+/// long that takes. etcd does the same.
 ///
 /// Fails if the cluster exists but the list doesn't match it.
 pub(super) async fn find_cluster(
@@ -92,8 +94,10 @@ pub(super) async fn find_cluster(
     }
 }
 
-/// Whether this member has been added and has never run. Only such a member waits through an outage. A member that has
-/// lost its data must not wait, because the cluster may have no quorum without that data.
+/// Whether this member has been added and has never run. Only such a member waits for a leader without a time limit.
+///
+/// A member that has lost its data must not wait. Without that data the cluster may have no quorum, so the wait might
+/// never end.
 fn lists_as_new(initial: &InitialCluster, roster: &peer::RosterResponse) -> bool {
     let own = sorted(initial.own_urls().unwrap_or_default());
     let mut members = roster.members.iter();
@@ -188,7 +192,8 @@ fn advice(initial: &InitialCluster, members: &[Member]) -> String {
 }
 
 fn check_flags(initial: &InitialCluster, members: &[Member]) -> anyhow::Result<()> {
-    // Group the URLs without a name by member, because they can belong to several members.
+    // The flags collect all URLs without a name in one entry, although they can belong to several members. Split that
+    // entry by member.
     let mut listed = initial.members.clone();
     if let Some(at) = listed.iter().position(|it| it.0.is_empty()) {
         let (_, mut nameless) = listed.remove(at);

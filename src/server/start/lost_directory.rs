@@ -1,7 +1,7 @@
 //! Handles a member whose data directory has vanished, and that would bootstrap an empty cluster if it started again.
 //!
-//! It stays up, because a supervisor restarts a member that exits. The usual cause is an operator who has moved the directory
-//! aside for a restore.
+//! The member stays up and waits, because a supervisor would start it again if it exited. A directory usually vanishes
+//! because an operator has moved it aside for a restore.
 
 use super::Start;
 use quorate_base::env::Disk;
@@ -12,7 +12,8 @@ use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// Distinguishes a `member` directory from any other, even from a copy of it, which may still be incomplete.
+/// Distinguishes a `member` directory from any other. A copy counts as another directory too, because the copying may
+/// not have finished.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct DirectoryId {
     file: Option<(u64, u64)>,

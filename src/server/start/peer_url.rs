@@ -1,7 +1,8 @@
 //! A member whose advertised peer URLs differ from the registered ones, typically because peer TLS was turned on or off.
 //!
-//! The other members follow it to a new address, but not to a scheme that they aren't configured for. A pod has only one
-//! peer port, so a StatefulSet changes its scheme by shrinking to one pod, which then registers its new URL itself.
+//! The other members can reach it at a new address, but not with a scheme (`http` or `https`) that they aren't
+//! configured for. A pod has only one peer port, so it can't offer both schemes during a change. A StatefulSet
+//! therefore changes its scheme by shrinking to one pod, which then registers its new URL itself.
 
 use quorate_base::config::Config;
 use quorate_base::shell::{Target, member_update};
@@ -42,7 +43,7 @@ pub fn advice(config: &Config, node: &Node) -> Option<String> {
     ))
 }
 
-/// Registers the new peer URLs of a pod that is its cluster's only member. Otherwise new pods would dial the old ones,
+/// Registers the new peer URLs of a pod that is its cluster's only member. Otherwise new pods would dial the old URLs,
 /// and could never join.
 pub async fn register_if_alone(config: &Config, node: &Node) {
     let Some(set) = Deployment::of(config).stateful_set() else {

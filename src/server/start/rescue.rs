@@ -27,7 +27,7 @@ const CHECK_USERS: &str = "authentication is on; check the users and roles, beca
 #[derive(Clone, Copy, Default)]
 pub struct Choices {
     pub allows_holes: bool,
-    /// Whether the cluster had authentication on. It never turns authentication off in a state that has it.
+    /// Whether the cluster had authentication on. `Some(false)` doesn't turn it off if the rescued state has it on.
     pub had_auth: Option<bool>,
 }
 
@@ -44,7 +44,8 @@ pub struct Rescue {
     pub about_users: Vec<String>,
 }
 
-/// The backup has etcd's format. A copy of the state is built next to it. Blocks.
+/// Writes `backup`, in etcd's format, from the data directories. The state is first rebuilt in a temporary directory
+/// next to that file. Blocks.
 pub fn rescue(
     data_dirs: &[PathBuf],
     backup: &Path,
@@ -119,7 +120,8 @@ pub fn rescue(
     built
 }
 
-/// The newest state that the operator accepts, and a hint if there may be a newer one.
+/// The newest state that can be rescued, and a hint for the operator if there may be a newer one. Without
+/// `allows_holes`, an older intact state wins over one that has lost rows.
 fn best_state(
     members: &[(NodeId, Survey)],
     disk: &dyn Disk,
@@ -151,8 +153,8 @@ fn ensure_new(disk: &dyn Disk, backup: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Two lists with one item per directory: its member ID and its files, and its history and whether any description of
-/// that history has survived.
+/// Two lists, each with one item per directory. The first has the member's ID and files. The second has its history,
+/// and whether any description of that history has survived.
 type Surveyed = (Vec<(NodeId, Survey)>, Vec<(Account, bool)>);
 
 fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveyed> {
@@ -197,8 +199,8 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
         ));
         members.push((identity.map_or(0, |it| it.node), survey));
     }
-    // The first releases recorded a restore only in the origin, so compare origins too. A member that joined a restored
-    // cluster later has no origin.
+    // Compare the identities' origins too, because the first releases recorded a restore nowhere else. Origins of 0
+    // were left out above, because a member that joined a restored cluster later has none.
     ensure!(origins.len() <= 1, "{DIFFERENT}");
     Ok((members, accounts))
 }
@@ -215,8 +217,10 @@ fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
     ))
 }
 
-/// Returns a warning if the member was removed, but the rescued state still lists it, and so is older than what the
-/// cluster has committed. That is common, because a member rarely receives the entry that removes it.
+/// Returns a warning if the member was removed, but the rescued state still lists it.
+///
+/// The state then lacks at least one committed entry, the removal. That is common, because a member rarely receives the
+/// entry that removes it.
 fn removed(disk: &dyn Disk, data_dir: &Path, rescued: &Rescued) -> Option<String> {
     let identity = read_identity(disk, &data_dir.join("member")).ok()??;
     (identity.removed && rescued.members.contains(&identity.node)).then(|| {

@@ -45,8 +45,8 @@ impl Restore {
     }
 }
 
-/// Fails if restoring the backup could expose data that needed a login. `repeat` names the step that the error tells
-/// the operator to repeat with `--without-auth`.
+/// Fails if restoring the backup could expose data that needed a login. The error advises running a step again with
+/// `--without-auth`. `repeat` is that step, such as "restore it".
 fn check_auth(disk: &dyn Disk, backup: &Path, repeat: &str) -> anyhow::Result<()> {
     // The restore itself reports a file that can't be read.
     let file = disk.open_to_read(backup);
@@ -164,7 +164,8 @@ pub fn make_with_bump<T>(
     }
     let handovers = ["member", RESTORING].map(|name| Handover::of(&data_dir.join(name)));
     let staging = Staging::open(data_dir, env)?;
-    // Change the owner now, so that a killed restore doesn't leave the next one a directory that belongs to root.
+    // Change the owner now, and not only at the end. Otherwise a restore that runs as root and is killed would leave a
+    // directory that the next restore might have no permission to use.
     handovers.iter().flatten().for_each(Handover::apply);
     if is_new {
         sync_parent(disk, data_dir)?;

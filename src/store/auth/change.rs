@@ -154,8 +154,10 @@ impl AuthStore {
         Ok(touched)
     }
 
-    /// Enables authentication. The auth revision stays the same, because a token signer reads the revision before
-    /// authentication is enabled and uses it afterward.
+    /// Enables authentication.
+    ///
+    /// The auth revision stays the same, because a program that signs its own tokens reads the revision before
+    /// authentication is enabled, and puts it in the tokens that it uses afterward.
     fn enable(&mut self) -> Result<Touched, Refusal> {
         if !self.state.is_enabled {
             let root = self.user(ROOT).ok_or(Refusal::RootUserNotExist)?;

@@ -169,7 +169,8 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
-        /// Rows are hashed, so the order must be the same as on members that use a vector.
+        /// Members compare hashes of their rows, so the order must be the same as in releases that keep the list in a
+        /// vector.
         #[test]
         fn list_changes_like_a_vector(
             mut plain in vec([0u8..4, 0u8..60, 0u8..200], 0..400), is_sorted in any::<bool>(),

@@ -49,8 +49,8 @@ pub fn compare(own: &History, theirs: &History) -> Comparison {
             by_length
         }
         [Some(one), Some(other)] if one.tag != other.tag => Comparison::Forked,
-        // Equal tags prove a shared history only once a leader has signed. Before that, unrelated clusters can have
-        // them too.
+        // Equal tags prove a shared history only once a leader has signed its term, which mixes a random number into
+        // the tags. Before that, unrelated clusters can have equal tags too.
         [Some(_), Some(_)] if shorter.lineage.root.is_some() => by_length,
         _ => Comparison::Unknown,
     }

@@ -1,7 +1,8 @@
 //! Three members, and an operator who makes second histories. Stateright tries every order of their steps.
 //!
-//! The members run a small Raft whose messages arrive in one step or are lost. It asks [`rules`] wherever the product does.
-//! What the operator does to a disk takes effect while its member is stopped, so that member no longer leads.
+//! The members run a small Raft whose messages arrive in one step or are lost. They consult [`rules`] at the same
+//! points as real members do. What the operator does to a disk takes effect while its member is stopped, so that member
+//! no longer leads.
 
 use super::{Account, History, rules};
 use crate::mvcc::{Lineage, Restoration};
@@ -26,12 +27,14 @@ enum Bug {
     RestoringAsksNobody,
 }
 
-/// An entry's term, and the number of the election whose winner signed it.
+/// An entry's term, and the number of the election that its leader won. That number stands in for the leader's
+/// signature.
 type Entry = (u64, u8);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Disk {
-    /// Set if the disk was restored from the backup. Holds the restore attempt that it then joined, or 0 for none.
+    /// Set if the disk was restored from the backup. The number is its `History::attempt`, which is 0 if it joined no
+    /// restore attempt.
     restored: Option<u8>,
     term: u64,
     log: Vec<Entry>,
@@ -137,7 +140,8 @@ impl Members {
     /// The checks that every call passes. Returns both disks.
     fn call(&self, world: &mut World, from: usize, to: usize) -> Option<(Disk, Disk)> {
         let (caller, receiver) = (world.disks[from].clone()?, world.disks[to].clone()?);
-        // A restore makes a new directory, which members of the old cluster and of other attempts have not pinned.
+        // Members accept calls only from the data directories that they know. A restore makes a new directory, which
+        // members of the old cluster and of other restore attempts don't know.
         if caller.restored != receiver.restored || caller.is_alone || receiver.is_alone {
             return None;
         }
@@ -159,7 +163,7 @@ impl Members {
                     return None;
                 }
                 world.known[other] = zero;
-                // From now on, the previous process is rejected as a duplicate when it calls, so it stops.
+                // The process at member 0's previous address is now rejected as a duplicate when it calls, so it stops.
                 let previous = if zero == 0 { CLONE } else { 0 };
                 let is_member = |it: &Disk| rules::admits(&judge, &self.account(it).committed);
                 if world.disks[previous].as_ref().is_some_and(is_member) {

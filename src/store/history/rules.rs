@@ -1,7 +1,8 @@
 //! The decisions that keep two histories apart. The model in `model.rs` checks them together.
 //!
-//! Members of different histories treat each other as unreachable. So a majority that agrees with itself keeps serving, and
-//! nobody's committed entries are replaced. An unknown comparison blocks nothing here.
+//! Members of different histories treat each other as unreachable. So a majority that shares one history keeps serving,
+//! and no member's committed entries are replaced. If a comparison is inconclusive, these rules don't keep the members
+//! apart.
 
 use super::compare::{Comparison, compare};
 use super::description::{Account, History};
@@ -14,7 +15,8 @@ pub fn admits(own: &History, theirs: &History) -> bool {
     compare(own, theirs) != Comparison::Forked || planted(Canary::HistoriesMix)
 }
 
-/// Whether a leader or candidate whose log has this entry can also have all of the `committed` ones.
+/// Whether a log that contains `entry` can be of the same history as `committed`. `entry` comes from a leader or a
+/// candidate.
 pub fn fits(committed: &History, entry: Position) -> bool {
     admits(committed, &History::ending_at(entry))
 }
@@ -32,9 +34,11 @@ pub fn are_twins(one: &History, other: &History) -> bool {
     has_twin_in(one, other) || has_twin_in(other, one)
 }
 
-/// The two histories that keep these members apart, if there are any. The first is from `own`.
+/// If the two members conflict, returns the histories that differ: first the one from `own`, then the one from
+/// `theirs`. Each is either the committed or the logged history.
 pub fn conflict<'a>(own: &'a Account, theirs: &'a Account) -> Option<[&'a History; 2]> {
-    // Every leader has all entries that were committed up to its term, unless a disk was rolled back.
+    // If the log of `by` has reached the term of `of`, it comes from a leader that had all entries that `of` has
+    // committed. So it can contradict them only if a disk was rolled back.
     let was_left_out = |of: &Account, by: &Account| {
         by.logged.end.is_some_and(|it| it.term >= of.term) && !admits(&of.committed, &by.logged)
     };

@@ -18,8 +18,8 @@ pub enum Refusal {
     LeaseNotFound,
     #[error("lease already exists")]
     LeaseExists,
-    /// A command is stale: it reached the log in another term than its own, or after its lease ID was granted
-    /// again. Never returned to clients.
+    /// A leader's command about a lease is stale. It reached the log in a different term from the one in which the
+    /// leader issued it, or after the lease ID was granted again. Never returned to clients.
     #[error("this leader is no longer responsible for the lease")]
     Fenced,
     #[error("key not found")]

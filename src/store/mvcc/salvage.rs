@@ -346,8 +346,10 @@ impl Remains {
     }
 }
 
-/// Builds a replacement for a lost auth state, with authentication enabled. The auth revision is set higher than any
-/// real one, so that no old token becomes valid again.
+/// Builds a replacement for a lost auth state, with authentication enabled.
+///
+/// The lost auth revision is unknown, so this picks one far above any that it can have reached. No old token then
+/// becomes valid again.
 fn enabled(left: &AuthStore) -> State {
     State {
         is_enabled: true,

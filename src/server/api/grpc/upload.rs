@@ -6,7 +6,8 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-/// Lets the client send this many bytes of a request's body without waiting for us to read them.
+/// A callback that widens a request's flow control window. The client can then send the given number of bytes without
+/// waiting for us to read them.
 #[derive(Clone)]
 pub(in crate::api) struct Widen(pub(in crate::api) Arc<dyn Fn(usize) + Send + Sync>);
 
@@ -33,7 +34,8 @@ impl Upload {
         }
     }
 
-    /// Waits until there is room for a request of this size. Does nothing if there already is a reservation.
+    /// Waits until there is room for a request of this size. Does nothing if the request is small, isn't counted, or
+    /// was already admitted.
     pub async fn admit(&mut self, bytes: usize) -> Result<(), Status> {
         let (Some(reservation), None, true) =
             (&mut self.reservation, self.due, bytes > SMALL_BYTES)

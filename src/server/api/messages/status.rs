@@ -1,4 +1,5 @@
-//! The API's errors, with etcd's codes and texts. Clients match on the text before the code.
+//! The API's errors, with etcd's codes and texts. Clients identify an error by its text first, and only then by its
+//! code.
 //!
 //! The member never parses its own error texts. If the member needs to act on an error, the error has a [`Reason`]
 //! attached. The reason isn't sent to the client.
@@ -385,8 +386,10 @@ pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
     })
 }
 
-/// The error for a command that was executed, but whose response is unavailable: this member's feature level is too low
-/// to build it, and the leader had no room for it. The text begins like grpc-go's.
+/// The error for a command that was executed, but whose response is unavailable.
+///
+/// The leader had no room to send the response, and this member's feature level is too low for it to build the response
+/// itself. The text begins like grpc-go's error for an oversized message.
 pub(in crate::api) fn answer_too_long(bytes: u64) -> Status {
     Status::resource_exhausted(format!(
         "grpc: trying to send message larger than max: the write was applied, but the leader cannot \

@@ -98,7 +98,8 @@ pub(in crate::api) fn delete_range(request: &DeleteRangeRequest) -> Result<(), I
     }
 }
 
-/// `operations_max` is the budget for each path through the tree. Each level uses up the length of its longest list.
+/// `operations_max` also limits nested transactions. Each transaction subtracts the length of its longest list
+/// (compare, success or failure), and each one nested in it gets the remainder.
 pub(in crate::api) fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), Invalid> {
     tree(request, operations_max)?;
     txn_duplicates::check(&request.success)

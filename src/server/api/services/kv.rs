@@ -24,7 +24,8 @@ pub(in crate::api) async fn range(
         return Err(status::not_for_learners());
     }
     let is_list = !request.range_end.is_empty();
-    // `adopt` reads this key only to wait until the member is up to date.
+    // The command `adopt` reads the key `\0` only to wait until the member is up to date. So that read must succeed
+    // even while `adopt` is filling the cluster.
     let is_barrier = !is_list && *request.key == [0];
     let query = convert::range_query(request).map_err(status::invalid)?;
     // A list is encoded in pieces, also by the gateway.

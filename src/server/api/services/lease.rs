@@ -53,8 +53,10 @@ pub(in crate::api) async fn grant(
     })
 }
 
-/// Fails if the caller's certificate names a user that doesn't exist. A certificate outlives its user, and a lease
-/// without keys needs no permission, so etcd lets a deleted user go on using leases.
+/// Fails if the caller's certificate names a user that doesn't exist.
+///
+/// etcd lacks this check, so a deleted user can go on using leases there: the certificate stays valid, and a lease
+/// without keys needs no permission.
 async fn user_exists(call: &Call, deadline: Deadline) -> Result<(), NodeError> {
     let name = match &call.caller {
         Caller::User(identity) if identity.given_at.is_none() => &identity.name,

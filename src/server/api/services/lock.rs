@@ -47,8 +47,9 @@ pub(in crate::api) async fn unlock(
     let revision = if may_read {
         lock_queue::release(&call, &request.key, None).await?
     } else {
-        // As in etcd, write permission is enough to unlock. A caller without read permission can't take the lock, so a
-        // plain delete is safe: it can't remove a lock that the caller acquires later.
+        // As in etcd, write permission is enough to unlock. `release` reads the key first, so that a delayed delete
+        // can't remove a lock that the caller has acquired again. A caller without read permission can't acquire the
+        // lock at all, so a plain delete is safe.
         let prev_kv = false;
         let command = Command::DeleteRange(DeleteRange { range, prev_kv });
         lock_queue::execute(&call, command).await?.0

@@ -163,7 +163,8 @@ pub(in crate::api) async fn propose(
         .await;
     let failed = |error| passed_on(&status::failed(error, deadline));
     let (revision, outcome) = of_reply(node, proposed.map_err(failed)?)?;
-    // Without the outcome, the caller couldn't withdraw a key that it has just put into the queue.
+    // Wait for the outcome even past the deadline. The command may have put a key into the queue, and without the
+    // outcome the caller couldn't withdraw that key.
     let finished = node.reads.finish_without_deadline(outcome, caller, remote);
     Ok((revision, finished.await.map_err(failed)?))
 }
@@ -197,7 +198,8 @@ pub(in crate::api) fn pairs(outcome: TxnOutcome) -> impl Iterator<Item = Option<
     })
 }
 
-/// A transaction that runs `then` if the key has the revision in `target`. 0 means that the key must not exist.
+/// A transaction that runs `then` if the key's revision equals the one in `target`. A revision of 0 there means that
+/// the key must not exist.
 pub(in crate::api) fn if_equal(key: &Bytes, target: CompareTarget, then: Vec<Operation>) -> Txn {
     Txn {
         compare: vec![Compare {
@@ -244,10 +246,10 @@ pub(in crate::api) async fn proclaim(
     Ok(outcome.succeeded.then_some(revision))
 }
 
-/// Deletes a key, if it has this create revision or none is given.
+/// Deletes a key. If `create_revision` is set, the key is deleted only if it was created at that revision.
 ///
-/// The delete applies only to the key as it was read during the call. So if the client gives up and acquires the lock
-/// again, a delete that arrives late leaves the key alone.
+/// The call first reads the key, and makes the delete conditional on its mod revision. So if the client gives up and
+/// acquires the lock again, a delete that arrives late leaves the key alone.
 pub(in crate::api) async fn release(
     call: &Call,
     key: &Bytes,

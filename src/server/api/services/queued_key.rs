@@ -56,7 +56,8 @@ pub(in crate::api) async fn acquire<Response: Message>(
         lease,
         claim: Mutex::new(Claim::new(lease)),
     });
-    // The first write only creates the key. If it arrives late, it must not count as newer than a retry.
+    // The first write succeeds only if the key doesn't exist. Otherwise a delayed first write could overwrite the key
+    // of the client's retry, and this call would count as the key's last writer.
     let mut view = queued.write(call, View::default(), value.clone()).await?;
     call.audit_allowed();
     let found_at = view.revision;
@@ -130,8 +131,8 @@ impl View {
     }
 }
 
-/// A call's key in the queue. It is dropped early if the client disconnects or gets an error, and then withdraws the
-/// key if `claim` allows that.
+/// A call's key in the queue. If the client disconnects or gets an error, this value is dropped early. Dropping it
+/// withdraws the key, if `claim` allows that.
 struct QueuedKey {
     node: Arc<Node>,
     caller: Caller,
@@ -142,7 +143,8 @@ struct QueuedKey {
 }
 
 impl QueuedKey {
-    /// The operations that read the key ahead of the one created at `create_revision`, and then this call's key.
+    /// Two reads: of the key ahead in the queue, and of this call's own key. `create_revision` is that of the call's
+    /// key, or `None` if it doesn't exist yet.
     fn reads(&self, create_revision: Option<Revision>) -> Vec<Operation> {
         let own = RangeQuery::latest(KeyRange::single(self.key.clone()));
         let ahead = lock_queue::before(&self.name, create_revision);

@@ -33,7 +33,8 @@ pub(in crate::api) async fn range_stream(
     if query.sort_target != SortTarget::Key {
         let node = call.node();
         let mut turn = node.replica.memory.reserve_if_limited(Pool::Streams);
-        // Wait for the streams' whole pool, because the response will count against that pool and can fill it.
+        // Reserve all of the memory pool for streams before reading. The response counts against that pool, and can be
+        // large enough to fill it.
         if let (Some(turn), Some(all)) =
             (&mut turn, node.replica.memory.budget().pool(Pool::Streams))
         {

@@ -17,9 +17,10 @@ use tonic::Status;
 /// How long to wait for the other members, so that a silent one can't make the call time out.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const CLIENTS_MAX: usize = 1000;
-/// How long a count can take if the client has no deadline.
+/// How long counting a new quota's usage can take, if the client has no deadline.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// The weights for ranking clients, in bytes per second: of a call, and of a watcher or a lease.
+/// Clients are ranked by bytes per second. Each call counts as `CALL_BYTES`, and each watcher or lease that a client
+/// holds counts as `HOLDING_BYTES` per second.
 const CALL_BYTES: f64 = 1024.0;
 const HOLDING_BYTES: f64 = 64.0;
 
@@ -55,7 +56,10 @@ pub(in crate::api) async fn top(
     })
 }
 
-/// Adds up the members' rows, busiest first. Takes each lease out of `leases`, so that it counts once, and only if it exists.
+/// Adds up the members' rows for each client, busiest client first.
+///
+/// `leases` has the leases that exist, and only those count. Each is removed when it is counted, so that it counts
+/// once.
 fn summed(rows: Vec<ClientUse>, leases: &mut BTreeSet<LeaseId>) -> Vec<wire::TopClient> {
     fn add(sum: &mut wire::TopClient, other: &wire::TopClient) {
         sum.calls += other.calls;

@@ -19,7 +19,8 @@ pub(in crate::api) async fn status(
     _request: UpgradeRequest,
 ) -> Result<UpgradeResponse, Status> {
     let node = call.node();
-    // Fetch the members' parts of a bug report, because the last release reports its commit nowhere else.
+    // Read each member's version and commit from its part of a bug report. The previous release reports its commit
+    // nowhere else.
     let (levels, parts) = tokio::join!(
         node.upgrade.supported_levels(),
         node.inspector.bundle_parts(Instant::now() + BUILD_TIMEOUT)

@@ -31,8 +31,8 @@ use tonic::Status;
 
 /// How often a postponed request is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The limit on retries, which add up to half a minute. After that, the client is better off with a new stream, which
-/// the leader would serve.
+/// How many times a postponed request is retried: for half a minute in total. After that the stream ends, because a new
+/// stream could be relayed to the leader.
 const RETRIES_MAX: u32 = 120;
 /// The ID in a response to a failed create request, or in a progress notification for all watchers.
 const NO_ID: WatchId = -1;

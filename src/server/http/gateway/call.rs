@@ -64,7 +64,8 @@ pub(in crate::http) async fn ask<A: Message + Default + 'static>(
 ) -> Result<(A, Streaming<A>), Status> {
     let question = Box::pin(Full::new(framed(question)?));
     let mut metadata = metadata(asked)?;
-    // Don't let the call be held, because the web page should show the error instead of waiting.
+    // Make a member that can't serve the call reject it at once, because the web page should show the error instead of
+    // waiting.
     metadata.insert(HAS_ALTERNATIVES, HeaderValue::from_static("true"));
     let (first, rest, mut extensions) = call::<A>(service, path, metadata, question, None).await?;
     let mut first = first.ok_or_else(no_response)?;

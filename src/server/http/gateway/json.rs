@@ -127,7 +127,8 @@ impl Tokens<'_> {
     }
 }
 
-/// Appends a response's JSON to `out`. A response is nested no deeper than its request.
+/// Appends a response's JSON to `out`. The recursion is bounded, because a response is nested no deeper than its
+/// request.
 pub(super) fn write(kind: &MessageDescriptor, message: Bytes, out: &mut Vec<u8>) -> Result<()> {
     if kind.name() != "TxnResponse" {
         return write_flat(kind, message, out);

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use quorate_base::memory::SMALL_BYTES;
 use quorate_proto::mvccpb::KeyValue;
 
-/// Puts `pairs`, of which there is at least one, into `json`: a range response with a header but without pairs. Returns the
-/// total length and the pieces.
+/// Inserts `pairs` into `json`, which is a range response with a header but without pairs. `pairs` must not be empty.
+/// Returns the result's total length, and its pieces.
 pub(super) fn pieces(
     mut json: Vec<u8>,
     pairs: Vec<KeyValue>,

@@ -8,12 +8,12 @@ use quorate_base::memory::SMALL_BYTES;
 
 /// Precedes every part but the last. No message begins with it.
 const HAS_MORE: u8 = 0;
-/// How the JSON of every part but the first begins, because it has no header.
+/// The start of the JSON of every part but the first. Those parts have no response header, only events.
 const ONLY_EVENTS: &[u8] = br#"{"events":["#;
 
 /// Cuts the long messages of a gRPC stream into parts.
 pub(super) struct Splitter {
-    /// Shorter messages stay whole, because some clients expect one in each HTTP chunk.
+    /// Shorter messages stay whole, because some clients expect each HTTP chunk to be a complete message.
     whole_bytes_max: usize,
     held: BytesMut,
     /// How much of the current message hasn't been passed on.
@@ -51,7 +51,8 @@ impl Splitter {
                 let has_more = bytes < self.left;
                 if has_more {
                     bytes = whole_fields(&self.held);
-                    // `SMALL_BYTES` is more than the size of the header, so every part has an event.
+                    // Wait for more data if the part would be small. `SMALL_BYTES` exceeds the size of the response
+                    // header, so even the first part has an event.
                     if bytes < SMALL_BYTES {
                         break;
                     }
@@ -80,7 +81,8 @@ fn whole_fields(message: &[u8]) -> usize {
     whole
 }
 
-/// Returns a message's `{"result":{...}}` line, or a part's share of it. `write` appends a message's JSON.
+/// Returns a message's `{"result":{...}}` line. If `message` is one part of a split message, returns only that piece of
+/// the line. `write` appends a message's JSON.
 pub(super) fn line<E>(
     mut message: Bytes,
     write: impl FnOnce(Bytes, &mut Vec<u8>) -> Result<(), E>,

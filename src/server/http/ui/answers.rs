@@ -99,7 +99,8 @@ impl PageRequest<'_> {
         Ok(json!({"revision": answer.revision, "children": children, "more": answer.more}))
     }
 
-    /// The keys under `prefix`. With `one` it is a single key, and with `end` the start of a range.
+    /// The range that the query selects: by default, the keys under `prefix`. With `one`, `prefix` is a single key
+    /// instead. With `end`, it is the start of a range.
     pub(super) fn range(&self) -> Result<KeyRange, Status> {
         let (prefix, end) = (self.bytes("prefix")?, self.bytes("end")?);
         Ok(match self.query.is_true("one") {

@@ -1,4 +1,4 @@
-//! Streams frames and events to open pages, as server-sent events.
+//! Streams frames and events to open pages, as server-sent events. A frame is the cluster's state at one moment.
 //!
 //! Each is encoded once, and every page gets the same bytes. There is no queue per page: a slow page gets the newest
 //! frame when it is ready, and skips those in between. Events are rare, so it gets all of them.
@@ -30,9 +30,10 @@ const UNSTAGGERED_PAGES_MAX: usize = 64;
 const STAGGER_SLOTS: u32 = 64;
 /// The length of one time slot. All slots together take less than a second.
 const STAGGER_STEP: Duration = Duration::from_millis(12);
-/// The frames that are kept for later pages are at least this far apart, so that fast polling doesn't shorten the history.
+/// The minimum time between the frames that are kept for pages that open later. Only a fixed number is kept, so without
+/// this gap, fast polling would shorten the period that they cover.
 const KEPT_FRAME_GAP_MS: u64 = 200;
-/// The number of events that are kept. Older events can be found only in the log.
+/// The number of events that are kept. Older events can be found only in the member's log output.
 const EVENTS_MAX: usize = 256;
 
 /// The first message to a page. The feed adds the members and the recent frames and events.
@@ -212,7 +213,7 @@ impl Feed {
         query: Option<&str>,
         is_allowed: impl Fn() -> bool + Send + 'static,
     ) -> Response<HttpBody> {
-        // A hidden tab polls only to keep its title up to date.
+        // A hidden browser tab sends `brief`. It needs only the newest frame, to keep its title up to date.
         let history = match Query::of(query).is_true("brief") {
             true => 1,
             false => usize::MAX,

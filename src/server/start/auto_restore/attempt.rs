@@ -195,7 +195,8 @@ impl<'a> Attempt<'a> {
         Box::pin(protocol::ask_all(self.start, &archive, others, decisive)).await
     }
 
-    /// Asks the listed members and those of the archive. It leaves out silent learners that aren't listed.
+    /// Asks the members in `listed` and the members of the archived cluster. A learner that doesn't answer is left out
+    /// of the result, unless it is in `listed`.
     async fn ask_everyone(&self) -> Vec<(Peer, Answer)> {
         let (voters, learners) = match &self.rebuilt {
             Some(rebuilt) => (&rebuilt.voters[..], &rebuilt.learners[..]),
@@ -384,7 +385,8 @@ impl<'a> Attempt<'a> {
                 return Ok(wait);
             }
             if self.source.tip().await?.1 != plan.tip {
-                // Ask again, because the planned cluster itself may have changed the archive.
+                // The planned cluster may have started since the last answers, and changed the archive itself. So ask
+                // the members again before dropping the plan.
                 return match are_all_empty(&self.ask(&plan.members, &plan.members).await) {
                     true => self.drop_plan("the archive has changed").await,
                     false => Ok(Step::Again),
@@ -411,7 +413,7 @@ fn are_all_empty(answers: &Answers) -> bool {
     (answers.iter()).all(|(_, answer)| matches!(answer, Answer::Empty(_)))
 }
 
-/// The plan that its picker holds, or else any plan that a member holds.
+/// One of the plans that the members hold. A plan is preferred if the member that picked it still holds it.
 fn offered_plan(answers: &Answers) -> Option<Plan> {
     let held = answers.iter();
     let held = held.filter_map(|(peer, answer)| Some((peer, answer.plan()?)));

@@ -6,10 +6,10 @@
 //!    and never reads the bucket. It does the same if the archive has no timeline.
 //! 2. Once all listed members are empty, it [rebuilds](source) the archive's newest state. That state names the voters
 //!    of the lost cluster, and the member asks them too.
-//! 3. The voter with the lowest peer URL is the *picker*. Once everyone is empty, it asks for a new base through the
-//!    bucket. If the archive stays unchanged, it makes a [plan]: the timeline, the entry, the revision bump, the
-//!    members and a random cluster token. The members are the old voters and the others that the picker's flags list,
-//!    except for learners.
+//! 3. The voter with the lowest peer URL is the *picker*. Once everyone is empty, it writes a request for a new base
+//!    to the bucket, which any live leader would answer. If the archive stays unchanged, the picker makes a [plan]: the
+//!    timeline, the entry, the revision bump, the members and a random cluster token. The members are the old voters
+//!    and the others that the picker's flags list, except for learners.
 //! 4. Each member of the plan checks it against its own rebuilt state, [stages](workspace) the result together with the
 //!    plan, and shows the plan in its status.
 //! 5. A member that sees the same plan on all members moves its data into place, and bootstraps the new cluster.
@@ -19,7 +19,7 @@
 //! # Why there is never a second live cluster
 //!
 //! * **The old cluster is gone.** Step 5 needs every old voter to hold the plan, which only a member without data can
-//!   do. Silence never counts, and neither does a quiet bucket.
+//!   do. A member that doesn't answer is never assumed to be gone, even if nothing writes to the bucket.
 //! * **A copy of the members is noticed.** The same peer URLs can exist twice, for example `localhost` or a StatefulSet's
 //!   names in two Kubernetes clusters. The original's leader then answers the request of step 3, and the copies wait.
 //!   That needs an original that can reach the bucket, so give a copy its own archive.
@@ -31,7 +31,8 @@
 //!   the usual check of a first start also requires a majority of directories with the same cluster ID and data.
 //! * **One membership change that the bucket missed is harmless**, because the old voters are still at least half of
 //!   the new ones. After several, a majority could consist of members that neither the archive nor any flag names. No
-//!   member can detect that, which is why all listed members must answer too, and why a learner with data blocks.
+//!   member can detect that. To make it less likely, all listed members must answer too, and a learner with data
+//!   blocks the restore.
 //!
 //! # Crashes
 //!

@@ -50,8 +50,8 @@ pub(super) struct Plan {
     pub bump: Revision,
     /// The new cluster's members. The picker is the first.
     pub members: Vec<Peer>,
-    /// The new cluster's token. It is random, which gives each restore its own cluster ID. It leaves out the configured
-    /// token, because any caller on the peer port can read a plan.
+    /// The new cluster's token. It is random, which gives each restore its own cluster ID. The configured token isn't
+    /// part of it, because any caller on the peer port can read a plan.
     pub token: String,
 }
 

@@ -1,7 +1,7 @@
 //! How a member without data tells the others so: `GET /quorate/restore` on its peer port.
 //!
-//! Like a takeover from etcd, this uses HTTP/1.1, because the gRPC service needs a member ID. Any other member, of any
-//! release, rejects the request and answers `Inspect` instead.
+//! Like a takeover from etcd, this uses HTTP/1.1, because the gRPC service needs a member ID. A member that isn't
+//! waiting to restore rejects the request, in every release. The caller then asks it with the gRPC call `Inspect`.
 
 use super::plan::{Peer, Plan};
 use crate::start::Start;

@@ -25,8 +25,10 @@ use tokio::time::{Instant, sleep, timeout};
 /// A member doesn't poll the other members while it lists the timelines, so a stalled bucket must not block it for
 /// long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a leader gets to answer a request, in upload intervals and within these limits. It polls every ten
-/// intervals, and at least every ten seconds (`src/node/archive/requests.rs`).
+/// A leader gets this many upload intervals to answer a request for a base, but at least `PROBE_MIN` and at most
+/// `PROBE_MAX`.
+///
+/// A leader polls for requests every ten intervals, and at least every ten seconds (`src/node/archive/requests.rs`).
 const PROBE_INTERVALS: u32 = 15;
 const PROBE_MIN: Duration = Duration::from_secs(3);
 const PROBE_MAX: Duration = Duration::from_secs(15);
@@ -84,8 +86,9 @@ impl Source<'_> {
         Ok((line, tip))
     }
 
-    /// Asks for a new base, and waits until the archive changes or a leader has had time to answer. Even an idle cluster
-    /// answers. Returns the tip from before the request.
+    /// Tests whether a cluster still writes to the archive, by requesting a new base. Even an idle cluster uploads one.
+    ///
+    /// Waits until the archive changes or a leader has had time to answer. Returns the tip from before the request.
     pub(super) async fn probe(&self) -> anyhow::Result<Tip> {
         let (line, tip) = self.tip().await?;
         let bucket = self.open()?.patient();
@@ -107,7 +110,8 @@ impl Source<'_> {
         Ok(tip)
     }
 
-    /// Reserves the first revision of a cluster that is restored to `point`. Returns the bump that leads there.
+    /// Chooses the first revision of a cluster that is restored to `point`, and reserves it in the bucket. Returns the
+    /// revision bump: that first revision minus `point.revision`.
     pub(super) async fn reserve(&self, point: Point) -> anyhow::Result<Revision> {
         let bucket = self.open()?.patient();
         let used = Box::pin(bucket.used_revisions()).await;
@@ -197,7 +201,8 @@ fn membership(state: &Path, env: &Env) -> anyhow::Result<(Vec<Peer>, Vec<Peer>)>
             name: member.name,
             urls: member.peer_urls,
         };
-        // An added voter that was still catching up may have got its vote in an entry that the archive lacks.
+        // A member that is added as a voter becomes a Raft voter only after it has caught up. The archive may lack the
+        // entry that promoted it, so count it as a voter already.
         match member.votes || voter_ids.contains(&id) {
             true => voters.push(peer),
             false => learners.push(peer),

@@ -6,7 +6,8 @@ use std::{fmt, io};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The archive may be intact. For example, the bucket is unreachable or doesn't cover the requested time.
+    /// A failure that doesn't show the archive to be damaged. For example, the bucket is unreachable or doesn't cover
+    /// the requested time.
     #[error("{0:#}")]
     Impossible(anyhow::Error),
     #[error("the archive is damaged: {0}")]
@@ -49,8 +50,8 @@ impl fmt::Display for Gap {
 }
 
 pub fn gaps(survey: &Survey) -> Vec<Gap> {
-    // A gap right after the oldest base is normal. A bucket lifecycle rule can expire a chapter's first entries just
-    // before its base, because the base is uploaded after them.
+    // A gap right after the oldest base is normal. A chapter's first entries are uploaded before its base, so a bucket
+    // lifecycle rule can have expired them while the base still exists.
     let stretches = match &survey.stretches[..] {
         [oldest, later @ ..] if oldest.from == oldest.to && !later.is_empty() => later,
         all => all,

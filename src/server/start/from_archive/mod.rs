@@ -218,9 +218,10 @@ fn unpack_base(
     }
 }
 
-/// The ordering time of the last restore that the archive records. A new restore must sort after it, even if the
-/// earlier restore's clock was ahead. Until the new cluster has a timeline, only this order shows that the earlier
-/// restore hasn't replaced it.
+/// The `Restoration::order_ms` of the last restore that the archive records.
+///
+/// A new restore must sort after that one, even if it ran on a machine whose clock was ahead. Until the new cluster has
+/// a timeline, members have only this order to tell which of two restored clusters replaces the other.
 async fn last_restore_ms(bucket: &Bucket) -> Result<Option<u64>, BucketError> {
     let mut last = None;
     for line in bucket.lines().await? {
@@ -250,7 +251,8 @@ pub async fn fill_reporting(
     env: &Env,
     report: Report<'_>,
 ) -> Result<Filled<Reached>, RestoreError> {
-    // `previous_ms` matters only if a clock was wrong, so an unreadable timeline must not stop the restore.
+    // `previous_ms` changes the order of restores only if a clock was wrong. That is too rare to let an unreadable
+    // timeline stop the restore.
     let previous_ms = Box::pin(last_restore_ms(bucket))
         .await
         .unwrap_or_else(|error| {
@@ -269,8 +271,8 @@ pub async fn fill_reporting(
     let mut contents = Sha256::new();
     contents.update(line.to_string().as_bytes());
     contents.update(&machine.store().head().encode());
-    // The archive doesn't record idle periods, but `history` needs a timestamp at the start and the end of each idle
-    // period.
+    // `quorate history` needs a timestamp at the start and the end of each idle period, but the archive has none for
+    // the end. So assume that each idle period ended `NOTE_MS` before the next timestamp.
     let notes = reached.notes.array_windows().flat_map(|[before, point]| {
         let idle = before.unix_ms.max(point.unix_ms.saturating_sub(NOTE_MS));
         [

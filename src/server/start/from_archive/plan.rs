@@ -34,7 +34,8 @@ impl Target {
         line: ArchiveLine,
         goal: Goal,
     ) -> Result<(Self, Vec<Point>), RestoreError> {
-        // Read this first, because a running cluster can add a chapter at any moment.
+        // Read the timeline's end before listing its chapters. Otherwise a running cluster could add a chapter in
+        // between, and the end would lie in a chapter that isn't listed.
         let furthest = match goal {
             Goal::Newest | Goal::Time(_) => furthest_known(bucket, line).await?,
             Goal::Revision(_) | Goal::Entry(_) => 0,
@@ -95,7 +96,8 @@ impl Target {
     }
 }
 
-/// The last entry that the timeline has now, or had when a later timeline began.
+/// The last entry that the timeline is known to have had. Its current end can be lower, so this also checks the end
+/// that each later timeline recorded for it when that timeline began.
 async fn furthest_known(bucket: &Bucket, line: ArchiveLine) -> Result<u64, RestoreError> {
     let mut last = bucket.timeline(line).await?.map_or(0, |it| it.end.index);
     for other in bucket.lines().await?.into_iter().filter(|it| *it != line) {
@@ -106,7 +108,7 @@ async fn furthest_known(bucket: &Bucket, line: ArchiveLine) -> Result<u64, Resto
 }
 
 impl Plan {
-    /// Plans a restore. The first of `chapters` must be the base's chapter.
+    /// Plans a restore. `chapters` must begin with the chapter whose base the restore starts from.
     pub(super) async fn make(
         bucket: &Bucket,
         target: Target,
@@ -116,7 +118,8 @@ impl Plan {
         let before = chapters.iter().take_while(|it| !target.is_before(**it));
         let count = before.count();
         let mut objects = Vec::new();
-        // The first chapter beyond the goal can begin with entries from before it.
+        // Include the first chapter whose base is beyond the goal, because its log can begin with entries from before
+        // the goal.
         for &chapter in chapters.iter().take(count + 1) {
             objects.extend(bucket.logs(target.line, chapter, base.index + 1).await?);
         }

@@ -63,8 +63,9 @@ impl Source {
 
     async fn rebuild(&self, me: SelfIdentity, dir: Option<PathBuf>) -> anyhow::Result<()> {
         let bucket = Bucket::open(&self.archive.url, self.archive.uses_machine_role, &self.env)?;
-        // A download (`dir` is set) retries for minutes, because its failure can delay the next download by a day. A
-        // mere check gives up quickly, because the member doesn't ask its peers meanwhile.
+        // With `dir`, this downloads the state. It retries for minutes, because a failure can delay the next download
+        // by a day. Without `dir`, this only checks the archive. It gives up quickly, because the member doesn't ask
+        // its peers for a repair during the check.
         let bucket = if dir.is_some() {
             bucket.patient()
         } else {

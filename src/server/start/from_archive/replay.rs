@@ -27,7 +27,7 @@ pub struct Reached {
     pub base: Point,
     /// The last restored entry and revision, with the newest timestamp recorded up to that entry.
     pub point: Point,
-    /// The member whose clock supplied the time in `point`. Empty if that time comes from the base.
+    /// The member whose clock supplied the time in `point`. Empty if that time is the base backup's own.
     pub noted_by: String,
     /// The first recorded timestamp that belongs to a later revision.
     pub next: Option<Point>,
@@ -130,9 +130,9 @@ impl<'p> Replay<'p> {
             report(Progress::Log { done, total });
         }
         if !self.has_arrived() {
-            // The archive has a gap if a damaged object's name or a later base shows that more entries exist. A later
-            // chapter without a base doesn't prove a gap, because the cluster may have been lost before it uploaded the
-            // entries up to that chapter.
+            // The replay has run out of entries. That is a gap in the archive if more entries are known to have
+            // existed, from the name of a damaged object or from a later base. A later chapter without a base is no
+            // such evidence, because the cluster may have been lost before it uploaded the entries up to that chapter.
             let base = bucket
                 .first_with_base(plan.target.line, &plan.later)
                 .await?;
@@ -246,7 +246,7 @@ impl<'p> Replay<'p> {
         Ok(())
     }
 
-    /// The error for a gap in the log that ends at `last`.
+    /// The error for a gap in the log. `last` is the last missing entry.
     async fn missing(&self, bucket: &Bucket, last: u64) -> RestoreError {
         let later: Vec<_> = self
             .plan

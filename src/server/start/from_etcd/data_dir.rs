@@ -74,7 +74,8 @@ impl EtcdDataDir {
         let (written_at, old_keys) = OldKeys::read(disk.as_ref(), &snap)?.unwrap_or_default();
         let from = applied.min(written_at);
         let survivors = match Survivors::read(disk.as_ref(), &wal, from) {
-            // Newer etcd versions no longer write v2 snapshot files, so the newest one can predate the log.
+            // Newer etcd versions no longer write v2 snapshot files, so the log may not reach back to the last such
+            // file (`written_at`).
             Err(log::Error::Gap { .. }) if from < applied => {
                 Survivors::read(disk.as_ref(), &wal, applied)
             }
@@ -130,8 +131,8 @@ impl EtcdDataDir {
         Ok(())
     }
 
-    /// Takes the v2 keys as of entry `written_at`, and applies the later requests in the log to them. This also reads
-    /// every entry that the replay will need.
+    /// Brings `keys`, the v2 keys as of entry `written_at`, up to date with the later requests in the log. As a side
+    /// effect, this checks that every entry that the replay will need is readable.
     fn old_keys(&self, mut keys: OldKeys, written_at: u64) -> anyhow::Result<OldKeys> {
         let after = written_at.max(self.survivors.begins()).min(self.applied);
         let mut entries = self.survivors.entries(self.disk.as_ref(), after)?;

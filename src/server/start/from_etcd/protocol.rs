@@ -90,12 +90,12 @@ impl TakeoverServer {
         *self.standing.lock()
     }
 
-    /// Sets the origin and the directory of the state that the others can copy.
+    /// Sets the state that the other members can copy: the number that identifies it (its origin), and its directory.
     pub(super) fn offer(&self, state: Option<(u64, PathBuf)>) {
         (self.standing.lock().origin, *self.state.lock()) = state.unzip();
     }
 
-    /// Lets a member copy the state. The hash must come from that member's peer URL.
+    /// Lets a member copy the state. We must have fetched `ticket_hash` ourselves, from that member's peer URL.
     pub(super) fn admit(&self, member: NodeId, ticket_hash: [u8; 32]) {
         self.admitted.lock().insert(member, ticket_hash);
     }

@@ -18,16 +18,19 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The pause between two rounds of polling.
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a pod whose new cluster was rejected waits for a running member before it tries again. The other pod might
-/// be about to force a new cluster, or might have read another replica count and be bootstrapping too.
+/// After another pod has rejected this pod's new cluster: how long this pod waits for a running member to join, before
+/// it tries again.
+///
+/// No such member may exist yet. The rejecting pod might be about to force a new cluster, or might have read another
+/// replica count and be bootstrapping too.
 const CLUSTER_WAIT: Duration = Duration::from_secs(20);
 
 /// Another pod's response to a request for admission.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Answer {
-    /// No response: the pod is down, or has no data, like this pod.
+    /// No response: the other pod is down, or has no data either.
     Nothing,
-    /// The pod rejects this pod's calls, so it might be a member.
+    /// The other pod rejects this pod's calls. That hides its state, so it might be a member.
     Rejects,
     /// The pod is a member, but not the leader.
     Follows,
@@ -81,8 +84,10 @@ fn next(me: u32, size: &Size, answers: &[Answer]) -> Step {
     Step::Bootstrap
 }
 
-/// Returns the set's desired members, and whether this pod bootstraps or joins their cluster. `joins_as` is the
-/// incarnation of its empty data directory. A pod that brings data can only bootstrap.
+/// Returns the set's desired members, and whether this pod bootstraps or joins their cluster.
+///
+/// `joins_as` is the incarnation of this pod's empty data directory. It is `None` for a pod that brings data, because
+/// such a pod can only bootstrap.
 pub(in crate::start) async fn arrive(
     start: &Start<'_>,
     set: &StatefulSet,

@@ -12,10 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// How long a stopping pod waits for Kubernetes. It is generous, because pods that are scaled down without leaving can
-/// take the quorum with them.
+/// How long a stopping pod waits for Kubernetes to report the set's size.
+///
+/// The timeout is generous, because without the size a scaled-down pod stays a voter after it stops. Several such pods
+/// can cost the cluster its quorum.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a stopping pod asks Kubernetes, if its requests fail quickly.
+/// How many times a stopping pod asks Kubernetes, if its requests fail quickly.
 const SIZE_ATTEMPTS: u32 = 3;
 /// How long a stopping pod tries to leave the cluster, including its wait for Kubernetes. Shutdown is limited to 25 s,
 /// and other steps follow.
@@ -26,7 +28,8 @@ const RETRY: Duration = Duration::from_millis(200);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failed request to Kubernetes.
 const KUBERNETES_RETRY: Duration = Duration::from_secs(60);
-/// How long a member must be unreachable to count as gone. That is longer than a pod needs to remove its own member.
+/// How long a member must be unreachable to count as gone. This gives a scaled-down pod enough time to leave the
+/// cluster by itself, before the leader removes it.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
 /// The timeout for removing a member that is gone.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,7 +62,7 @@ pub async fn leave_if_unwanted(set: &StatefulSet, node: &Node, env: &Env) -> boo
             .await
         {
             Ok(_) | Err(ReconfigureError::Refused(Refused::NotFound)) => return true,
-            // The member is stopping because it was removed, so the response to an earlier attempt was lost.
+            // Consensus has stopped, which means that an earlier attempt removed this member and its response was lost.
             Err(ReconfigureError::Failed(NodeError::Stopped)) => return true,
             Err(error) if Instant::now() + RETRY >= until => {
                 tracing::warn!(%error, "timed out leaving the cluster; the leader will remove this member after it stops");

@@ -28,7 +28,7 @@ pub(super) enum Port {
     Unreachable,
     /// The pod drops the connection. With peer certificates, a member does that until DNS knows the caller's address.
     Rejects,
-    /// The pod responds, or has no data and doesn't accept connections yet.
+    /// The pod responds. Or it has bound its port but doesn't serve it yet, because it has no data.
     Open,
 }
 
@@ -86,7 +86,7 @@ impl Others {
         best
     }
 
-    /// Uses HTTP/1.1, because a pod that is waiting to restore the archive serves nothing else.
+    /// Probes one address. It uses HTTP/1.1, because a pod that is waiting to restore the archive doesn't serve gRPC.
     async fn port_at(&self, address: &str, limit: Duration) -> Port {
         let without_tls = without_security(address);
         let connected = timeout(limit, self.plain.connect(without_tls.unwrap_or(address)));
@@ -103,7 +103,8 @@ impl Others {
         match timeout(limit, fetch(stream, request)).await {
             Ok(Ok(_)) => Port::Open,
             Err(_) if without_tls.is_none() => Port::Open,
-            // A pod that is silent after the TLS handshake is still looking up this pod's address.
+            // Silence after the TLS handshake counts as a rejection too. The other pod is still checking this pod's
+            // address against DNS.
             Ok(Err(_)) | Err(_) => Port::Rejects,
         }
     }

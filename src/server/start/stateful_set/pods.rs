@@ -61,8 +61,8 @@ impl Pods {
     }
 }
 
-/// The likely peer URLs: those in `--initial-cluster`, and those of the set's first pods, because the Helm chart lists
-/// no members.
+/// The URLs at which other members are likely to be: those in `--initial-cluster`, and those of the set's first pods.
+/// The latter are needed because the Helm chart lists no members.
 pub(crate) fn likely_peers(config: &Config) -> Vec<String> {
     const FIRST_PODS: u32 = 5;
     let pods = config

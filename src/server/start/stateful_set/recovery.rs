@@ -22,8 +22,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a starting pod without a leader reads the set's size.
 const SIZE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The check that a pod of `cluster` must pass before it applies `--force-new-cluster`, if it has that flag. All pods
-/// share the flag, so if they treated a silent pod as lost, each could force a cluster of its own.
+/// The check that a pod of `cluster` must pass before it applies `--force-new-cluster`. `None` without that flag.
+///
+/// The check waits for every other pod to be reachable. All pods share the flag, so if they treated a silent pod as
+/// lost, each could force a cluster of its own.
 pub(in crate::start) fn check_before_forcing(
     start: &Start<'_>,
     cluster: ClusterId,

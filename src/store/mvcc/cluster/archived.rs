@@ -30,9 +30,10 @@ pub struct Archived {
     pub chapter: Point,
     /// Only the log entries after this index still have to be uploaded.
     pub sent: u64,
-    /// [`Digest::changes`](crate::mvcc::hash::digest::Digest) of the newest state that can be restored. This row is not
-    /// part of that digest, so the digest of an idle cluster doesn't change. `None` until the timeline has a complete
-    /// base.
+    /// [`Digest::changes`](crate::mvcc::hash::digest::Digest) of the newest state that can be restored. `None` until
+    /// the timeline has a complete base.
+    ///
+    /// The digest doesn't cover this row, so recording the archive's progress doesn't change an idle cluster's digest.
     pub restorable: Option<u64>,
     /// Whether every upload must be encrypted. It stays set until the archive is ended.
     pub is_encrypted: bool,

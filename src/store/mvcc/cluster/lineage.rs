@@ -1,9 +1,11 @@
 //! Which leaders wrote this state's log entries. [`crate::history`] compares members by it.
 //!
-//! A term and an index identify an entry only while there is one history. Clones and rolled-back disks reuse both. So each
-//! leader *signs* its term, with a batch whose stamp has the random number of its process. The state divides its entries
-//! into *runs*: one for each entry of a term up to the signature, and one from there to the end of the term. A run's tag
-//! hashes its first entry and the previous tag, so two states that share a run have the same entries up to it.
+//! A term and an index identify an entry only while there is one history. Clones and rolled-back disks reuse both. So
+//! each leader *signs* its term: it appends a batch whose stamp has a random number that is unique to its process.
+//!
+//! The state divides its entries into *runs*. Each entry of a term before the signature is a run by itself. The
+//! signature and the rest of the term form one more run. A run's tag hashes its first entry and the previous run's tag,
+//! so two states that share a run have the same entries up to it.
 //!
 //! The row changes a few times per election, and never for an ordinary write. It is in no hash of the state.
 
@@ -74,8 +76,10 @@ impl Lineage {
         self.runs[..count].last()
     }
 
-    /// The parent of a cluster that is restored from a backup of this state at `revision`. The result doesn't depend on
-    /// elections after the last write, so backups of one revision stay identical.
+    /// The `Parent` that a cluster gets if it is restored from a backup of this state at `revision`.
+    ///
+    /// It names the run of the last write, and ignores later elections. So all backups of one revision give the same
+    /// result.
     pub fn as_parent(&self, revision: Revision) -> Option<Parent> {
         let Some(root) = self.root else {
             return self.parent.filter(|it| it.revision == revision);

@@ -31,7 +31,8 @@ pub(crate) fn measures_deletes_by_size(level: FeatureLevel) -> bool {
     level < LARGE_DELETES
 }
 
-/// Whether a new round deletes all expired tokens at once, instead of leaving them to commands that list them.
+/// Whether the start of a token round deletes all expired tokens at once. Otherwise separate commands name the tokens
+/// to delete.
 pub(crate) fn expires_tokens_at_once(level: FeatureLevel) -> bool {
     level < SWEPT_TOKENS
 }
@@ -61,7 +62,7 @@ pub(crate) fn writes_in_one_step(level: FeatureLevel) -> bool {
     level < STAGING
 }
 
-/// Whether a revoke stops after [`LOWEST_BYTES_MAX`], and leaves the lease and its other keys to the next one.
+/// Whether a revoke stops after [`LOWEST_BYTES_MAX`], and leaves the lease and its other keys to the next revoke.
 pub(crate) fn revokes_in_parts(level: FeatureLevel) -> bool {
     level < FLOOR
 }

@@ -1,5 +1,7 @@
-//! The restore that this cluster began with. Like [`restored_from`](super::restored_from), the row is in no hash, and
-//! reaches members that join later.
+//! The restore that this cluster began with.
+//!
+//! As with [`restored_from`](super::restored_from), no hash covers this row, but it is part of the state, so members
+//! that join later get it too.
 
 use crate::mvcc::{Error, Store};
 use crate::storage::{Family, View, keys};
@@ -20,7 +22,8 @@ pub struct Restoration {
     pub revision: Revision,
     /// When the old cluster had that revision. A snapshot file doesn't record it.
     pub as_of_ms: Option<u64>,
-    /// The [order](Self::order_ms) of the most recent earlier restore that the backup or its archive records.
+    /// The [ordering time](Self::order_ms) of the last restore before this one, as far as the backup or its archive
+    /// records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous_ms: Option<u64>,
 }

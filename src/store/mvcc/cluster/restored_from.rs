@@ -20,8 +20,10 @@ pub struct RestoredFrom {
 }
 
 impl RestoredFrom {
-    /// The source of a state that is about to become a new cluster. A backup of an archived cluster is a point in that
-    /// cluster's timeline. Any other state keeps the source that it has.
+    /// The place in the archive to record when a backup becomes a new cluster.
+    ///
+    /// If the backup's cluster had an archive, that is the backup's own position in the timeline. Otherwise the backup
+    /// keeps the `RestoredFrom` that it already has, if any.
     pub(super) fn of_backup(view: &View<'_>, head: &Head) -> Result<Option<Self>, Error> {
         let Some(archived) = archived::read(view)? else {
             return Self::read(view);
@@ -37,8 +39,10 @@ impl RestoredFrom {
         Self::read(&store.engine.latest())
     }
 
-    /// Marks a state that was rebuilt from the archive. The state's own record of the archive's progress is dropped,
-    /// because at the start of a timeline it still names the previous one. Flush the store afterward.
+    /// Records `self` in a state that was rebuilt from the archive. Flush the store afterward.
+    ///
+    /// This also drops the state's record of the archive's progress. In a state from the very start of a timeline, that
+    /// record still names the previous timeline.
     pub fn save(self, store: &Store) -> Result<(), Error> {
         let mut batch = store.engine.batch();
         if !planted(Canary::ArchiveLineReused) {

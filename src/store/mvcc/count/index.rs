@@ -20,8 +20,10 @@ use std::sync::Arc;
 
 /// Size of a segment after a split. Adjacent segments are merged if their combined size is no larger.
 const SEGMENT_KEYS: u64 = 64;
-/// A segment with more keys is split. With a limit of 512, splits read one row in 8 twice over its lifetime, and one
-/// new key in 448 causes a split. With 256, it would be one row in 3 and one key in 192.
+/// A segment with more keys is split.
+///
+/// With a limit of 512, one new key in 448 causes a split, and each split reads 512 rows. So splits read 1 + 1/7 rows
+/// per new key. With 256, it would be one key in 192, and 1 + 1/3 rows.
 const SEGMENT_MAX: u64 = 512;
 /// A chunk with more fences is split.
 const CHUNK_FENCES: usize = 256;

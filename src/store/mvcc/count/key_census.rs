@@ -22,7 +22,8 @@ use std::sync::Arc;
 /// Maximum number of revisions left for the writer to catch up on. This takes the writer only milliseconds, unless
 /// one of them is a huge delete.
 const LEFT_MAX: Revision = 500;
-/// A repeated census starts over if the writer would have to catch up on more events than this.
+/// A census starts over if the writer would have to catch up on more bytes of events than this. The first census after
+/// startup never does.
 const LEFT_BYTES_MAX: u64 = 4 << 20;
 
 pub struct KeyCensus {

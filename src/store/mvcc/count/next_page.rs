@@ -3,8 +3,8 @@
 //! A client reads all pages at the revision of the first, and each page includes the count of its remaining range.
 //! Counting at an old revision means reading every event since that revision. But each page already knows how many keys
 //! follow it, and old revisions never change. So we cache that number for the next request, which starts right after
-//! the page's last key. A client that spreads its pages over all members starts a few pages later, and only the keys in
-//! between have to be counted.
+//! the page's last key. If a client spreads its requests over all members, its next request to this member starts a few
+//! pages later. Then only the keys of the skipped pages have to be counted.
 
 use bytes::Bytes;
 use parking_lot::Mutex;

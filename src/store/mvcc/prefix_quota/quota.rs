@@ -7,8 +7,10 @@ use quorate_base::types::Revision;
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A span is closed once it exceeds `1 / SPAN_FRACTION` of the usage. A compaction frees only whole spans, so this also
-/// bounds the compacted bytes that stay charged. Exact accounting would need an entry for every old version.
+/// Old versions are counted in spans of revisions. A span is closed once it exceeds `1 / SPAN_FRACTION` of the usage.
+///
+/// A compaction frees only whole spans, so this also bounds the compacted bytes that stay charged. Exact accounting
+/// would need an entry for every old version.
 const SPAN_FRACTION: u64 = 64;
 /// From this usage on, members warn.
 const WARNING_PERCENT: u128 = 80;

@@ -1,8 +1,8 @@
 //! Stores the quotas in `meta`.
 //!
-//! With many busy prefixes, a row for each of them in every batch would cost nearly as much as the puts. So the rows are
-//! written only now and then, with the revision that they are valid for. Opening the store adds the events since. Members store
-//! different rows, but have the same quotas.
+//! With many busy prefixes, a row for each of them in every batch would cost nearly as much as the puts. So the rows
+//! are written only now and then, with the revision that they are valid for. Opening the store replays the events since
+//! that revision. Members write their rows at different revisions, but the replay gives them all the same usage.
 
 use super::count::Follower;
 use super::quota::{Charge, Quota};
@@ -29,8 +29,8 @@ pub(in crate::mvcc) struct StoredQuotas {
     changed_bytes: u64,
 }
 
-/// A running total of the bytes that replaying the events has to read. No quota's usage can grow faster than this
-/// total.
+/// A running total of written and ended bytes. Its growth between two revisions is how much a replay of their events
+/// has to read. No quota's usage can grow by more than that.
 fn changed_bytes(head: &Head) -> u64 {
     let ended = head.ended.map_or(0, |it| it.total);
     head.event_bytes.saturating_add(ended)

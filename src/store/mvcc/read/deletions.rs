@@ -1,8 +1,9 @@
 //! Finds mass deletions by walking the events backwards, one short step at a time.
 //!
 //! Neighboring deletions of any size form a *burst* if they have one author and stay in one top-level directory. Other
-//! changes can lie in between. One undo, to the revision before the burst, must bring back the last value of all its
-//! keys. So a burst never reaches back beyond a put of a key that it deletes, which also keeps queues and locks out.
+//! changes can lie in between. A single undo, to the revision before the burst, must bring back the last value of all
+//! its keys. So every key that a burst deletes must have been last put before the burst began. That also keeps queues
+//! and locks from forming bursts, because they keep putting the keys that they delete.
 //!
 //! ```text
 //! 7: delete a/x/1   8: put a/b   9: delete a/y/1   10: put a/z   11: delete a/z      7 to 9 is a burst of 2 keys in a/
@@ -50,7 +51,7 @@ pub struct DeletionQuery {
 #[derive(Clone)]
 struct Part {
     deletion: Deletion,
-    /// The newest put of any of the keys, or the oldest available revision if that is later.
+    /// The revision of the newest put of any deleted key, or the oldest available revision if that is later.
     written: Revision,
     /// The most keys that one revision deleted.
     largest: u64,
@@ -60,12 +61,14 @@ struct Part {
 
 struct Burst {
     all: Part,
-    /// Set if the burst's oldest revision deleted a single key. Holds the revision that wrote the key, and the burst
-    /// without that deletion.
+    /// Set if the burst's oldest revision deleted only one key. Holds the revision of that key's last put, and what the
+    /// burst would be without that deletion.
     lone: Option<(Revision, Part)>,
-    /// Whether the key in `lone` was created after the next older deletion. It was then only a short-lived key.
+    /// Whether the search has passed the creation of the key in `lone` without finding an older deletion. The key was
+    /// then only short-lived, and its deletion is left out if the burst is extended.
     is_lone_transient: bool,
-    /// The keys that were created in the directory between the next older deletion and the burst.
+    /// The number of keys that were created in the directory between the search's current position and the burst's
+    /// oldest deletion.
     created_before: u64,
 }
 

@@ -71,7 +71,8 @@ impl ReadView<'_> {
             }
             return Ok(page);
         }
-        // Without this bound, every page of a mass deletion would search the rest of the range for a live key.
+        // End the range at `rest`. After a mass deletion, the cursor would otherwise scan all the deleted keys beyond
+        // `rest` in search of a live one, and do so again for every page.
         let window = KeyRange {
             start: range.start.clone(),
             end: RangeEnd::Before(rest.clone()),

@@ -11,7 +11,8 @@ use quorate_base::types::{RangeQuery, RangeResult, Revision};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// A query with the state that it would have read inside its batch. Later writes and compactions don't change its result.
+/// A transaction's range query, with the state that it must see: the state at its position within the batch. Later
+/// writes and compactions don't change its result.
 pub struct HeldRange {
     pub(in crate::mvcc) query: RangeQuery,
     /// The state before the batch.

@@ -28,9 +28,10 @@ const ROW_EVERY: i64 = 8;
 /// value.
 pub(in crate::mvcc) const CHAINED_BYTES_MAX: u64 = SMALL_VALUE_BYTES_MAX;
 
-/// Whether a superseded version can be reached through the key's chain of events, and so needs no history row. `next`,
-/// the key's next readable version, must have been written by a put that points to it. The version's own event must be
-/// the first of its revision, and must outlive every read that needs it.
+/// Whether a superseded version can be reached through the key's chain of events, and so needs no history row.
+///
+/// `next` is the key's next readable version. The put that wrote `next` must point to the superseded version. The event
+/// that wrote the superseded version must be the first of its revision, and must outlive every read that needs it.
 pub(in crate::mvcc) fn is_led_to(ended: &Superseded, next: Option<&Meta>) -> bool {
     let old = &ended.meta;
     matches!(ended.stored, Stored::InEvent)
@@ -268,9 +269,11 @@ impl<'a> HistoryCursor<'a> {
         Ok(())
     }
 
-    /// Finds the key's version that was live at the revision, by skipping its newer rows. The next row is that version,
-    /// unless it had ended by then. In that case the live version may have no row. If the key already existed at the
-    /// revision, the chain from the oldest newer row leads to it.
+    /// Finds the key's version that was live at the revision.
+    ///
+    /// It skips the key's rows that are newer than the revision. The next row holds the live version, unless that row's
+    /// version had already ended at the revision. Otherwise the live version may have no row. If the key existed at the
+    /// revision, the chain from the last skipped row leads to that version.
     fn find_standing(&mut self) -> Result<Option<Standing>, Error> {
         let (mut newer, mut steps) = (None, 0);
         while self.is_newer()? && steps < STEPS_BEFORE_SEEK {
@@ -287,7 +290,8 @@ impl<'a> HistoryCursor<'a> {
             return Ok(Some(Standing::Here(meta.modified)));
         }
         if is_far {
-            // Seeking backward costs several forward seeks, so do it only if the row above wasn't the live version.
+            // The seek above jumped over the oldest newer row, so go back to it. Seeking backward costs several forward
+            // seeks, which is why this waits until that row is known to be needed.
             self.rows.seek_back(&self.row_key(self.revision + 1))?;
             newer = self.row()?;
             self.rows.advance()?;

@@ -1,4 +1,5 @@
-//! Fetches a list's large values together and in the order of their events, which saves most of each lookup.
+//! Fetches the large values of a range read in batches, sorted by their events. That is much cheaper than a separate
+//! lookup for each value.
 
 use super::history::{lost, written};
 use crate::mvcc::Error;

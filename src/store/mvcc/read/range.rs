@@ -161,7 +161,7 @@ pub(crate) fn range_within(
     list(state, query, at, &filters, allowance)
 }
 
-/// A pair's memory, with some room for the unused parts of its list and its arena.
+/// Estimates a pair's memory, including an allowance for spare capacity in the result's vector and in the arena.
 pub(crate) fn pair_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + size_of::<KeyValue>() / 2 * 3
 }
@@ -278,10 +278,12 @@ fn collect(
         match wanted {
             Wanted::First(first) if passed >= first => break,
             Wanted::First(_) => {}
-            // It never holds more pairs than this, so they are enough for an estimate.
+            // The memory has run short, so the scan continues only to estimate how much is needed. It never holds more
+            // than `2 * top` pairs, so that many are enough.
             Wanted::Top(top) if passed / 2 >= top && allowance.shortfall().is_some() => break,
             Wanted::Top(top) => {
-                // A pair that stays must not keep the dropped ones in memory.
+                // Give each pair its own allocation. If pairs shared one, a pair that is kept would keep the dropped
+                // ones in memory.
                 arena = Arena::default();
                 if kvs.len() / 2 >= top {
                     sort(&mut kvs, query.sort_order, query.sort_target);

@@ -36,7 +36,8 @@ pub enum Step {
 /// History is rewritten when at least this percentage of its rows may be obsolete.
 const DEAD_PERCENT: u64 = 30;
 
-/// Number of new event files that triggers a merge. A row is rewritten each time its file grows by this factor.
+/// Number of new event files that triggers a merge. Each merge makes a file about this many times larger, so a row is
+/// rewritten only a few times.
 const LOOSE_FILES: u64 = 32;
 
 impl Store {

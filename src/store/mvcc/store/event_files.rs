@@ -1,7 +1,8 @@
 //! Frees the disk space of compacted events, except those that hold a readable [large value](super::large_values).
 //!
-//! Nothing reads a dead event, so it needs no tombstone, which would make the files overlap. A file without needed events
-//! is dropped. Any other is rewritten without its dead events once they are a fair share of it.
+//! Dead events aren't deleted with tombstones, because nothing reads them anyway, and tombstones would make the files
+//! overlap. Instead, a file without needed events is dropped. Any other file is rewritten without its dead events, once
+//! they are a fair share of it.
 
 use super::large_values::each_large_value;
 use super::{Floor, Store};
@@ -12,7 +13,8 @@ use crate::storage::{Family, Sieve, keys};
 use quorate_base::disk_space::Purpose;
 use std::ops::Range;
 
-/// Rewrites shrink files, so this many small neighbors are merged even if nothing in them is dead.
+/// This many small neighboring files are merged even if nothing in them is dead. Otherwise the small files that
+/// rewrites leave would pile up.
 const SMALL_FILES_MAX: usize = 8;
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -104,7 +106,8 @@ impl Store {
             runs = files;
         }
         for (done, run) in runs.iter().enumerate() {
-            // A rewrite doesn't give `room` back, because the Raft snapshot may still link to the old files.
+            // Don't add the old files' size back to `room`. The Raft snapshot may still have hard links to them, so
+            // their space may not be freed.
             let Some(left) = room.checked_sub(run.kept) else {
                 return Ok((done, runs.len() - done));
             };
@@ -146,8 +149,8 @@ impl Store {
         Ok(Sieve { keys, kept })
     }
 
-    /// Removes the dead values in `events` from the list of large values. Call it only once they are in no file,
-    /// because until then their entries show how much of the file is dead.
+    /// Removes the dead values in `events` from the list of large values. Call it only once no file contains them any
+    /// more, because `measure` needs the list to estimate how much of a file is dead.
     fn forget_dead_values(&self, events: &Range<Vec<u8>>, floor: &Floor) -> Result<(), Error> {
         let mut batch = None;
         each_large_value(&self.engine.latest(), events, |event, value| {
@@ -201,7 +204,9 @@ impl Store {
                     };
                     Ok(())
                 })?;
-                // Compression can hide small events. The file is then still smaller than its needed values.
+                // `raw` estimates the size before compression. If the large values compress well, it misses the small
+                // events, which then don't count as dead. That is harmless: if no large value is dead, the file is
+                // still smaller than the values that it has to keep.
                 let raw = listed.max(compacted).max(1);
                 let dead = u128::from(compacted) * u128::from(raw - needed) / u128::from(raw);
                 let dead = u64::try_from(dead).unwrap_or(0);

@@ -39,7 +39,7 @@ use quorate_base::types::{Position, Revision};
 /// rejects a second.
 pub const NEVER_COMPACTED: Revision = -1;
 
-/// The row's format version at feature level 0. The next version appends the level.
+/// The row's format version at feature level 0. `LEVELED_HEAD_VERSION` appends the feature level to the row.
 const HEAD_VERSION: u8 = 2;
 const LEVELED_HEAD_VERSION: u8 = 3;
 /// The version that also appends the undo retention.
@@ -68,7 +68,7 @@ pub struct EndedBytes {
     pub total: u64,
     /// The total at the compacted revision.
     pub compacted: u64,
-    /// The total at the oldest revision that is retained for undo. Unused without retention.
+    /// The value of `total` at the oldest revision that is retained for undo. Unused without retention.
     pub dropped: u64,
 }
 

@@ -48,15 +48,19 @@ impl Head {
         })
     }
 
-    /// Whether the state has retained history, but no totals of ended bytes. Only the old rules leave it like that.
+    /// Whether the state has retained history, but no totals of ended bytes, which happens only under the old rules.
+    ///
+    /// The history then counts as all bytes written since it began, so a live version can count twice.
     fn counts_twice(&self) -> bool {
         self.ended.is_none() && self.oldest() < self.compacted
     }
 
-    /// The bytes that the history counts toward the quota, if it starts at the revision that has these totals.
+    /// The bytes that the history would count toward the quota if it began at a given revision. `totals` are that
+    /// revision's totals.
     ///
-    /// The result never exceeds the bytes written since that revision. So deleting compacted keys frees quota at once,
-    /// and an accidental deletion doesn't force its own undo history to be dropped.
+    /// The result never exceeds the bytes written since that revision. A delete writes few bytes, so deleting keys that
+    /// were written before that revision frees their quota at once. An accidental deletion therefore doesn't fill the
+    /// quota, which would drop the history that is needed to undo it.
     pub(super) fn history_since(&self, totals: Totals) -> u64 {
         let written = self.event_bytes.saturating_sub(totals.events);
         match self.ended.zip(totals.ended) {
@@ -66,8 +70,10 @@ impl Head {
         }
     }
 
-    /// A lower bound on the ended bytes, for events that don't record them. Any bytes written in excess of the live
-    /// size must have ended, and at worst they were all per-row overhead.
+    /// A lower bound on the ended bytes, for events that don't record them.
+    ///
+    /// Any bytes written in excess of the live size must have ended. They count least if they were all per-row
+    /// overhead, because the quota charges only `VERSION_BYTES` for each `ROW_BYTES` of that.
     fn ended_at_least(&self, events_before: u64) -> u64 {
         let written = self.event_bytes.saturating_sub(events_before);
         written.saturating_sub(self.live_bytes) / ROW_BYTES * VERSION_BYTES
@@ -91,7 +97,8 @@ impl Head {
         revision: Revision,
         before: impl Fn(Revision) -> Result<Option<Totals>, Error>,
     ) -> Result<Totals, Error> {
-        // A compaction keeps the events of its revision, but not the versions that they ended.
+        // A compaction to `revision` keeps that revision's events, but not the versions that they ended. So take
+        // `events` from before the revision, and `ended` from after it.
         let events = before(revision)?.map_or(self.event_bytes, |it| it.events);
         let next = before(revision.saturating_add(1))?;
         let estimate = self.ended_at_least(events);

@@ -21,7 +21,7 @@ impl Store {
         let below = |key: &[u8]| self.engine.file_bytes_below(Family::Current, key);
         let end = match &range.end {
             RangeEnd::Before(end) => below(end),
-            // The estimate is too coarse for one key, so err on the high side.
+            // The estimate is too coarse for a single key. Err on the high side, and count everything from that key on.
             RangeEnd::Single | RangeEnd::Unbounded => self.engine.file_bytes(Family::Current)?,
         };
         Ok(end.saturating_sub(below(&range.start)))
@@ -67,8 +67,9 @@ impl Store {
         })
     }
 
-    /// After a compaction at the latest revision, the whole history is dead. Dropping it needs no room, and makes room
-    /// for the next delete on a full disk.
+    /// Drops the whole history if all of it is dead, as after a compaction at the latest revision.
+    ///
+    /// That needs no free disk space, so it works on a full disk, where it makes room for the next delete.
     fn reclaim_history(&self) -> Result<bool, Error> {
         let mut cleaned = self.cleaned.lock();
         let floor = cleaned.history;

@@ -14,7 +14,8 @@ use quorate_base::types::Revision;
 pub struct Cut {
     /// The oldest revision that stays readable.
     pub since: Revision,
-    /// No read from `since` on needs an event below this revision. 0 leaves that to the rule in [`head`](super::head).
+    /// No read from `since` on needs an event below this revision. If it is 0, the usual rule in [`head`](super::head)
+    /// decides when events are dropped.
     pub events_floor: Revision,
 }
 
@@ -34,8 +35,10 @@ impl Store {
         })
     }
 
-    /// The smallest cut that gains about `bytes` on disk, or `None` if even the largest doesn't. Smaller files also need
-    /// less room for their compactions, which counts as a gain. Blocks, and can read all events.
+    /// The smallest cut that gains about `bytes` on disk, or `None` if even the largest doesn't. Blocks, and can read
+    /// all events.
+    ///
+    /// The gain includes the free space that RocksDB no longer needs for its compactions once the files are smaller.
     pub fn cut_for_disk(&self, bytes: u64) -> Result<Option<Cut>, Error> {
         let view = self.view()?;
         let (head, engine) = (view.head(), &self.engine);
@@ -69,8 +72,8 @@ impl Store {
         if !largest_helps(head.compacted)? {
             return Ok(None);
         }
-        // A partial cut counts only on events, which are freed file by file. The other families must be rewritten whole,
-        // which needs room.
+        // For a cut that keeps some history, count only the space of events, which is freed file by file. The other
+        // families free space only if they are rewritten whole, which itself needs free space.
         let dead = freed(head.events_floor, 0)?;
         let floor = first_where(head.events_floor, head.compacted, |floor| {
             let freed = freed(floor, floor)?.saturating_sub(dead);
@@ -86,11 +89,12 @@ impl Store {
 }
 
 impl ReadView<'_> {
-    /// The smallest cut after which the events below `floor` aren't needed. Its floor is lower if revisions that aren't
-    /// compacted still need some of them.
+    /// The smallest cut after which the events below `floor` aren't needed. If uncompacted revisions still need some of
+    /// those events, the cut's `events_floor` is lower than `floor`.
     ///
-    /// A superseded version needs its event until the oldest revision reaches the version's end, unless its value was
-    /// copied or is large. The cut stays valid after later writes, because they copy every small, compacted value that they supersede.
+    /// A superseded version needs its event for as long as the version is readable, unless its value was copied into
+    /// its history row or is large. Later writes don't invalidate the cut: when they supersede a small value that was
+    /// written at a compacted revision, they copy it.
     pub fn cut_at(&self, floor: Revision) -> Result<Cut, Error> {
         let head = self.head();
         let floor = floor.min(head.compacted);

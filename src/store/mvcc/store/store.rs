@@ -227,8 +227,10 @@ impl Store {
         }
     }
 
-    /// A view of the latest state, for a caller with exclusive use of the store. It takes no engine snapshot, because
-    /// RocksDB would have to rewrite any files that it compacted while a snapshot was open.
+    /// A view of the latest state, for a caller with exclusive use of the store.
+    ///
+    /// It takes no engine snapshot. If RocksDB compacts files while a snapshot is open, it has to rewrite them again
+    /// after the snapshot is released.
     pub fn newest(&self) -> ReadView<'_> {
         let published = self.published.load_full();
         let hashes = &self.compaction_hashes;
@@ -240,7 +242,8 @@ impl Store {
         self.engine.damage()
     }
 
-    /// Whether rows contradict each other. Other damage only fails the reads that meet it.
+    /// Whether rows were found to contradict each other, so that any response could be wrong. Other kinds of damage
+    /// only fail the reads that touch it.
     pub fn is_inconsistent(&self) -> bool {
         self.engine.is_inconsistent()
     }
