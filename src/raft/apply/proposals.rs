@@ -26,7 +26,8 @@ pub enum Fate {
 pub(crate) struct Proposals {
     sequence: AtomicU64,
     waiting: Mutex<BTreeMap<Stamp, oneshot::Sender<Fate>>>,
-    /// The term of the last applied entry. It rises only after earlier entries have been reported.
+    /// The term of the last applied entry. It rises only after the batches in earlier entries have been reported to
+    /// their receipts.
     term: watch::Sender<u64>,
 }
 
@@ -78,7 +79,8 @@ impl Proposals {
         parts.extend(relayed.map(|(ticket, at)| (key_of(ticket), at..at + 1)));
         parts.retain(|(stamp, _)| waiting.contains_key(stamp));
         parts.sort_by_key(|(_, part)| part.start);
-        // A reply can be taken only once, even if a peer repeats its ticket.
+        // Keep one part per command, even if a peer has put its ticket into the batch twice. The command's reply can be
+        // taken only once.
         parts.dedup_by_key(|(_, part)| part.start);
         parts
     }

@@ -349,7 +349,8 @@ impl Consensus {
         self.inner.proposals.begin(process, term)
     }
 
-    /// Tracks the outcome of a write that this member relays with this ticket.
+    /// Tracks the outcome of a write that this member relays to a peer. `ticket` is the number that is sent with the
+    /// write, and that identifies it in the log.
     pub fn follow(&self, ticket: u64) -> Receipt {
         self.inner.proposals.follow(ticket)
     }

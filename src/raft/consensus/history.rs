@@ -31,7 +31,8 @@ impl Consensus {
         account_with_log(self.history(), None, self.log())
     }
 
-    /// Signs each term in which this member leads. Runs until it is dropped.
+    /// Signs each term in which this member leads. A signed term has an entry with a stamp, whose random process number
+    /// distinguishes this history from others. Runs until it is dropped.
     pub async fn sign_terms(self) {
         let mut leaders = self.leader_watch();
         loop {
@@ -43,8 +44,8 @@ impl Consensus {
         }
     }
 
-    /// Signs the current term by proposing a batch that has only a stamp, unless a client's write has already signed
-    /// it. Returns false if the proposal fails.
+    /// Signs the current term by proposing a batch with a stamp and no commands. That is unnecessary if a client's
+    /// write has already put a stamp into this term. Returns false if the proposal fails.
     pub async fn sign_term(&self) -> bool {
         let (leader, term) = self.leader_watch().hint_and_term();
         let is_recorded = self.store().load().level() >= feature_level::FLOOR;
@@ -91,8 +92,8 @@ impl Consensus {
         })
     }
 
-    /// Starts an election in the next term, because this member can never follow `rival` in the current term. Does
-    /// nothing if the rival has another history.
+    /// Starts an election in the next term. This member has already followed another leader in the current term, so it
+    /// can never follow `rival` there. Does nothing if the rival has another history.
     pub(crate) async fn outbid(&self, rival: &Vote) {
         if !self.links().compare_with(rival.leader_id.voted_for).await
             && self.is_rival(rival)
@@ -103,8 +104,11 @@ impl Consensus {
         }
     }
 
-    /// Whether a leader has reported committed entries that this member has not received. This member could then win an
-    /// election only if the other voters had lost those entries, and openraft would treat its new entries as committed.
+    /// Whether a leader has reported committed entries that this member has not received. If so, this member must not
+    /// campaign.
+    ///
+    /// It could win only if the other voters had lost those entries. It would then write new entries at the same
+    /// indexes, and openraft would treat them as already committed.
     pub(super) fn misses_commits(&self) -> bool {
         let metrics = self.raft().metrics();
         let reported = metrics.borrow_watched().cluster_committed;

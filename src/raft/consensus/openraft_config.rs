@@ -13,13 +13,14 @@ const APPEND_ENTRIES_MAX: u64 = 1024;
 const CORE_QUEUE: u64 = 8192;
 /// openraft purges at least this many entries at a time.
 const PURGE_BATCH: u64 = 64;
-/// The minimum length of openraft's leader lease. openraft starts its own elections after half of the lease at the
-/// earliest.
+/// The minimum for openraft's longest election timeout, which is also its leader lease. openraft's own elections are
+/// only a backstop, and start after half of that time at the earliest.
 const BACKSTOP_MIN: Duration = Duration::from_secs(20);
 
 pub(super) fn of(timers: Timers) -> Config {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    // `election` starts the elections. openraft's own timer still elects a sole voter at once.
+    // Our `election` module starts the elections, so openraft's timeouts can be long. openraft still elects a sole
+    // voter at once.
     let longest = ms(timers.election.saturating_mul(4).max(BACKSTOP_MIN));
     Config {
         cluster_name: "quorate".to_owned(),
@@ -36,7 +37,8 @@ pub(super) fn of(timers: Timers) -> Config {
         max_append_entries: Some(APPEND_ENTRIES_MAX),
         api_channel_size: Some(CORE_QUEUE),
         state_machine_channel_size: Some(STATE_MACHINE_QUEUE),
-        // Invariant 12. A restarted leader would otherwise campaign without a pre-vote, and could depose its successor.
+        // Use pre-votes, and don't let a restarted leader resume its role (invariant 12). With leader restore, it would
+        // campaign without a pre-vote, and could depose its successor.
         enable_pre_vote: Some(true),
         enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),

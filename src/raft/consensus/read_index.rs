@@ -5,10 +5,11 @@
 //! committed and applies everything up to it. openraft's read index is at least the leader's first entry, which might
 //! not be on a quorum yet. So a leader responds only once that entry is committed (Raft dissertation, 6.4).
 //!
-//! A follower sends its last vote with the request, so the leader can count it without asking. That vote is older than
-//! the position that the follower gets back, but newer than the start of its read, which is enough. A leader elected
-//! before the read began has a vote from some member of every quorum, and the read doesn't have to see writes that were
-//! acknowledged after it began.
+//! A follower sends its last vote with the request, so the leader can count it toward the quorum without asking. The
+//! follower may vote for another candidate before the leader picks the position, but that is harmless, because it sent
+//! this vote after its read began. Any newer leader that was elected before the read began has a vote from some member
+//! of every quorum, so the check would fail. And the read doesn't have to see writes that were acknowledged after it
+//! began.
 
 use super::facade::Consensus;
 use super::quorum_round::QuorumRound;

@@ -100,8 +100,10 @@ impl Consensus {
         legs.map_or(Duration::ZERO, |(leader, majority)| leader + *majority)
     }
 
-    /// The log write delay of the fastest majority of voters. It is zero if recent delays aren't known for a majority,
-    /// so that a partitioned member doesn't wait for an election that can't happen.
+    /// The log write delay of the fastest majority of voters, which extends the time allowed for an election.
+    ///
+    /// It is zero if recent delays aren't known for a majority. This member may be partitioned then, and shouldn't
+    /// allow extra time for an election that can't happen.
     pub(super) fn majority_write_delay(&self, voters: &[NodeId]) -> Duration {
         let links = self.links();
         let delays = voters.iter().filter_map(|node| {

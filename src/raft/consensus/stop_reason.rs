@@ -41,7 +41,7 @@ fn storage_failure(text: &str) -> String {
     cause.to_owned()
 }
 
-/// The subject can have colons of its own, but only inside parentheses.
+/// Returns the text after `VERB SUBJECT: `. The subject can contain colons, but only inside parentheses.
 fn after_subject(text: &str) -> Option<&str> {
     text.match_indices(": ").find_map(|(at, _)| {
         let (subject, rest) = text.split_at(at);

@@ -5,7 +5,7 @@ use quorate_base::knob::Knob;
 use quorate_base::types::Position;
 use std::io;
 
-/// The largest payload of one entry. Offsets inside a segment are 32 bits wide.
+/// The largest payload of one entry. It is limited because offsets inside a segment must fit in 32 bits.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
 /// A log entry. The log doesn't interpret the payload.

@@ -43,7 +43,7 @@ impl SegmentedLog {
         let purged = state
             .purged
             .max(durably_applied.filter(|it| self.holds(*it)));
-        // If the new log ends early, a repair will need this copy.
+        // If the new log ends early, a repair will need the vote's second copy, so make sure that it is intact.
         self.mend_vote_copy()?;
         let mut new = LogBuilder::new(pool.disk.clone(), &pool.dir, state.vote, purged)?;
         let next = |new: &LogBuilder| new.last().map_or(0, |it| it.index + 1);

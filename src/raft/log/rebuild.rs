@@ -1,7 +1,8 @@
 //! Writes a new log next to a damaged one, and swaps it in.
 //!
-//! The new segments are numbered after the old ones, with a hole in between, and the newest moves in first. So after a
-//! crash at any point, the directory holds either a whole log, or a visibly damaged one with the right vote and end.
+//! The new segments are numbered after the old ones, and one number is skipped, so that recovery sees a mix of the two
+//! as damaged. They are moved into the log's directory newest first. So after a crash at any point, the directory holds
+//! either a whole log, or a visibly damaged one with the right vote and end.
 
 use super::entry::{LogEntry, Vote};
 use super::promises::{Promises, Seal};
@@ -16,7 +17,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Inside the log's directory, because that can be on a disk of its own.
+/// The directory in which the new log is built. It is inside the log's directory, which can be on a separate disk,
+/// because files can't be renamed across disks.
 const STAGING: &str = "rebuilt";
 const SEGMENT_BYTES: u64 = 4 << 20;
 

@@ -64,7 +64,8 @@ impl Recovered {
     /// Returns whether the log's end is in doubt, because of this start or an earlier one, and records new doubt on
     /// disk. An entry of a later term ends the doubt.
     pub(super) fn keep_doubt(&self, disk: &dyn Disk, dir: &Path, promises: &Promises) -> bool {
-        // Without a seal, this is the first start after an upgrade or a repair.
+        // Record the doubt only if there is a seal. The first start after an upgrade or a repair has none, so its end
+        // looks doubtful even without a power failure.
         if self.is_end_in_doubt && promises.seal.segment > 0 {
             reached("log-end-in-doubt");
             let vote = self.vote.into_iter().chain(promises.copy.map(|it| it.vote));
@@ -415,7 +416,8 @@ impl Reader<'_> {
         self.bytes.get(from..self.at).unwrap_or_default()
     }
 
-    /// Whether a partly written record starts here: its link matches the previous record, or differs by one bit.
+    /// Whether a partly written record starts here. The sign is that its link field holds the previous record's header
+    /// checksum, with at most one bit flipped.
     fn is_at_remains(&self) -> bool {
         let link = self.bytes.get(self.at + 4..).and_then(<[u8]>::first_chunk);
         link.is_some_and(|it| (u32::from_le_bytes(*it) ^ self.link).count_ones() <= 1)

@@ -32,8 +32,10 @@ pub(super) fn resume(
     let seal = Seal::open(&*pool.disk, &pool.dir).ok()?;
     seal.write_all_at(&writer.seal().encode(), 0).ok()?;
     seal.sync().ok()?;
-    // This truncation removes nothing, but does the job of a state record. It shows that the previous group was
-    // durable. It also extends the log beyond the synced seal, so that a power failure leaves the end in doubt.
+    // The first operation is a truncation that removes nothing. It has the two effects that a new segment's state
+    // record would have. It starts a new group, which shows that the previous group was durable. And it extends the log
+    // beyond the seal that was just synced, so that recovery can notice a power failure and treat the log's end as in
+    // doubt.
     Some((writer, Op::Truncate(recovered.start.last)))
 }
 

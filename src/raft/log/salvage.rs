@@ -43,7 +43,8 @@ pub struct SalvagedLog {
     pub sealed: Option<Position>,
     /// The highest term of any vote that is left.
     pub term: u64,
-    /// Whether a bad last write was dropped, because it can't be told from a torn one.
+    /// Whether the last write was unreadable and was dropped. It may have been torn by a power failure, or damaged
+    /// after it became durable.
     pub is_torn: bool,
     fragments: Vec<Vec<Slot>>,
     /// Where the log ended before a gap, if that gap can only have held a single record that isn't an entry.
@@ -122,8 +123,8 @@ impl SalvagedLog {
             log.forget();
         }
         if let Some(copy) = promises.copy {
-            // The copy's vote is enough even if the log had a higher one. Such a vote was never sent, or came from an
-            // earlier attempt at this repair.
+            // If the log's vote is lost, the second copy can replace it even if the log had a higher one. Such a higher
+            // vote was either never sent to a peer, or written by an earlier attempt at this repair.
             if copy.vote.term > log.term || log.vote == Fact::Lost {
                 log.vote = Fact::Known(Some(copy.vote));
             }
@@ -334,7 +335,7 @@ fn open_all(disk: &dyn Disk, dir: &Path) -> io::Result<Files> {
         Vec::new()
     };
     let mut files = Files::new();
-    // If a segment exists under both its old and its new name, the new name sorts last and wins.
+    // If a segment exists with both the old suffix (`.log`) and the new one (`.seg`), `.seg` sorts last and wins.
     for name in names {
         if let Some(sequence) = parse_segment_name(&name) {
             let file = disk.open_to_read(&dir.join(&name))?;

@@ -19,7 +19,8 @@ pub(super) struct Scan {
     pub(super) segment: Segment,
     pub(super) has_header: bool,
     pub(super) start: Option<SegmentStart>,
-    /// Where the first record says that the log ended, even if that record is damaged. It can only confirm a known position.
+    /// The log's last position according to the segment's state record, read without verifying its checksum. So use it
+    /// only to confirm a position that is already known.
     pub(super) claimed_last: Option<Position>,
     /// Every record whose header is intact.
     pub(super) records: Vec<Found>,

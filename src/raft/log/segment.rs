@@ -132,7 +132,8 @@ impl Segment {
 }
 
 pub(super) const SUFFIX: &str = ".seg";
-/// Old data directories have this suffix, which cleanup jobs match. Opening the log replaces it.
+/// The suffix of segments in old data directories. Cleanup jobs tend to delete `*.log` files, so opening the log
+/// renames them.
 pub(super) const OLD_SUFFIX: &str = ".log";
 
 pub(super) fn segment_name(sequence: Sequence, suffix: &str) -> String {
@@ -147,7 +148,8 @@ pub(super) fn parse_segment_name(name: &str) -> Option<Sequence> {
     Sequence::try_from(parse(name, SUFFIX).or_else(|| parse(name, OLD_SUFFIX))?).ok()
 }
 
-/// Whether a segment also exists under its new name. A sync tool that never deletes leaves the old one behind.
+/// Whether `name` is a `.log` segment that also exists as `.seg`. A sync tool that never deletes files leaves such
+/// duplicates after the rename.
 pub(super) fn is_leftover(sorted_names: &[String], name: &str) -> bool {
     let renamed = parse_segment_name(name).map(|sequence| segment_name(sequence, SUFFIX));
     renamed.is_some_and(|it| it != name && sorted_names.binary_search(&it).is_ok())

@@ -26,12 +26,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Size of a segment that the writer must fill itself.
+/// Size of a segment that the writer has to create and zero-fill itself, because no prepared one is ready.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 /// The number of recycled files that an idle log keeps, in addition to the ready segment.
 const SPARES_KEPT: usize = 1;
-/// The most spare files that a purge leaves, enough for the log between two snapshots. Removing them all at once would
-/// delay the log's writes on a file system that discards freed blocks, and a busy log would have to fill new files.
+/// The most purged files that are kept as spares. They are enough to hold the log between two snapshots.
+///
+/// Removing all purged files at once would delay the log's writes on a file system that discards freed blocks, and a
+/// busy log would have to zero-fill new files.
 const SPARES_MAX: usize = 16;
 /// One surplus spare is removed whenever the log has needed no segment for this long.
 const SURPLUS_WAIT: Duration = Duration::from_secs(1);
@@ -99,7 +101,7 @@ impl SegmentPool {
         self.dir.join(segment_name(sequence, SUFFIX))
     }
 
-    /// The segments that have a name, but are not in use: purged ones, and the next one.
+    /// The `.seg` files that the log isn't using: purged segments that await recycling, and the prepared next segment.
     pub(super) fn idle_segments(&self) -> Vec<Segment> {
         let inner = self.inner.lock();
         inner.retired.iter().chain(&inner.ready).cloned().collect()
@@ -212,8 +214,8 @@ impl SegmentPool {
     /// segments in the meantime. Returns the number of bytes to write, or 0 to stop.
     fn next_piece(&self, filled: u64) -> Result<u64, LogError> {
         loop {
-            // Stop filling, because a recycled file can be used instead. Waiting here would keep the surplus files on
-            // an idle member's disk.
+            // Stop filling, because a recycled file can be used instead. Also, this thread removes the surplus spares,
+            // so on an idle member they would stay on disk while it waits here for more writes.
             if self.inner.lock().has_surplus() {
                 return Ok(0);
             }
@@ -281,7 +283,8 @@ impl SegmentPool {
                     Err(error) => return Err(error),
                 };
                 if spare.bytes < self.segment_bytes {
-                    // Filling was stopped early. If this fails, the next start removes the file.
+                    // Filling was stopped early, so remove the incomplete file. If that fails, the next start removes
+                    // it.
                     self.disk.remove_file(&spare.path).ok();
                     return Ok(());
                 }

@@ -300,7 +300,8 @@ impl SegmentedLog {
         }
     }
 
-    /// Queues the current vote again, so that a repair can tell that no newer one is hidden in earlier damage.
+    /// Queues the current vote again. A damaged part of the log could hide a newer vote, so a repair needs a vote
+    /// record that comes after the damage.
     pub fn repeat_vote(&self) {
         let inner = self.shared.inner.lock();
         if let Some(vote) = inner.vote.filter(|_| inner.check().is_ok()) {

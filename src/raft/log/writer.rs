@@ -153,7 +153,7 @@ impl Writer {
         }
     }
 
-    /// What the vote's second copy must hold, with the votes among `ops`. `None` if there is no vote yet.
+    /// What the vote's second copy must hold once `ops` are written. `None` if there is no vote yet.
     pub(super) fn vote_copy(&self, ops: &[Op]) -> Option<VoteCopy> {
         let newest = ops.iter().rev().find_map(|op| match op {
             Op::Vote(vote, _) => Some(*vote),

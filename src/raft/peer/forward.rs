@@ -30,7 +30,8 @@ pub struct ForwardCall {
     pub answer: oneshot::Sender<Forwarded>,
 }
 
-/// The replies for this batch only, even if its log entry holds other batches too, and the limit for the member's next ones.
+/// The replies for this batch only, even if its log entry holds other batches too. The number, if any, limits the
+/// `busy_cost` of the sender's next batches.
 pub type Forwarded = Result<(AppliedBatch, Option<usize>), ProposeFailure>;
 
 /// Passes a batch to the proposer, without retries. The response says if the outcome is unknown.

@@ -41,7 +41,8 @@ struct Known {
     suspects: BTreeSet<NodeId>,
     /// The members with another history, each with its process number. A member stays here while it is silent.
     forks: BTreeMap<NodeId, (u64, Fork)>,
-    /// The last leader that was asked for its full history, and the runs that it had then.
+    /// The last leader that was asked for its full history, and the lineage in its brief description at that time. It
+    /// isn't asked again until that lineage changes.
     asked_leader: Option<(NodeId, Arc<Lineage>)>,
 }
 
@@ -126,7 +127,7 @@ impl Links {
     async fn account_of(&self, node: NodeId) -> Option<(u64, Account)> {
         let seen = self.inspect_member(node).await?;
         let account = account_in(&seen);
-        // A member that is about to verify its files has no description yet.
+        // A member that is about to verify its files hasn't read its history yet. Don't compare with its empty one.
         let is_described = account.committed.end.is_some() || seen.vote.is_some();
         is_described.then_some((seen.process, account))
     }

@@ -171,7 +171,7 @@ struct Inner {
     addresses: AddressBook,
     times: LinkTimes,
     ticker: Ticker,
-    /// Raft's loop, which runs all connections, whichever thread asks for one first.
+    /// Raft's runtime. All connections run on it, even those that another thread is the first to use.
     runtime: Handle,
     /// Signaled when [`Links::to_keep_open`] may have changed, for these links or separate ones.
     changes: watch::Sender<()>,
@@ -358,7 +358,8 @@ impl Links {
         ))
     }
 
-    /// Links to the same peers with separate connections, for calls that a faulty link may hold up.
+    /// Returns links to the same peers that have their own connections. A large call that stalls on them because of a
+    /// faulty network doesn't delay other calls.
     pub fn separate(&self) -> Self {
         let inner = &self.inner;
         Self {

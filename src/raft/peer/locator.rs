@@ -133,7 +133,8 @@ impl Locator {
         (locator, Box::pin(task))
     }
 
-    /// Takes the membership from disk, and finds out whether this member has moved. The peer port must be open.
+    /// Finds out whether this member has moved, given the `membership` that is stored on its disk. The peer port must
+    /// be open.
     ///
     /// Fails if another process with this data directory responds at the registered URLs.
     pub async fn locate_self(
@@ -285,8 +286,8 @@ impl Locator {
         peers.get(&node).and_then(|peer| peer.process) == Some(process)
     }
 
-    /// Whether a member that has moved is still there. A follower hears from it only once per probe, so this tolerates
-    /// a few late responses.
+    /// Whether a member that has moved still responds at its new address. A follower hears from it only once per probe,
+    /// so this uses "connected", which tolerates a few late responses.
     fn is_connected_at_new_address(&self, node: NodeId) -> bool {
         self.links.moved_urls(node).is_some() && self.links.peers().connected_for(node).is_some()
     }
@@ -319,7 +320,8 @@ impl Locator {
         if self.is_admitted(node, source.process) {
             return Ok(());
         }
-        // A member that is joining replays old memberships. Their addresses may lead to the cluster that ours was cloned from.
+        // Skip the check while this member is joining. It replays old memberships then, and if our cluster is a clone,
+        // their addresses may lead to the original cluster.
         if self.links.registered_urls(self.links.me().node).is_none() {
             return Ok(());
         }
@@ -337,8 +339,8 @@ impl Locator {
         let has_moved = !source.moved_to.is_empty();
         let limit = match has_moved {
             true => self.move_timeout(),
-            // Use a short timeout, because every restart of a member that we can't reach has to wait this long. A later
-            // probe corrects a wrong decision.
+            // Use a short timeout. If we can't dial this member, its calls wait this long after each of its restarts.
+            // If we admit a duplicate by mistake, a later probe corrects that.
             false => self.links.times().keep_alive_interval,
         };
         let announced = without_downgrade(&registered, &source.moved_to);
@@ -427,7 +429,7 @@ impl Locator {
         }
     }
 
-    /// Dials a member where it was found, and admits only that process.
+    /// From now on, dials a member at the URLs where it was found, and admits only the process that responded there.
     fn adopt_location(&self, node: NodeId, found: Responder) {
         let Responder { urls, process } = found;
         self.admit_only(node, process);
@@ -542,7 +544,8 @@ impl Locator {
         self.find_noting(node, places, limit, &mut Vec::new()).await
     }
 
-    /// Like [`Self::find`], but also adds to `forked` each process that it skips for having another history.
+    /// Like [`Self::find`], which skips any process whose history has forked from ours. This also adds the numbers of
+    /// those processes to `forked`.
     async fn find_noting(
         &self,
         node: NodeId,

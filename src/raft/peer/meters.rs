@@ -179,8 +179,11 @@ impl PeerTable {
         })
     }
 
-    /// Replaces the connections to a peer that were opened with another version of this member's certificates. Call it only
-    /// after a handshake, because with bad files the old connections are the only ones that work.
+    /// Records that a peer has accepted this `version` of this member's certificates. Connections that were opened with
+    /// another version are then replaced.
+    ///
+    /// Call this only after a successful handshake. If the new files are bad, the old connections are the only ones
+    /// that work.
     pub fn note_accepted_certificates(&self, node: NodeId, version: u64) {
         self.of(node).state.lock().accepted_certificates = version;
     }

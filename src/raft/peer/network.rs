@@ -68,7 +68,8 @@ pub(crate) fn unreachable(why: impl Display) -> RPCError<TypeConfig> {
 }
 
 impl PeerNetwork {
-    /// Looked up for every call, because a member's address can change and openraft keeps the first one.
+    /// The connections to the peer. They are looked up for every call, because the peer's address can change, and
+    /// openraft keeps the address that it saw first.
     pub(super) fn links(&self) -> RpcResult<PeerLinks> {
         self.links.to(self.node, &self.member).map_err(unreachable)
     }

@@ -1,4 +1,5 @@
-//! Padded calls, which find a link that loses large packets. The padding is a header, so every release ignores or echoes it.
+//! Padded calls, which detect a link that loses large packets. The padding is a header, so it is safe to send to any
+//! release: one that doesn't echo it just ignores it.
 
 use tonic::{Request, Response};
 

@@ -41,7 +41,8 @@ const QUIET_MAX: Duration = Duration::from_millis(1200);
 
 type Pulses = BoxStream<'static, Result<PulseResponse, Status>>;
 
-/// The receiver's side of the call: sends a message if more bytes have arrived on the connection, and nothing has gone back.
+/// The receiver's side of the `Pulse` call. Sends a pulse if more bytes have arrived on the connection, unless this
+/// member has since sent something else on it.
 pub(super) fn pulses(connection: Arc<ConnectionTraffic>, ticker: Ticker) -> Pulses {
     let start = (connection.bytes_received(), connection);
     Box::pin(stream::unfold(
@@ -193,7 +194,8 @@ async fn keep_open(
         }
         sleep_until(begun + REDIAL_INTERVAL).await;
         // Wait for traffic from the peer before retrying, because the prober already redials a peer that is down. But a
-        // joining member probes no peers, so an offer of reversed connections is repeated anyway.
+        // call that offers reversed connections is retried after `REJECTED_INTERVAL` even without traffic, because a
+        // joining member probes no peers.
         while meter.traffic.received() == received
             && !(offers_reversal && begun.elapsed() > REJECTED_INTERVAL)
         {
@@ -208,8 +210,8 @@ async fn fill(order: PulseResponse, dialler: Dialler, reversal: Reversal) -> io:
         .write_all(&[GREETING, order.ticket.to_le_bytes()].concat())
         .await?;
     stream.flush().await?;
-    // Label the stream with something that isn't an address. The address could be a proxy's, which the peer's
-    // certificate needn't name.
+    // Add a suffix to the address, so that TLS skips its check that the peer's certificate names this address. We may
+    // have dialed a proxy, which the certificate needn't name.
     let peer = format!("{} (reversed)", stream.peer());
     reversal.serve(Reversed {
         stream: Stream::new(stream, peer),

@@ -28,7 +28,8 @@ pub(super) struct RecentProbes {
 
 impl RecentProbes {
     pub(super) fn record(&mut self, outcome: Result<Duration, &str>, received: u64, now: Instant) {
-        // Bytes before the first failure don't show that the peer is still alive.
+        // New bytes count only if the previous probe had already failed. Otherwise they may have arrived before the
+        // link broke, and don't show that the peer is still alive.
         self.received = (
             received,
             self.failure.is_some() && received > self.received.0,

@@ -14,10 +14,11 @@ const MESSAGE_BYTES: usize = PEER_MESSAGE_BYTES_MAX - (1 << 20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyRule {
-    /// The leader returns small replies, so that ordinary writes succeed through a member that has fallen behind. It marks
-    /// the others as omitted, and the sender uses its own.
+    /// The sender builds the replies too. The leader returns only the small ones, so that ordinary writes succeed even
+    /// if the sender has fallen behind. It marks the large ones as omitted.
     SmallOnly,
-    /// The sender builds no replies. If one doesn't fit, its client gets an error that says the write was applied.
+    /// The sender builds no replies, so the leader returns all of them. If a reply exceeds the size limit, its client
+    /// gets an error that says the write was applied.
     AllOrError,
 }
 
@@ -30,7 +31,8 @@ impl ReplyRule {
     }
 
     pub fn limit(self, budget: Budget) -> ReplyLimit {
-        // This member accepts as much from its own clients. Each pair is in the reply, and in its encoding.
+        // Use the same limit as for a write from this member's own clients. Halve it, because each key-value pair is in
+        // memory twice: in the reply, and in its encoding.
         let fits = budget.write_max().map_or(usize::MAX, |it| it / 2);
         let (command_bytes, entry_bytes) = match self {
             Self::SmallOnly => (SMALL_BYTES, SMALL_REPLIES_BYTES),

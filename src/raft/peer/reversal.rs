@@ -9,7 +9,8 @@
 //! ```
 //!
 //! After the ticket, both ends act as if B had dialed. So B verifies A's server certificate against A's URL, and A
-//! checks B like any caller. Only one process per member has an offer: the one that the [locator](super::locator) admits.
+//! checks B like any caller. If several processes claim to be A, B keeps the offer of only one: the process that the
+//! [locator](super::locator) admits.
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -79,9 +80,10 @@ impl Reversal {
 
     /// Records a peer's offer, which stands until the returned orders are dropped.
     ///
-    /// Declines it while another process's offer stands. That process may only be paused or cut off, and a copy of its
-    /// directory must not vote meanwhile. The exception is a new process on the same host: after a power cut, its firewall
-    /// can keep us from learning that the old connections are dead.
+    /// Returns `None` if another process of the same member already has an offer. That process may only be paused or
+    /// cut off, and a copy of its directory must not vote meanwhile. But a new process on the same host replaces the
+    /// old offer, because after a power cut, that host's firewall can keep us from learning that the old connections
+    /// are dead.
     pub(super) fn offered(
         &self,
         node: NodeId,
@@ -109,7 +111,7 @@ impl Reversal {
         Some(ordered)
     }
 
-    /// Ends the offer and the connections of any other process of this member.
+    /// If a process other than `process` has made an offer as `node`, ends that offer and its connections.
     pub(super) fn admit_only(&self, node: NodeId, process: u64) {
         self.0
             .lock()

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 
 /// A delay counts as persistent once this many consecutive samples have shown it.
 const SAMPLES: usize = 4;
-/// On a busy machine most samples include a wait for a processor, but not this many in a row.
+/// The distance to a peer is the shortest of this many samples. On a busy machine most samples include a wait for a
+/// processor, but at least one of these won't.
 const DISTANCE_SAMPLES: usize = 32;
 /// A single sample counts as no more than this.
 const PEAK_MAX: Duration = Duration::from_secs(1);

@@ -233,7 +233,8 @@ impl PeerService {
         Ok(caller)
     }
 
-    /// Admits a call for this member's data. Returns consensus, unless it isn't running.
+    /// Checks that a caller who asks for this member's data is a member of the cluster. Returns consensus if it is
+    /// running.
     async fn check_recipient<T>(&self, request: &Request<T>) -> Result<Option<&Consensus>, Status> {
         match self
             .shared

@@ -101,8 +101,8 @@ impl PeerState {
         }
     }
 
-    /// Records a call from the peer, which counts as a sign of life only after the refusal. An earlier call can be the
-    /// last from a dead peer, because each connection has its own delay.
+    /// Records a call from the peer. It counts as a sign of life only once the peer has also refused a connection.
+    /// Before that, it can be a dead peer's last call, delayed on another connection.
     pub(super) fn called(&mut self) {
         if self.presence == Presence::Gone {
             self.presence = Presence::Assumed;

@@ -18,7 +18,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The extra time that `waits_for_paused_peer` allows while the peer is silent on all connections: one request timeout.
+/// How much longer a connection stays open if its peer may only be paused, which means that it is silent on all
+/// connections. This is one request timeout.
 const PAUSE_GRACE: Duration = Duration::from_secs(5);
 /// The checks of healthy connections share ticks of this period.
 const TICK: Duration = Duration::from_millis(100);
@@ -36,8 +37,11 @@ pub(super) struct Watchdog<S> {
     ticker: Ticker,
     meter: Arc<PeerMeter>,
     health: Arc<LinkHealth>,
-    /// Whether to wait longer for a peer that may be paused, even without a batch in flight. Closing the connection would
-    /// leave the outcome of clients' writes unknown, whereas the peer can still respond to them when it resumes.
+    /// Whether `PAUSE_GRACE` applies even when no forwarded batch is in flight. It is set for the connection that
+    /// relays clients' writes.
+    ///
+    /// Closing that connection would leave their outcome unknown, whereas a paused peer can still respond to them when
+    /// it resumes.
     waits_for_paused_peer: bool,
     /// The bytes from the peer on all connections at the last check, and for how many checks in a row they have grown.
     peer_traffic: (u64, u32),

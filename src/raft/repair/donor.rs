@@ -76,7 +76,8 @@ impl Donor {
     ) -> Result<peer::HoldingsResponse, Status> {
         let (mut holdings, offers_state, membership) = match consensus {
             Some(consensus) => {
-                // A leader never resumes its term after a restart, so its log has every entry that it has ever sent.
+                // The caller can use the current leader's log as a bound for its own lost log end. That log has every
+                // entry that the leader has sent, because a leader never resumes its term after a restart.
                 let own = consensus.term();
                 let is_newest = own >= term || consensus.read_index().await.is_ok();
                 let store = consensus.store().load_full();

@@ -54,8 +54,8 @@ async fn holdings_of(
         .map(|(node, mut peer)| async move {
             let limit = ASK_TIMEOUT.max(links.election_timeout(node));
             let call = ask(limit, peer.control.holdings(peer::HoldingsRequest { term }));
-            // Compare histories here too. The donor sees only a brief description, which may not show that this member
-            // has gone further.
+            // The donor checks this member's history, but sees only a brief description, which may not show that this
+            // member has gone further. So compare the full histories on this side too.
             match tokio::join!(call, links.compare_with(node)) {
                 (Seen::Answered(_), true) => {
                     (node, Seen::Rejected(Rejection::OtherHistory, String::new()))
@@ -67,7 +67,10 @@ async fn holdings_of(
 }
 
 /// What the other members hold. A member that missed its last probe is asked only if no other member offers a state
-/// that has applied `position`. It would take seconds to time out, and meanwhile the damage makes calls fail here.
+/// that has applied `position`.
+///
+/// A call to such a member could take seconds to time out. Meanwhile, this member's damage keeps making clients' calls
+/// fail.
 pub(super) async fn offers(links: &Links, position: Option<Position>) -> Copies {
     let mut silent = BTreeSet::from_iter(links.to_all().into_keys());
     silent.retain(|node| {

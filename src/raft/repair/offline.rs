@@ -29,9 +29,11 @@ pub struct Rescued {
 }
 
 impl Rescued {
-    /// Whether the rescued state is known to have every acknowledged write. Each such write is in the logs of a
-    /// majority, and any two majorities overlap. Half of the voters are not enough, because the other half can remove
-    /// one of them and then continue alone.
+    /// Whether the rescued state is known to have every acknowledged write. That requires the logs of a majority,
+    /// because each such write is in a majority's logs, and any two majorities overlap.
+    ///
+    /// Exactly half of the voters is not enough. With voters A, B, C and D, the logs of A and B can miss writes: C and
+    /// D can remove A, and then form a majority without B.
     pub fn is_complete(&self) -> bool {
         2 * self.covered > self.voters && !self.is_suspect
     }
@@ -41,7 +43,8 @@ impl Rescued {
         let rank = |it: &Self| {
             let (store, losses) = (it.state.machine.store(), it.state.losses.as_ref());
             let progress = (by_revision.then(|| store.revision()), store.applied());
-            // The number of keys has the lowest priority, because missing keys can be filled in from the other copy.
+            // The tuple is in order of priority. The number of keys comes last, because missing keys can be filled in
+            // from the other copy.
             let has_auth = losses.is_none_or(|it| !it.has_lost_auth());
             (
                 !it.is_suspect,

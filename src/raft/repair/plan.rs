@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The holdings of this member and of those that answer.
 pub(super) type Copies = BTreeMap<NodeId, Holdings>;
 
-/// The entries to put after a state, in order, each span with a member that has it.
+/// The spans of entries that follow a state, in log order. Each span comes with the member to fetch it from.
 pub(super) type Route = Vec<(NodeId, Span)>;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -73,8 +73,8 @@ pub(super) fn donor_among(
         .map(|it| *it.0)
 }
 
-/// An upper bound for a destroyed log end. It covers every entry that a member whose vote is in `term` can have
-/// acknowledged.
+/// A position to use as the log's end if damage has destroyed the real one. It is at or after every entry that this
+/// member can have acknowledged, given that its vote is in `term`.
 pub(super) fn bound_lost_end(term: u64, copies: &Copies) -> Option<Position> {
     let leaders = copies.values().filter(|it| it.is_current_leader);
     let of_leader = leaders.flat_map(Holdings::ends).max();
@@ -155,7 +155,8 @@ fn lineage(target: Position, copies: &Copies) -> BTreeMap<u64, u64> {
     }
 }
 
-/// Whether another member's state differed at the same entry, and no majority sides with this one.
+/// Whether the hash of the donor's state differs from another member's at the same entry, and no majority has the
+/// donor's hash.
 fn is_disputed(donor: &Holdings, copies: &Copies, members: usize) -> bool {
     donor.marks.iter().any(|own| {
         let all = copies

@@ -1,7 +1,8 @@
 //! Three members whose logs are damaged and repaired. Stateright tries every order of their steps.
 //!
-//! The members run a small Raft whose messages arrive in one step or are lost, and they repair by the real [`plan`]. The
-//! documented limits hold: damage leaves one intact copy of each acknowledged entry, and peers answer after a torn write.
+//! The members run a small Raft whose messages arrive in one step or are lost, and they repair with the real [`plan`].
+//! The model stays within the documented limits of a repair: damage leaves one intact copy of each acknowledged entry,
+//! and peers answer after a torn write.
 
 use super::holdings::Holdings;
 use super::plan::{self, Copies, Step};

@@ -33,7 +33,7 @@ pub struct Survey {
     pub(super) state_damage: Option<String>,
     /// The directories of the current state and of the snapshots.
     pub(super) state_dirs: Vec<PathBuf>,
-    /// The history of the newest state whose small rows can be read, even if others can't.
+    /// The history of the newest state whose metadata can be read, even if its other rows are damaged.
     history: Option<History>,
     /// The newest membership that any file has.
     pub(super) membership: Option<(Position, Membership)>,
@@ -135,7 +135,8 @@ impl Survey {
 }
 
 impl IntactState {
-    /// Durably copies its files into the directory `to`. With `links`, tables are shared if possible. Blocks.
+    /// Durably copies the state's files into the directory `to`. If `links` is set, SST files are hard-linked where
+    /// possible. Blocks.
     pub(super) fn copy_to(&self, disk: &dyn Disk, to: &Path, links: bool) -> io::Result<()> {
         for file in StateFile::list(&self.dir)? {
             let path = to.join(file.name());
@@ -191,7 +192,8 @@ pub fn state_damage(dir: &Path) -> io::Result<Option<String>> {
     Ok(IntactState::verify(dir)?.err())
 }
 
-/// Whether the log has more than an interrupted first start can leave, which is a vote and entries without commands. Blocks.
+/// Whether the log shows that the member has run: it has commands, or has been purged. An interrupted first start
+/// leaves only a vote and entries without commands. Blocks.
 pub fn has_served(disk: &dyn Disk, member_dir: &Path) -> bool {
     SalvagedLog::read(disk, &member_dir.join("log"), false).is_ok_and(|log| {
         matches!(log.purged, Fact::Known(Some(purged)) if purged.index > 0)

@@ -21,8 +21,8 @@ const AT_ONCE_BYTES: u64 = 64 << 20;
 /// Bytes freed per second, per directory. Deleting most of a snapshot's files frees nothing,
 /// because the state has hard links to them too.
 const FREED_PER_SECOND: u32 = 128 << 20;
-/// Maximum time to wait for transfers to finish, because a follower may reject one snapshot after
-/// another.
+/// The longest that a deletion waits for outgoing transfers to finish. They might never end, because a follower can
+/// reject one snapshot after another.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How often to check whether a transfer is still running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(super) fn delete(
 ) -> io::Result<()> {
     let sizes = files.iter().map(|file| file.bytes);
     let bytes = sizes.fold(0, u64::saturating_add);
-    // The data of an installed snapshot has moved to the state directory.
+    // An installed snapshot counts as small too, because its data has moved to the state directory.
     if bytes <= AT_ONCE_BYTES || !resources.disk.exists(&dir.join(DATA))? {
         return match resources.disk.remove_dir_all(dir) {
             Err(error) if error.kind() == io::ErrorKind::NotADirectory => {

@@ -12,8 +12,10 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Raised when the meaning of a snapshot's files changes. Version 1 held a state in format 1
-/// (`storage::format`), which this build can still read. See [`is_flipped_version`] for the next number.
+/// Raised when the meaning of a snapshot's files changes. Version 1 held a state in format 1 (`storage::format`), which
+/// this build can still read.
+///
+/// Some numbers must be skipped when raising it: see [`is_flipped_version`].
 pub(super) const SNAPSHOT_FORMAT_VERSION: u32 = 2;
 pub(super) const OLDEST_SNAPSHOT_FORMAT: u32 = 1;
 
@@ -134,7 +136,8 @@ fn refuse_newer(bytes: &[u8], path: &Path) -> io::Result<()> {
         format_version: u32,
     }
     match serde_json::from_slice::<VersionOnly>(bytes) {
-        // A flipped bit isn't a newer format. The rest of the manifest is compared with the files at every start.
+        // A version that is one bit away from ours is damage, not a newer format. It is safe to accept, because every
+        // start compares the rest of the manifest with the files.
         Ok(it) if is_flipped_version(it.format_version.into(), SNAPSHOT_FORMAT_VERSION.into()) => {
             Ok(())
         }

@@ -100,7 +100,8 @@ struct Stall {
     waited: Duration,
 }
 
-/// How long a transfer may be silent. If the last one stalled before its first byte, the sender's disk may just be slow.
+/// How long a transfer can be silent. If the last transfer stalled before its first byte, the sender's disk may just be
+/// slow, so this one waits twice as long, up to `CONNECT_TIMEOUT`.
 fn patience(usual: Duration, held: u64, last: Option<Stall>) -> Duration {
     let fruitless = last.filter(|it| it.held == held);
     usual.max(fruitless.map_or(usual, |it| CONNECT_TIMEOUT.min(it.waited * 2)))

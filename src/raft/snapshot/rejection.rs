@@ -3,7 +3,10 @@
 use crate::type_config::{Vote, vote_of};
 
 /// Returns the receiver's vote if it is from a later term than the sender's, so that a deposed leader can't disrupt the
-/// new leader's transfer. `own` must be a whole vote from the log.
+/// new leader's transfer.
+///
+/// `own` must be a vote exactly as the log has it. A term and a node from different sources could name a leader that
+/// nobody elected.
 pub(crate) fn higher_vote(own: Option<Vote>, sender: &Vote) -> Option<Vote> {
     own.filter(|own| own.leader_id.term > sender.leader_id.term)
 }

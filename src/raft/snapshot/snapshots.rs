@@ -53,7 +53,9 @@ struct Refusal {
     at: Instant,
 }
 
-/// How long a refusal is remembered. A member on standby gets no offers, so it must forget the refusal to find out
+/// How long this member remembers that it refused a snapshot for lack of disk space.
+///
+/// The refusal can keep it on standby, where it is offered no snapshots. So it must forget the refusal to find out
 /// whether the snapshot has become smaller.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(30);
 
@@ -61,8 +63,8 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(30);
 #[derive(Default)]
 struct Kept {
     current: Option<Snapshot>,
-    /// The last log ID of the most recently installed snapshot. A build with a lower log ID copied
-    /// the store that the install replaced.
+    /// The last log ID of the most recently installed snapshot. If a newly built snapshot ends before this, it was
+    /// taken from the old store, which the install has replaced.
     floor: Option<LogId>,
 }
 

@@ -135,8 +135,8 @@ impl Writer {
         }
     }
 
-    /// Writes a load, blocking the thread. After a failure nothing more is written, because the next transfer resumes
-    /// at the end of each file and would never fill an earlier gap.
+    /// Writes the pieces in `load`, blocking the thread. After a failure nothing more is written, because the next
+    /// transfer resumes at the end of each file and would never fill an earlier gap.
     fn write(&mut self, load: &Load) -> io::Result<()> {
         if self.has_failed {
             return Err(io::Error::other("an earlier chunk was not written"));

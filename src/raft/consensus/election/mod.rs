@@ -170,19 +170,23 @@ impl Consensus {
         let leader = vote.leader_id.voted_for;
         if vote.committed && leader != self.links().me().node {
             // openraft doesn't campaign until the leader's lease has expired. The only way to end the lease early is to
-            // tell openraft that leadership is being transferred to another member.
+            // tell openraft that leadership is being transferred to another member. So report a transfer from the
+            // leader to itself.
             let handover = TransferLeaderRequest::new(vote, leader, None);
             drop(self.raft().handle_transfer_leader(handover).await?);
         }
         self.raft().trigger().elect(ballot == Ballot::PreVote).await
     }
 
-    /// Makes this leader a follower, so that it can campaign again: its log may be the only one that can win. After a
-    /// handover, openraft keeps it in the leader role for ten seconds or more, unless it votes in a later term.
+    /// Makes this leader a follower after a failed handover, so that it can campaign again. It may be the only member
+    /// whose log is recent enough to win.
     ///
-    /// So this casts a vote in the next term, for node 0. It can't name a real member, because openraft expects a
-    /// member to know of every vote for it. The higher term disrupts no leader, because the next leader needs at least
-    /// that term.
+    /// After a handover, openraft keeps a member in the leader role for ten seconds or more, unless the member votes in
+    /// a later term.
+    ///
+    /// So this casts a vote in the next term, for node 0. The vote can't be for a real member, because openraft doesn't
+    /// expect a member to get a vote that it never asked for. The higher term disrupts no leader, because the next
+    /// leader needs at least that term.
     async fn step_down(&self, vote: Vote) -> Result<(), RaftError<TypeConfig>> {
         let log = self.log().state();
         let next = vote_of(vote.leader_id.term.saturating_add(1), 0, false);
@@ -261,7 +265,8 @@ impl ElectionTask {
         let interval = interval.max(Duration::from_millis(1));
         let next = consensus.ticker().next(match acked {
             _ if is_sole => SOLE_INTERVAL,
-            // Skip one check. Even if the leader exits now, no campaign is due within two intervals.
+            // The leader was heard from just now, so skip one check. Even if it exits right away, no campaign is due
+            // within two intervals.
             None if state.timer.lock().follows(2 * interval, now) => 2 * interval,
             _ => interval,
         });
@@ -306,8 +311,8 @@ impl ElectionTask {
             }
         }
         self.drawn_for = None;
-        // Don't campaign if a voter has applied entries beyond this log, unless that voter still has a leader and will
-        // reject the campaign anyway.
+        // Don't campaign if a voter has applied entries beyond this log, because this member must not win. If all such
+        // voters still have a leader, the campaign is harmless, because they will reject it.
         let beyond = consensus.voters_beyond(log.last.or(log.purged));
         if !consensus.misses_commits() && beyond.iter().all(|it| it.has_leader) {
             consensus.campaign(vote, Ballot::PreVote).await.ok()?;

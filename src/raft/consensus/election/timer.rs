@@ -11,8 +11,10 @@ const RECONNECTION_ROUND_TRIPS: u32 = 4;
 /// The longest wait for a peer to reconnect. This is etcd's default election timeout, which lease TTLs are sized for.
 const RECONNECTION_MAX: Duration = Duration::from_secs(1);
 
-/// How long a peer that seems gone still counts as alive. A firewall may only have reset its connections, so no campaign
-/// begins before it could have reconnected. The random wait that follows already covers half of the `configured` timeout.
+/// How long a peer that seems gone still counts as alive. A firewall may only have reset the connections, so the peer
+/// gets time to reconnect before a campaign begins.
+///
+/// Half of the `configured` timeout is subtracted, because the random wait that follows is at least that long.
 pub(super) fn grace(configured: Duration, round_trip: Duration) -> Duration {
     let reconnection = round_trip.saturating_mul(RECONNECTION_ROUND_TRIPS);
     reconnection
@@ -54,7 +56,8 @@ pub(super) struct ElectionTimer {
     deferred: Option<Instant>,
     /// The member that this member last supported: with a vote, with a pre-vote, or as the successor in a handover.
     candidate: Option<NodeId>,
-    /// The term whose leader has begun a handover. It never sends another heartbeat, even if its successor fails.
+    /// The term whose leader has begun a handover. That leader never sends another heartbeat, even if its successor
+    /// fails.
     released: Option<u64>,
     /// The number of terms that have begun since there was last a leader.
     elections: u32,

@@ -19,7 +19,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long to wait for a peer with a longer log to win. The wait is limited, because its disk may be full or hung.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The floor until the peers have been asked. No log is this long.
+/// The position that a candidate's log must reach until the peers have been asked for theirs. No log is this long, so
+/// this member supports no candidate meanwhile.
 const UNKNOWN: Option<Position> = Some(Position {
     term: u64::MAX,
     index: u64::MAX,
@@ -61,8 +62,9 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
         let log = consensus.log().state();
         let own = log.last.or(log.purged);
         blocked_since = (longest > own).then(|| blocked_since.unwrap_or_else(Instant::now));
-        // The doubt ends once this member has an entry of a later term, or has caught up with a live leader. Just
-        // hearing from a leader isn't enough, because that leader may have been elected after the power failure.
+        // The log's end is no longer in doubt once this member has an entry of a later term, or has caught up with a
+        // live leader of the term in which it started. Just hearing from a leader isn't enough, because that leader may
+        // have been elected after the power failure.
         let is_settled = own.is_some_and(|it| it.term > term)
             || (consensus.term() == term
                 && consensus.has_live_leader()

@@ -52,8 +52,8 @@ impl Consensus {
         Some(response)
     }
 
-    /// Rejects the request while the current leader is alive, unless it is transferring leadership or was deposed.
-    /// Otherwise openraft checks the term and the log, and saves the vote.
+    /// Rejects the request while the current leader is alive, unless that leader is transferring leadership or was
+    /// deposed. Otherwise openraft checks the term and the log, and saves the vote.
     pub(crate) async fn vote(
         &self,
         mut request: VoteRequest<TypeConfig>,

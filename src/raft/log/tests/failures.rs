@@ -135,7 +135,8 @@ fn purged_segments_are_removed_while_the_next_one_is_partly_filled() {
     for index in 0..4 {
         append(&log, vec![entry(1, index, 300_000)]).unwrap();
     }
-    // Look at the oldest segment instead of counting segments, because on a busy machine a third can be ready anyway.
+    // Wait for the oldest segment to disappear instead of counting segments. On a busy machine, the pool may have
+    // prepared a third segment anyway.
     let oldest = segment_names(&disk).into_iter().min().unwrap();
     log.purge(at(1, 2)).unwrap();
     // No further write wakes the filling thread, so the purge has to.

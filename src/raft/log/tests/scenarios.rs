@@ -177,7 +177,8 @@ async fn large_purge_frees_its_files_gradually_unless_space_is_short() {
         let names = disk.list(Path::new(DIR)).unwrap();
         names.iter().filter(|it| it.ends_with(".spare")).count()
     };
-    // Removing the whole surplus at the gradual rate would take longer than this waits.
+    // The ten-second limit is too short to remove all surplus spares at one per second. So the last wait passes only if
+    // they are removed at once.
     let wait_for = async |what: &str, is_done: &dyn Fn() -> bool| {
         let begun = tokio::time::Instant::now();
         while !is_done() {

@@ -1,9 +1,9 @@
 //! Tracks what each peer has acknowledged to this leader, to detect a peer that has lost part of its log.
 //!
-//! After a power failure, damage to the last group can look like a torn write, so the member drops it and starts. It has
-//! then lost entries that it had acknowledged, and possibly its last vote. Raft doesn't tolerate this: such a member
-//! could help elect a leader that lacks committed entries, so it must not vote like that. Only the leader that received
-//! the acknowledgment can detect the loss.
+//! After a power failure, damage to the log's last write can look like a torn write, so the member drops that write and
+//! starts. It has then lost entries that it had acknowledged, and possibly its last vote. Raft doesn't tolerate this:
+//! such a member could help elect a leader that lacks committed entries, so it must not vote until it is repaired. Only
+//! the leader that received the acknowledgment can detect the loss.
 //!
 //! So every append includes the last entry that the peer has acknowledged to this leader. A peer whose log is shorter
 //! stops ([`crate::peer::service`]) and repairs it. If a peer still responds that it lacks an acknowledged entry, the response is not

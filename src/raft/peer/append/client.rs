@@ -27,7 +27,8 @@ use tokio::time::Instant;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 
-/// Without this header, commit 6fea425 sends one response per request, and falls behind on a slow disk.
+/// Asks a follower built from commit 6fea425 to merge its responses. Otherwise it sends one per request, and falls
+/// behind on a slow disk. Current builds ignore this header.
 const MERGE_ANSWERS: &str = "quorate-merge-answers";
 
 /// After this long without a report, a follower is assumed to have watchers.

@@ -10,8 +10,9 @@
 //! | within 15 ms | at once | waits twice that time |
 //! | later | at once | at once |
 //!
-//! No notice is left to the next heartbeat. A client that writes at one member and then starts a watch at another
-//! would usually get the event of that write, and a serializable read there would usually miss it.
+//! A notice never waits as long as the next heartbeat. If it did, a follower would usually lag behind a write that a
+//! client has just made at another member. A watch that the client then starts on the follower would get that write's
+//! event, and a serializable read there would miss the write.
 //!
 //! A linearizable read on a follower is never delayed, because the leader's read index response carries the commit index.
 

@@ -28,7 +28,8 @@ pub(in crate::peer) enum Purpose {
     Heartbeat,
     /// The leader is confirming a read (`consensus/quorum_round`). This doesn't delay an election.
     Read,
-    /// The leader has lost its majority and is trying to reach it. Meanwhile this member counts as having no leader.
+    /// The leader has lost its majority and is trying to reach the voters again. The follower responds, but doesn't
+    /// count this as hearing from a leader.
     Search,
 }
 

@@ -1,7 +1,8 @@
 //! Loads old entries into the kernel's page cache, just before openraft reads them for a follower that is far behind.
 //!
-//! openraft reads on Raft's thread, where a wait for the disk delays every write and heartbeat. Its read can't move to a
-//! worker, because openraft holds a lock meanwhile, and HTTP/2 stops polling the stream to a follower that has stalled.
+//! openraft reads on Raft's thread, where a wait for the disk delays every write and heartbeat. That read can't wait
+//! for a worker instead, because openraft holds a lock during it. If the follower stalled, HTTP/2 would stop polling
+//! its stream, and the unfinished read would keep the lock.
 
 use crate::consensus::log_store::READ_BYTES_MAX;
 use crate::log::SegmentedLog;

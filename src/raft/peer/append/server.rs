@@ -20,8 +20,11 @@ use tonic::{Status, Streaming};
 /// Without this limit, a slow state machine would block openraft's core.
 const APPLY_LAG_MAX: u64 = 2048;
 
-/// Requests are merged while log writes take this long. openraft takes only 64 requests per write, so a slow disk would
-/// otherwise fall further and further behind. Finished writes count too, because all 64 can end with the same sync.
+/// Requests are merged while log writes take longer than this. openraft takes only 64 requests per write, so a slow
+/// disk would otherwise fall further and further behind.
+///
+/// The measured delay includes recently finished writes. One sync can finish all 64 requests, which leaves no pending
+/// write to show that the disk is slow.
 const MERGE_AFTER: Duration = Duration::from_millis(10);
 /// A merged request grows no further once it has this many entries, or [`READ_BYTES_MAX`].
 const MERGED_ENTRIES_MAX: usize = 1024;

@@ -1,8 +1,9 @@
 //! Sends the frequent calls as numbered messages on one long-lived stream for each connection.
 //!
-//! A gRPC call of its own costs several times as much: headers, trailers, a task at each end, and two or three writes. The
-//! stream changes nothing else. Its messages go to the same handlers, which check the caller's identity for each of them,
-//! and they don't wait for each other. Every result belongs to one call, so a read's confirmation needs no clock.
+//! A separate gRPC call costs several times as much: headers, trailers, a task at each end, and two or three writes.
+//! The stream changes nothing else. Its messages go to the same handlers, which check the caller's identity for each of
+//! them, and they don't wait for each other. Every result carries its call's number. So a leader that confirms a read
+//! needs no clock to know that a response was sent after its request.
 //!
 //! While no stream is open, each call is a separate gRPC call. Peers that run the previous release always get those.
 

@@ -35,7 +35,8 @@ impl Pins {
         is_late && self.known(node).is_none()
     }
 
-    /// Sets whether this member can still found an attempt. If so, it admits no callers until it has joined an attempt.
+    /// Sets whether this restored member can still become a founder of a restore attempt. While it can, it admits no
+    /// callers until it has joined an attempt.
     pub fn set_may_found(&self, may_found: bool) {
         self.inner.may_found.store(may_found, SeqCst);
     }
@@ -45,8 +46,8 @@ impl Pins {
         self.change(|file| file.supported = Some(attempt)).await
     }
 
-    /// Durably joins an attempt. Earlier pins are dropped, because those directories may have been restored again
-    /// since.
+    /// Durably joins a restore attempt. The founders' incarnations replace all earlier pins, because a pinned peer may
+    /// have been restored again since, into a new data directory.
     pub async fn join(&self, attempt: RestoreAttempt) -> io::Result<()> {
         self.change(|file| {
             if let Some(joined) = &file.attempt {

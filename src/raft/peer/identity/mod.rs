@@ -119,8 +119,10 @@ impl IdentityHeaders {
     }
 }
 
-/// Marks the call that opens a stream of entries. It describes more of the history, because a follower that must ask for the
-/// rest loses two round trips, and the quorum may be waiting for it.
+/// Marks the call that opens a stream of entries. Its headers describe more of the history than those of other calls.
+///
+/// If the description is too short, the follower loses two round trips asking for the rest, while the quorum may be
+/// waiting for that follower.
 #[derive(Clone)]
 pub(super) struct OpensEntries;
 
@@ -232,7 +234,8 @@ struct Inner {
     /// The history that was read from the member's files. It is used until the registry is set.
     stored_account: Mutex<Account>,
     file: Mutex<PinsFile>,
-    /// Held while the file is in use, so that readers of `file` never wait for the disk.
+    /// Held during disk I/O on the pin file. It is separate from the lock of `file`, so that readers never wait for the
+    /// disk.
     writing: Mutex<()>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -376,7 +379,7 @@ impl Pins {
         self.inner.process.get().copied().unwrap_or(0)
     }
 
-    /// Announces these peer URLs with every call from now on. Only the first call has an effect.
+    /// Announces these peer URLs with every call to a peer from now on. They can be set only once.
     pub(super) fn set_moved_to(&self, urls: &[String]) {
         self.inner.moved_to.set(urls.to_vec()).ok();
     }

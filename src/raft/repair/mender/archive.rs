@@ -19,8 +19,11 @@ use tokio::time::sleep;
 
 const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Durably builds the newest archived state of this member's cluster in an empty directory. It can leave files next to it.
-/// Without a directory, it only checks that there is a base, and room for it.
+/// A function that durably builds the newest archived state of this member's cluster in the given empty directory. It
+/// can leave other files next to that directory.
+///
+/// Called without a directory, it only checks that the archive has a base (a full backup), and that the disk has room
+/// for it.
 pub type ArchiveSource =
     Arc<dyn Fn(SelfIdentity, Option<PathBuf>) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
@@ -81,7 +84,8 @@ impl Mender {
 
     async fn objection_to(&mut self, state: &IntactState) -> Option<&'static str> {
         let (mut copies, _) = self.ask().await.unwrap_or_default();
-        // The archive's base may be a copy of the member that the alarm names.
+        // Reject a state with a CORRUPT alarm, because the archive's full backup may have been taken from the corrupt
+        // member.
         if state.info.alarms.any(AlarmKind::Corrupt) {
             return Some("it has a CORRUPT alarm");
         }

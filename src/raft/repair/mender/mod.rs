@@ -258,7 +258,8 @@ impl Mender {
         self.install_state(state.dir.clone(), Some(state)).await
     }
 
-    /// Makes the directory `from`, which holds `state` or nothing, the current state. The next start removes the old one.
+    /// Makes the directory `from` the current state. It holds `state`, or is empty if that is `None`. The next start
+    /// removes the old state.
     async fn install_state(&mut self, from: PathBuf, state: Option<IntactState>) -> io::Result<()> {
         let dirs = self.state_dir.clone();
         let install = move || {
@@ -303,7 +304,8 @@ impl Mender {
         self.on_disk(move || {
             new_log.map_or(Ok(()), LogBuilder::install)?;
             reached("repair-installed-log");
-            // The snapshot may share damaged tables, or be older than the new log's start. Consensus builds a new one.
+            // Discard the snapshot. It may have hard links to damaged SST files, or end before the new log starts.
+            // Consensus builds a new one.
             snapshots.discard()
         })
         .await
@@ -320,7 +322,8 @@ impl Mender {
                 committed: false,
                 ..vote
             }),
-            // That term has already had a leader, so record a vote for no member.
+            // This member has no known vote in `term`. That term has already had a leader, so no candidate needs this
+            // vote. Record one for node 0, which is no member.
             _ => Some(Vote {
                 term,
                 node: 0,

@@ -121,8 +121,8 @@ impl AuditEntry {
         pending.is_written.store(true, Ordering::Relaxed);
         let call = &pending.call;
         let allowed = refused.map_or(Some(true), |status| match call.was_allowed(status) {
-            // A denial by this member's state doesn't count, because the leader can know a token or a user that this
-            // member doesn't.
+            // `was_allowed` can infer a denial from this member's own state. Log that as unknown, because the leader
+            // can know a token or a user that this member doesn't.
             Some(false) if !status::is_auth_failure(status) => None,
             allowed => allowed,
         });

@@ -17,7 +17,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
-/// The extra copies of a response that the JSON gateway holds in memory: the message, and its JSON with base64.
+/// The JSON gateway's extra memory for a response, as a multiple of its size. It holds the message, and the JSON, which
+/// is larger because of base64.
 const GATEWAY_COPIES: usize = 3;
 
 /// A call in progress.
@@ -182,7 +183,8 @@ impl Call {
         }
     }
 
-    /// Runs the long reads that an applied transaction has left for this call.
+    /// Completes an applied transaction by running its long reads, which the state machine leaves to the client's own
+    /// member.
     pub(in crate::api) async fn finish(
         &self,
         (revision, outcome): (Revision, Outcome),

@@ -53,7 +53,8 @@ impl Call {
         }
         // Release the response's memory, because the next attempt makes its own reservation.
         self.info.memory.release();
-        // Count at most `SMALL_BYTES` for the message, because a larger message has been counted since it arrived.
+        // Reserve memory for the held call. A message larger than `SMALL_BYTES` has had its own reservation since it
+        // arrived, so count at most that much for the message.
         let bytes = CALL_BYTES + self.message_bytes().min(SMALL_BYTES);
         let mut memory = node.replica.memory.reserve_if_limited(Pool::Requests);
         if memory.as_mut().is_some_and(|it| !it.try_resize(bytes)) {
@@ -108,8 +109,8 @@ impl Call {
         }
     }
 
-    /// Asks the leader to answer one message of a stream that must stay open, if `failure` allows that. The message must
-    /// be safe to repeat.
+    /// Relays one message of a stream that must stay open to the leader, after it has failed here with `failure`.
+    /// Returns `failure` if the message can't be relayed. The message must be safe to repeat.
     pub(in crate::api) async fn relay_message<Answer: Message + Default>(
         &self,
         failure: Status,

@@ -32,8 +32,8 @@ impl Call {
             *failure = status::not_serving(failure.message());
         }
         let (availability, begun) = (&self.node().availability, self.info.begun);
-        // A starting member ignores `require_leader`, because it sends streams to other members instead of reporting a
-        // missing leader.
+        // Ignore `require_leader` while this member is starting. A starting member doesn't report a missing leader to
+        // streams either, but makes their clients try another member.
         let needs_leader = Metadata::read(headers).is_ok_and(|it| it.require_leader)
             && availability.now().has_started();
         // Hold a Go client's login only if it is a retry. The client must first get a chance to find a member that

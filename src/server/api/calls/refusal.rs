@@ -6,10 +6,11 @@
 //! to the request timeout, which is how long etcd holds it.
 //!
 //! Retries carry no marker. We treat a call as a retry if it closely follows a refusal, with the same request and the
-//! same deadline. A busy loop can look like that too, so refusals become immediate again as soon as any refused call is
-//! not retried here. But a retry can also fail to arrive because another member is holding the call. Once we have seen
-//! that happen, we hold every call that has a deadline and has come back often, even if other calls aren't retried
-//! here.
+//! same deadline. New calls in a busy loop can look like that too. So as soon as any refused call doesn't come back, we
+//! assume that another member has served it, and refusals become immediate again.
+//!
+//! That assumption is wrong if another member is holding the call, which then comes back late. Once we have seen that
+//! happen, we hold every call that has a deadline and has come back often, even if other calls don't come back.
 
 use super::service::EtcdService;
 use crate::api::messages::status::Library;
@@ -120,8 +121,8 @@ impl RefusedCalls {
             if is_retry {
                 attempt.since = earlier.since;
             }
-            // After a short interval, a retry can look like a new call, so the earlier call must not count as served by
-            // another member.
+            // If the interval is short, jitter can make a retry look like a new call. So stop expecting a retry of the
+            // earlier call in that case too. Otherwise it would count as served by another member.
             if is_retry || interval < RETRY_GAP {
                 self.take(earlier);
             }
@@ -133,8 +134,9 @@ impl RefusedCalls {
         if age.is_some() && closest.is_none_or(|(difference, _)| difference > JITTER_MAX) {
             self.held_elsewhere = Some(now);
         }
-        // Use the age only if another member has recently held a call. Without that evidence, the returns could be a
-        // loop of new calls that share one deadline.
+        // `age` is the time since this call first arrived, and is set only if the call has come back often. Use it only
+        // if another member has recently held a call. Without that evidence, the arrivals could be a loop of new calls
+        // that share one deadline.
         let age = age.filter(|_| {
             self.held_elsewhere
                 .is_some_and(|at| now - at < EVIDENCE_LIFETIME)

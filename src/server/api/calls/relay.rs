@@ -181,7 +181,8 @@ impl EtcdService {
         question: &Bytes,
     ) -> Result<Encoded, Status> {
         match self.ask_once(path, headers, question, None).await {
-            // A read has no effect, so it can be rejected or held as if it had never been relayed.
+            // The connection was lost, so the peer may have run the read. But a read has no effect, so it can be
+            // rejected or held as if it had never been relayed.
             Err(status) if path == RANGE && status::reason(&status) == Reason::ConnectionLost => {
                 Err(self.not_relayed())
             }

@@ -13,8 +13,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// How many waiting messages are passed on together. With a frame for each, a burst would cost the leader hundreds of
-/// bytes per message, and HTTP/2 would close the connection that all relayed calls share.
+/// The most waiting messages that are relayed together.
+///
+/// The leader needs hundreds of bytes for each unread frame, however small. With one frame per message, a burst would
+/// make its HTTP/2 library close the connection that all relayed calls share.
 const BATCH_MESSAGES_MAX: usize = 256;
 
 impl Call {

@@ -27,7 +27,8 @@ type Pieces = Box<dyn Iterator<Item = Bytes> + Send>;
 #[derive(Clone, Copy)]
 pub struct FromGateway;
 
-/// A response extension with the pairs of a long list, which the gateway encodes itself. The message then has none.
+/// A response extension with the key-value pairs of a large `Range` response. They are taken out of the gRPC message,
+/// so that the gateway can encode them itself.
 #[derive(Clone)]
 pub struct ListedPairs(pub Vec<KeyValue>);
 

@@ -106,7 +106,7 @@ impl Rule {
     pub(in crate::api) fn convert_error(self, status: Status) -> Status {
         match self {
             Self::PassedOn if is_unserved(&status) => status,
-            // etcd has no such error, so no client expects it as `Unknown`.
+            // Keep the status code. etcd has no `OverQuota` error, so no client expects it to arrive as `Unknown`.
             Self::PassedOn if reason(&status) == Reason::OverQuota => status,
             Self::PassedOn => because(reason(&status), Status::unknown(status.message())),
             Self::Anybody | Self::ByContent | Self::Named | Self::Root => status,

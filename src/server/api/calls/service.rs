@@ -208,8 +208,8 @@ impl EtcdService {
     /// in. The function returns false when the user is deleted, the password changes, or authentication is enabled
     /// while the caller is anonymous.
     ///
-    /// The caller must have just made a successful `Status` call. During that call, a member with a full disk asks the
-    /// leader to verify a login that is newer than its own state.
+    /// The client must have just made a successful `Status` call. A member with a full disk relies on that: it can't
+    /// verify a login that is newer than its own state, but during that call it asks the leader to.
     pub async fn login_check(
         &self,
         headers: &HeaderMap,

@@ -154,8 +154,8 @@ impl EtcdService {
         let is_backup = path == relay::SNAPSHOT;
         let deadline = call.deadline;
         let stopped = status::failed(NodeError::Stopped, deadline);
-        // If events stop reaching this member, the stream can end with an error. The client then opens a new stream,
-        // which is either relayed or goes to another member.
+        // A stream that depends on this member's log can be ended with an error if entries stop arriving. The client
+        // then opens a new stream, which is either relayed or goes to another member.
         let needs_entries = !is_relayed && !relay::is_local(path);
         let is_resumed = rpc.kind == Kind::BidiStream
             && (metadata.require_leader || Library::of(&head.headers) != Library::Other);

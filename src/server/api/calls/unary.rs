@@ -85,7 +85,7 @@ impl EtcdService {
         }
     }
 
-    /// Counts a read or write that the cluster could not serve, for the page. A client's own mistakes don't count.
+    /// Counts a read or write that the cluster could not serve, for the web page. A client's own mistakes don't count.
     fn count_failure(&self, path: &str, headers: &HeaderMap, failure: &Status) {
         let is_clusters_fault = matches!(
             failure.code(),

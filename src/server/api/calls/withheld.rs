@@ -49,7 +49,8 @@ impl Call {
         }
     }
 
-    /// [`Self::check_not_filling`] for the response to any unary call. `Range` checks for itself.
+    /// Applies [`Self::check_not_filling`] to any unary response that can show data. `Range` is skipped here, because
+    /// its handler does that check, with an exception for `adopt`.
     pub(super) fn check_response(&self) -> Result<(), Status> {
         self.check_not_filling().or_else(|refusal| {
             match self.rpc.shows_data() && self.rpc.names().1 != "Range" {
@@ -92,8 +93,8 @@ impl Call {
             || !node.replica.is_auth_enabled()
             || service.is_frozen()
             || node.replica.is_stuck_alone();
-        // Allow a stale backup without a token, because a client certificate is the only way to fetch a surviving
-        // member's data from another machine.
+        // Allow a stale backup for a caller that has a client certificate and no token. That is the only way to fetch a
+        // surviving member's data from another machine.
         let is_rescue =
             self.rpc.path == SNAPSHOT && self.accepts_stale_backup && shown.token.is_none();
         if is_checked || is_rescue || service.inner.is_operator || !self.rpc.shows_data() {

@@ -96,7 +96,8 @@ impl Table {
 
 impl<'a> Text<'a> {
     fn is(self, name: &[u8]) -> bool {
-        // Huffman coding never makes this name longer, so the length check avoids decoding most other names.
+        // `name` is `:authority`, which Huffman coding never makes longer. So a longer string can't match, and most
+        // other names needn't be decoded.
         self.bytes.len() <= name.len() && self.decode().is_some_and(|text| *text == *name)
     }
 

@@ -19,7 +19,8 @@ impl Label {
         format!("\0\x0equorate-stream\x19{:016x}-{stream:08x}", self.secret).into_bytes()
     }
 
-    /// Removes the header, and returns the stream. Returns `None` for a request that arrived in one piece.
+    /// Removes the header, and returns the stream's ID. Returns `None` for a request that arrived in one piece, because
+    /// such requests don't get the header.
     pub(super) fn take<B>(self, request: &mut Request<B>) -> Option<u32> {
         // Take the last value, because ours comes last if the client has sent this header too.
         let value = request.headers().get_all(HEADER).iter().next_back()?;

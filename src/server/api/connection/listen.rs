@@ -49,8 +49,10 @@ const TURN_WRITTEN_BYTES: usize = 128 * 1024;
 /// How much of one response HTTP/2 buffers. This is hyper's default.
 const SEND_BUFFER_BYTES: usize = 400 * 1024;
 /// How many requests a client can cancel before this member has accepted them. Exceeding this is treated as an attack
-/// (CVE-2023-44487), and closes the connection with all its calls. The default of 20 is too low: a normal client soon
-/// exceeds it if its deadlines expire while the member stalls. This many requests don't fit in `TURN_READ_BYTES`.
+/// (CVE-2023-44487), and closes the connection with all its calls.
+///
+/// The default of 20 is too low: a normal client soon exceeds it if its deadlines expire while the member stalls. This
+/// value is more than the number of requests that one turn can read (`TURN_READ_BYTES`).
 const CANCELLED_MAX: usize = 4096;
 /// At shutdown, requests that are still running after this time are aborted.
 const STOP_GRACE: Duration = Duration::from_secs(5);
@@ -266,8 +268,8 @@ async fn serve_http2(
     tokio::select! {
         ended = turns => return ended,
         () = stopped(stop) => {}
-        // The member has found a leader, but catching up can take a long time. Close the connection, so that the client
-        // reconnects and waits at the gate.
+        // This client was admitted only because the member had no leader. Now it has one, but catching up can take a
+        // long time. Close the connection, so that the client reconnects and waits at the gate.
         () = gate.becomes(Admission::None), if held.is_some() => {}
         () = entrance.refused.notified(), if held.is_some() => gate.expect_reconnect(host, held.unwrap_or_default()),
     }

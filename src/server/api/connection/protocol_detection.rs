@@ -75,7 +75,8 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
 }
 
 impl Opening {
-    /// Call this before the first request is read. The handlers of labelled requests must report to the returned value.
+    /// Starts labeling requests with their stream. Call this before the first request is read. The handler of each
+    /// labeled request must open a `Reader` on the returned value.
     pub(super) fn track_streams(
         &mut self,
         label: Label,

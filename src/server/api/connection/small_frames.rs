@@ -12,8 +12,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::Waker;
 
-/// The size at which merged payloads are passed on. h2 subtracts a frame's bytes beyond 256 from its overhead count, so
-/// a frame of this size also offsets the cost of a small frame before it.
+/// The size at which merged payloads are passed on. h2 counts overhead for frames below 256 bytes, and credits a larger
+/// frame's extra bytes against that count.
+///
+/// So a frame of this size also cancels the overhead of a small frame before it.
 const FULL_BYTES: usize = 1024;
 
 /// Whether a frame can be merged. Padding counts against the windows, so h2 must see it.
@@ -21,7 +23,8 @@ pub(super) fn is_small(head: FrameHead) -> bool {
     head.kind == DATA && head.flags & (END_STREAM | PADDED) == 0 && head.length < FULL_BYTES
 }
 
-/// Holds back the small frames of one connection. It must only write between two frames.
+/// Holds back the small frames of one connection. Call its methods that write to `out` only between two frames, never
+/// while one is partly written.
 #[derive(Default)]
 pub(super) struct Merger {
     /// Each stream's payloads: at least one byte, and less than [`FULL_BYTES`].
@@ -63,7 +66,8 @@ impl Merger {
         }
     }
 
-    /// Finds the streams whose payloads must be written now. Wakes `connection` when further streams may be due.
+    /// Finds the streams whose held payloads must be written now, because their handler is waiting or they have none.
+    /// Registers `connection` to be woken when another handler asks for its payload.
     pub(super) fn find_due(&mut self, connection: &Waker) {
         self.readers.connection.register(connection);
         let mut readers = self.readers.inner.lock();
@@ -154,7 +158,8 @@ impl Reader {
         self.ask(|states| states.insert(self.stream, State::Waiting));
     }
 
-    /// Asks for the held bytes, if the state that `replace` returns says that there are any.
+    /// Changes the stream's state with `replace`, which returns the old state. If the merger was holding bytes for this
+    /// stream, asks for them.
     fn ask(&self, replace: impl FnOnce(&mut BTreeMap<u32, State>) -> Option<State>) {
         let mut inner = self.readers.inner.lock();
         if replace(&mut inner.states) == Some(State::Owed) {

@@ -20,7 +20,8 @@ pub(super) const STREAM_WINDOW_BYTES: usize = 2 * 1024 * 1024;
 /// The window that the HTTP/2 library enforces. It must stay ahead of ours, although the library only refills it after
 /// a third has been read.
 pub(super) const LIBRARY_WINDOW_BYTES: usize = 4 * STREAM_WINDOW_BYTES;
-/// Bounds the unsent updates for a client that pads its frames and never reads.
+/// Padding is no longer refunded once this many streams have an unsent window update. This limits the memory for a
+/// client that pads its frames and never reads.
 const PADDED_STREAMS_MAX: usize = 4096;
 
 /// The windows of one connection.

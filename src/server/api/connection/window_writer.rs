@@ -80,8 +80,10 @@ impl Editor {
     }
 }
 
-/// Writes our windows into the outgoing frames. It must be flushed whenever its task wakes, and the write buffer does
-/// that. If `windows` is `None`, it changes nothing.
+/// Writes our flow-control windows into the outgoing frames. If `windows` is `None`, it changes nothing.
+///
+/// A flush sends the pending window updates, so this writer must be flushed whenever the connection's task wakes. The
+/// write buffer takes care of that.
 pub(super) struct WindowWriter<S> {
     stream: S,
     windows: Option<Arc<Windows>>,

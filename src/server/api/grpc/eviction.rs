@@ -1,8 +1,8 @@
 //! Takes memory back from clients that don't read their responses.
 //!
-//! Bytes that HTTP/2 has accepted can't be recalled. So a response is handed over in small copies, and the rest of it can
-//! be dropped at any time. That ends only this call, and only happens while others need the memory. Without a memory
-//! limit, a slow response just stops counting.
+//! Bytes that HTTP/2 has accepted can't be recalled. So a response is copied to HTTP/2 in small chunks, and the unsent
+//! rest can be dropped at any time. Dropping it ends only this call, and happens only while other calls need the
+//! memory. Without a memory limit, nothing is dropped: a slow response only loses its reservation.
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -20,7 +20,8 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 pub(in crate::api) const CHUNK_BYTES: usize = 32 << 10;
-/// A client counts as too slow once it is `GRACE` behind this rate.
+/// The minimum rate at which a client must read. It counts as too slow once it has fallen behind this rate by the time
+/// `GRACE`.
 const BYTES_PER_SECOND_MIN: u32 = 1 << 20;
 pub(super) const GRACE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -68,7 +69,7 @@ struct State {
     body: Option<BoxedBody>,
     /// The unsent part of the body's last frame.
     rest: Bytes,
-    /// Whether a slice of that frame would keep much memory or a reservation alive.
+    /// Whether chunks of `rest` must be copied, because a slice of it would keep a large buffer or a reservation alive.
     must_copy: bool,
     reservation: Option<Arc<Reservation>>,
     /// When the client must have read the last chunk. `None` while the client is waiting for the member.
