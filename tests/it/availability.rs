@@ -96,7 +96,8 @@ async fn local_failures(cluster: &Cluster, token: Option<&str>) -> Vec<Option<Co
         }
     }
     let (mut maintenance, mut insight) = (cluster.maintenance(0), cluster.insight(0));
-    // Request the backup first. Once the member has relayed a response, its later reads wait for the leader.
+    // Request the backup first. Once the member has relayed one of the other calls, it would make the backup wait for
+    // the leader.
     let failures = [
         backup(cluster, by(token, SnapshotRequest {})).await.err(),
         cluster.kv(0).range(by(token, stale("a"))).await.err(),
@@ -175,7 +176,7 @@ async fn restarted_member_without_a_quorum_completes_only_go_client_handshakes()
     cluster.stop(0);
     cluster.cuts.cut_off(0);
     cluster.start(0);
-    // Pose as the Java gRPC client, whose HTTP/2 settings disable server push.
+    // The first connection poses as the Java gRPC client, whose HTTP/2 settings disable server push.
     let mut held = open_http2(&cluster, 0, &[0, 2, 0, 0, 0, 0]).await;
     let mut go = open_http2(&cluster, 0, &[]).await;
     assert_eq!(next_frame(&mut go).await, SETTINGS);

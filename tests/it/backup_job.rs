@@ -29,7 +29,8 @@ fn snapshots_with_a_higher_revision_are_never_removed() {
     let first = files().remove(0);
     let good = fs::read(&first).unwrap();
 
-    // The job's second run usually picks the same file name as the existing backup. Its third run never does.
+    // Run the job twice against the empty cluster. The first run usually picks the same file name as the existing
+    // backup. Before the second run, the backup gets an older name.
     let older = snapshots.join("db-2001-01-01_00-00");
     for (from, to) in [(&first, &first), (&first, &older)] {
         fs::rename(from, to).unwrap();
@@ -42,7 +43,8 @@ fn snapshots_with_a_higher_revision_are_never_removed() {
         assert!(fs::read(to).unwrap() == good);
     }
 
-    // The job fails if a backup is unreadable, because that one might be good. It replaces a damaged backup.
+    // If an existing backup can't be read, the job fails, because that backup might still be good. A backup that can be
+    // read but is damaged gets replaced.
     let [unreadable, damaged] =
         ["2", "3"].map(|it| snapshots.join(format!("db-200{it}-01-01_00-00")));
     std::os::unix::fs::symlink("unmounted", &unreadable).unwrap();

@@ -28,8 +28,8 @@ async fn history(cluster: &Cluster, number: usize, before: i64) -> Result<Vec<i6
     Ok(answer.changes.iter().map(|it| it.revision).collect())
 }
 
-/// Writes a key that a lagging member misses, and waits long enough for it to record several revision times. Returns
-/// the new revision, and a time after which no older revision was current.
+/// Writes a key that a lagging member misses, and waits while members record the current revision several more times.
+/// Returns the new revision, and a time after which no older revision was current.
 async fn write_and_let_time_pass(cluster: &Cluster, leader: usize) -> (i64, u64) {
     cluster.put(leader, "a", "missed").await;
     let written = times(cluster, leader).await;

@@ -236,7 +236,7 @@ async fn without_a_quorum_the_hints_name_commands_that_work() {
             .unwrap();
         assert!(output.status.success(), "{output:?}");
     }
-    // The client can't tell what this link leads to, so it logs in, as etcd's clients do.
+    // The client can't tell that this link leads to the admin socket, so it logs in, as etcd's clients do.
     let link = backup.with_file_name("link");
     symlink(server.place.data_dir.join("member/admin.sock"), &link).unwrap();
     out(
@@ -635,7 +635,7 @@ fn deleting_a_range_asks_in_the_shell() {
 fn a_backup_streams_into_pipes_and_descriptors() {
     let server = Server::started(&[]);
     out(&server, "put a 1");
-    // A link of our own stands in for /dev/stdout, which a faulty client would replace.
+    // Use a link of our own instead of `/dev/stdout`, because a faulty client would replace the link with a file.
     let stdout = server.place.data_dir.with_file_name("stdout");
     symlink("/proc/self/fd/1", stdout).unwrap();
     for line in [

@@ -215,7 +215,8 @@ impl Drop for Running {
     }
 }
 
-/// A shell script on a real pseudo-terminal, which util-linux's `script` provides. `dev` starts the cluster.
+/// A shell script on a real pseudo-terminal, which util-linux's `script` provides. In the script, `$dev` starts the
+/// cluster.
 struct Pty {
     child: Child,
     output: mpsc::Receiver<u8>,
@@ -405,7 +406,7 @@ fn killed_dev_leaves_no_members_running_and_no_files_after_the_next_run() {
 #[ignore = "slow"]
 fn same_seed_injects_the_same_faults() {
     let dev = Dev::new();
-    // The first request grants a lease, the second puts `held` under it, the third puts 3, and so on.
+    // Request 1 grants a lease, and request 2 puts `held` with it. From then on, request N puts the key N.
     let script = "lease=$(q lease grant 600 | cut -d' ' -f2); q put held 1 --lease $lease
         for n in $(seq 3 22); do q put $n 1 > /dev/null 2>&1 || echo $n failed; done
         q get '' --from-key --keys-only | grep .";

@@ -1,4 +1,5 @@
-//! `quorate doctor` in real trouble. `scripts/test doctor` adds slow and half-broken links, disks and processes.
+//! `quorate doctor` on members with real faults. `scripts/test doctor` adds slow and half-broken links, disks and
+//! processes.
 
 use crate::harness::auth::{of, put};
 use crate::harness::authority::{Authority, replace};
@@ -495,7 +496,8 @@ async fn member_without_free_connections_answers_checks_and_names_the_holder() {
     for (user, is_root) in [("root:s3cret-password", true), ("guest:password", false)] {
         let mut doctor = doctor(&member);
         doctor.args(["--user", user, "--endpoints", &member.place.endpoint]);
-        // An answer from the admin socket doesn't count, because its callers act as root.
+        // Wait for a report from the client port. One from the admin socket would ignore `--user`, because its callers
+        // act as root.
         let (report, _) = wait_for(doctor, |it| {
             finding(it, "connection-limit").is_some()
                 && !it["endpoint"].to_string().contains("admin.sock")

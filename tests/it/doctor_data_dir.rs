@@ -43,7 +43,8 @@ fn data_directory_says_why_its_member_does_not_start_and_stays_unchanged() {
         member.remaining_log();
         explains(&member, cause);
     }
-    // A member inside another program holds only this lock while it runs.
+    // Pose as a member that is embedded in another program, which holds only this lock while it runs. A start that
+    // fails meanwhile must not replace the recorded cause.
     let lock = std::fs::File::open(member.place.data_dir.join("member/LOCK")).unwrap();
     lock.lock().unwrap();
     member.spawn_again(serve(), &["--typo"]);

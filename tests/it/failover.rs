@@ -10,7 +10,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use tonic::transport::Channel;
 
-/// The key's version counts its puts, and each reply shows the count before.
+/// Counts puts through the version of one key. The set holds the previous version from each reply, and no two replies
+/// may have the same one.
 #[derive(Default)]
 struct Counter(RefCell<BTreeSet<i64>>);
 

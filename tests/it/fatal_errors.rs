@@ -33,7 +33,8 @@ fn ends_with_error(server: &mut Server, expected: &[&str]) {
 #[test]
 fn failed_log_write_names_the_file_and_the_limit() {
     let mut server = Server::started(&[]);
-    // Wait for the vote's second copy first. Otherwise that write could be the one that fails.
+    // A starting member writes a second copy of its vote. Wait until that is done, or that write could fail instead of
+    // the write to the log.
     server.gets_all_features();
     server.run(&["put", "k", "v"]);
     let limit = Rlimit {

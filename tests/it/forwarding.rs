@@ -1,4 +1,5 @@
-//! The replies to writes that a follower forwards: the leader builds the small ones, and the follower builds them all.
+//! The replies to writes that a follower forwards. The leader sends back only small replies, but the follower can build
+//! any reply when it applies the entry.
 
 use crate::harness::auth::put;
 use crate::harness::{Cluster, eventually};
@@ -30,7 +31,8 @@ fn replacing(key: &str) -> PutRequest {
 
 #[tokio::test]
 async fn follower_answers_from_its_own_log_if_the_leaders_response_is_lost() {
-    // With this election timeout, the request would time out before the silent connection is given up.
+    // With this election timeout, the request would time out before the follower gives up on the silent connection. So
+    // the reply can only come from the follower's own log.
     let cluster = Cluster::started_with_slow_elections(3);
     let (leader, follower) = roles(&cluster).await;
     cluster.cuts.hold_responses(follower, leader);
@@ -46,8 +48,8 @@ async fn follower_that_cannot_apply_gets_only_small_replies_from_the_leader() {
     let (leader, follower) = roles(&cluster).await;
     let value = "v".repeat(100_000);
     cluster.put(follower, "large", &value).await;
-    // With a hung write, the follower soon gives up waiting for entries, and relays new calls. So the large put must come
-    // right after the first entry that it misses.
+    // Once its disk hangs, the follower soon stops waiting for entries, and relays new calls. The large put must arrive
+    // before that, so send it right after the first entry that the follower misses.
     cluster.gates[follower].hang();
     cluster.put(follower, "filler", "").await;
     cluster.cuts.hold_large_requests(leader, follower);

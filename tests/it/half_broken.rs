@@ -90,7 +90,8 @@ async fn relayed_stream_survives_many_small_messages_that_the_leader_has_not_rea
     };
     watching.create(all).await;
     assert!(watching.next().await.created);
-    // The follower's window holds only 13,000 of these requests, so once all are sent, it must have relayed the rest.
+    // The follower's flow-control window holds only 13,000 of these requests. So once the loop ends, the follower must
+    // have relayed all but that many.
     for _ in 0..120_000 {
         watching.send(WatchRequest::default()).await;
     }

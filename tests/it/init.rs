@@ -58,7 +58,7 @@ fn the_printed_steps_give_a_cluster_with_tls_users_and_an_encrypted_archive() {
     let [load, doctor, enable_users] = Vec::from_iter(steps)[..] else {
         panic!("{printed}");
     };
-    // Use one member, because the others can learn a moment later that users are on.
+    // Use one member, because the others may learn only a moment later that authentication is enabled.
     let first = "ETCDCTL_ENDPOINTS=${ETCDCTL_ENDPOINTS%%,*}";
     let as_root = |script: &str| run(&format!("{load}; {first}; {script}"));
     let deadline = Instant::now() + TIMEOUT;

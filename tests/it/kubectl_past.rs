@@ -132,7 +132,7 @@ fn bad_week(server: Server) -> Kubernetes {
 
 fn delete_shop(cluster: &mut Kubernetes) {
     cluster.terminate(SHOP);
-    // The last version before a deletion is not the one to restore.
+    // Change an object after the namespace's deletion has begun. A restore must not pick this last version.
     cluster.patch("operator", WEB, json!({"spec": {"replicas": 0}}));
     cluster.empty_namespace();
     cluster.delete("persistentvolumes/db-0");

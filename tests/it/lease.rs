@@ -438,7 +438,7 @@ async fn lease_survived(cluster: &Cluster, member: usize, ttl: i64) {
     .await;
 }
 
-/// One follower alone cannot elect another leader, so the old one usually keeps its term.
+/// Only one follower returns, and it cannot elect another leader by itself. So the old leader usually keeps its term.
 #[tokio::test]
 async fn a_lease_survives_an_outage_that_is_longer_than_its_ttl() {
     let (mut cluster, leader) = with_leased_key(4).await;

@@ -102,8 +102,8 @@ fn lock_passes_on_beside_a_frozen_member_at_any_position_in_the_endpoints() {
     let dir = tempfile::tempdir().unwrap();
     let start = |endpoints: &[String], name: &str, script: &str| {
         let mut client = command(BINARY.as_ref());
-        // With this timeout, a release that waits for the frozen member fails before the client abandons that
-        // connection.
+        // This timeout expires before the client would abandon its connection to the frozen member. So a release of the
+        // lock fails if it only waits for that member.
         client.args(["--command-timeout=9s", "--endpoints", &endpoints.join(",")]);
         client.args(["lock", "--ttl=600", name, "--", "/bin/sh", "-c", script]);
         client.current_dir(dir.path()).stderr(Stdio::piped());

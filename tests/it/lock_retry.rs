@@ -34,7 +34,7 @@ fn acquire(
     })
 }
 
-/// Waits until the second key of the queue has been written this often.
+/// Waits until the second key in the queue has been written at least `version` times.
 async fn wait_for_writes(cluster: &Cluster, name: &str, version: i64) {
     eventually("the waiter's key to be written", async || {
         (queue(cluster, name).await.get(1)?.version >= version).then_some(())
@@ -59,7 +59,8 @@ async fn deliver_late_write(cluster: &Cluster, leader: usize) {
     cluster.converged().await;
 }
 
-/// Returns the leader, and a follower other than member 0, which the helpers use.
+/// Grants leases 1 to 3. Returns the leader and a follower. The follower is never member 0, because the helper
+/// functions send their calls there.
 async fn with_leases(cluster: &Cluster) -> (usize, usize) {
     for id in 1..=3 {
         cluster.put(0, "before", "1").await;
@@ -160,7 +161,8 @@ async fn waiting_call_fails_as_soon_as_its_key_is_gone() {
 
 #[tokio::test]
 async fn earlier_call_keeps_its_place_when_a_later_one_gives_up() {
-    // The minimum TTL follows the election timeout, so the earlier call has time on a busy machine too.
+    // A long election timeout raises the minimum TTL. That gives the earlier call time to move its key back from the
+    // short lease, even on a busy machine.
     let cluster = Cluster::started_with_slow_elections(1);
     with_leases(&cluster).await;
     for queued @ (_, name) in SERVICES {
@@ -235,7 +237,7 @@ async fn library_notices_that_its_key_is_gone() {
     let (turn, ended) = tokio::join!(waiting.wait_turn(), waiter.end());
     ended.unwrap();
     assert_eq!(turn.unwrap_err().to_string(), "mutex: session is expired");
-    // `held` was first in the queue when it joined, but it must also fail once its session has ended.
+    // `held` got the lock when it joined, but `wait_turn` must still fail once its session has ended.
     let ((), ended) = tokio::join!(held.lost(), holder.end());
     ended.unwrap();
     held.wait_turn().await.unwrap_err();

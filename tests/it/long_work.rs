@@ -21,7 +21,8 @@ const KEYS_PER_TXN: usize = 100;
 /// Enough deletes for the transaction to outlast two elections in a debug build.
 const DELETES: usize = 2_000;
 
-/// Each range also covers the earlier ones, so this takes as long as a delete of far more keys.
+/// A transaction of `DELETES` range deletes. Each range also covers the earlier ones, so it takes as long as deleting
+/// far more keys.
 fn long_delete() -> TxnRequest {
     let deletes = (1..=DELETES).map(|number| RequestOp {
         request: Some(Request::RequestDeleteRange(DeleteRangeRequest {
@@ -127,7 +128,8 @@ async fn members_stay_ready_and_renew_leases_through_elections_during_a_huge_del
     assert_serve_during_delete(&cluster, &[0, 1, 2], "after an outage").await;
 }
 
-/// Real threads, except that the next job of the applier takes a while once the flag is set. That job clears the flag.
+/// Real threads, except that setting the flag delays the apply thread's next job by two seconds. That job clears the
+/// flag.
 struct SlowApply(Arc<AtomicBool>);
 
 impl Threads for SlowApply {

@@ -321,7 +321,7 @@ async fn writes_continue_while_one_disk_is_full() {
         }
     }
     assert_eq!(list(&cluster, others[0], AlarmType::None).await, []);
-    // The full member stays alive and relays calls to the leader, so it never returns stale data.
+    // The member with the full disk stays alive and relays calls to the leader, so it never returns stale data.
     cluster.kv(full).put(put("a", b"2")).await.unwrap();
     assert_eq!(cluster.get(full, "a", false).await.unwrap(), "2");
     assert_eq!(cluster.get(full, "a", true).await.unwrap(), "2");
@@ -380,7 +380,7 @@ async fn nospace_alarm_is_raised_when_a_majority_of_disks_are_full() {
     cluster.converged().await;
 }
 
-/// Member 2 is stopped, and needs a snapshot of at least this size.
+/// Returns a cluster whose member 2 is stopped, and needs a snapshot of at least `megabytes` to catch up.
 async fn cluster_with_member_behind(megabytes: usize) -> Cluster {
     let mut cluster = Cluster::started_with_snapshots(3, 10);
     cluster.put(0, "a", "1").await;

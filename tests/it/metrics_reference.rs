@@ -81,7 +81,8 @@ fn section(name: &str) -> Option<usize> {
     SECTIONS.iter().position(|&(_, prefixes)| has(prefixes))
 }
 
-/// The metric names in the code that writes the page. They reveal a metric that needs a setting that this test lacks.
+/// The metric names in the source files that write `/metrics`. They reveal any metric that this test's members don't
+/// export because they lack a setting.
 fn names_in_source(path: &Path) -> Vec<String> {
     if path.is_dir() {
         let entries = fs::read_dir(path).unwrap();

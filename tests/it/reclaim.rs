@@ -76,7 +76,7 @@ async fn compact(cluster: &Cluster, revision: i64) {
 }
 
 async fn shrinks_below(cluster: &Cluster, mebibytes: u64) {
-    // If a reader was in the way, the next attempt comes 30 s later.
+    // If a running read keeps the member from reclaiming the space, the member tries again 30 s later.
     eventually_within(3 * TIMEOUT, "the tables to shrink", async || {
         table_mebibytes(&cluster.data_dir(0)).filter(|size| *size < mebibytes)
     })

@@ -35,8 +35,8 @@ impl MakeWriter<'_> for Lines {
 }
 
 impl Lines {
-    /// The fields of the newest line with this message. Skips the lines about applying entries, which have an empty
-    /// prefix and can appear at any time.
+    /// The fields of the newest line with this message. Skips the lines about applying entries, which can appear at any
+    /// time. Their `prefix` field is empty.
     fn last(&self, message: &str) -> Value {
         let text = self.0.lock().unwrap().clone();
         let lines = text.split(|byte| *byte == b'\n').rev();

@@ -110,7 +110,8 @@ fn repair_of_a_running_member_does_not_look_like_a_stop_to_systemd() {
     for _ in 0..2 {
         server.wait_for_log("ready to serve client requests");
     }
-    // Read more notifications than the socket can have queued during the repair.
+    // Read more notifications than fit in the socket's queue, so that all those from the time of the repair are
+    // checked.
     for _ in 0..15 {
         let received = manager.wait_for("WATCHDOG=1");
         assert!(!received.contains(&"STOPPING=1".to_owned()), "{received:?}");
@@ -187,7 +188,8 @@ fn member_raises_its_open_file_limit_and_exits_if_it_is_still_too_low() {
     assert_eq!(limit, Some("process_max_fds 1500"));
     server.signal(Signal::TERM);
     assert!(server.child.wait().unwrap().success());
-    // RocksDB deletes table files that it doesn't know, but the member counts the files before RocksDB opens them.
+    // Add too many table files for the limit. Empty ones will do: the member counts the files before it opens RocksDB,
+    // which deletes the tables that it doesn't know.
     let state = server.place.data_dir.join("member/state-000001");
     for number in 0..200 {
         std::fs::write(state.join(format!("9{number:05}.sst")), "").unwrap();

@@ -409,7 +409,8 @@ async fn every_idle_watcher_gets_progress_although_they_outnumber_the_queue() {
     while created < WATCHERS {
         created += usize::from(watching.next().await.created);
     }
-    // Two notifications per watcher cover the rest of this interval and all of the next one.
+    // Read two notifications per watcher. That covers the rest of this interval and all of the next one, in which every
+    // watcher must get one.
     let mut notified = std::collections::BTreeSet::new();
     for _ in 0..2 * WATCHERS {
         notified.insert(watching.next().await.watch_id);

@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 const VALUE_BYTES: usize = 256;
 
-/// Keys are hashed, because sequential keys would halve the apparent cost of first writes.
+/// Keys are hashed, because sequential keys would make creating a key look half as expensive.
 fn key(n: u64) -> Bytes {
     Bytes::copy_from_slice(&xxh3_128(&n.to_le_bytes()).to_be_bytes())
 }
@@ -179,7 +179,8 @@ impl Bench {
     }
 }
 
-/// The number of revisions between two compactions. As with Kubernetes, the same number of revisions stays readable.
+/// The number of revisions between two compactions. As with Kubernetes, each compaction leaves this many revisions
+/// readable.
 const COMPACTED_EVERY: u64 = 10_000;
 /// The compacted revisions that undo retention keeps.
 const KEPT: u64 = 200_000;

@@ -4,7 +4,7 @@
 use crate::source::{code, production, root};
 use std::collections::BTreeSet;
 
-/// The files that parse the text of a peer, of etcd or of a library.
+/// The files that parse an error message from a peer, from etcd or from a library.
 const EDGES: &[&str] = &[
     "raft/consensus/stop_reason.rs",
     "store/storage/checkpoint.rs",

@@ -1,4 +1,5 @@
-//! Feature levels below the floor appear only in the rules for old entries, and in the decoders.
+//! Checks that feature levels below `FLOOR`, the level of the last release, appear only in the rules for old entries
+//! and in the decoders.
 
 use crate::source::{code, production, root};
 use std::collections::BTreeSet;

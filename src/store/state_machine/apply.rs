@@ -48,7 +48,8 @@ impl EntryBody {
         }
     }
 
-    /// Whether it has the random number of a process, so that no other history can have the same entry.
+    /// Whether the entry has a stamp. A stamp holds a random number that identifies a process, so no other history can
+    /// have the same entry.
     pub fn is_signed(&self) -> bool {
         matches!(self, Self::Commands(batch) if !stamps(batch).is_empty())
     }

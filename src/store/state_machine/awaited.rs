@@ -8,12 +8,12 @@ use quorate_base::memory::Allowance;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
-    /// The reply has no pairs, and must not be sent to a client.
+    /// No client waits for the reply. It is built without key-value pairs, and must not be sent to a client.
     No,
-    /// By a client of another member. A reply beyond the limit becomes [`Outcome::Omitted`].
+    /// A client of another member waits for the reply. A reply beyond the limit becomes [`Outcome::Omitted`].
     Elsewhere(ReplyLimit),
-    /// By a client of this member, which reserved the memory before the command was proposed. A transaction's long
-    /// reads are left for that client's call.
+    /// A client of this member waits for the reply, and its memory was reserved before the command was proposed. A
+    /// transaction's long reads run later, in that client's call.
     Here,
 }
 

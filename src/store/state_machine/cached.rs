@@ -36,7 +36,8 @@ impl StateMachine {
     }
 }
 
-/// The put that `txn` will make, if it will do nothing else, and compares only that key's cached metadata.
+/// Returns the put of a transaction that only compares a key's metadata and then puts that key. Returns `None` unless
+/// the cached metadata shows that the compare succeeds.
 fn chosen_put<'t>(writer: &Writer, txn: &'t Txn) -> Option<&'t Put> {
     let ([compare], [Operation::Put(put)]) = (&txn.compare[..], &txn.success[..]) else {
         return None;

@@ -1,6 +1,7 @@
 //! Measures the memory and disk space that a command would need, before it is proposed.
 //!
-//! Once a command is in the log, nothing can be refused. Its changes are staged, so only its reply must fit in memory.
+//! Once a command is in the log, it is too late to reject it for lack of memory or disk space. Its changes are written
+//! in steps, so only its reply must fit in memory.
 
 use super::command::{Command, DeleteRange, Operation, Txn};
 use super::txn::chosen_operations;
@@ -162,8 +163,8 @@ pub fn may_delete(command: &Command) -> bool {
     }
 }
 
-/// The disk space for the compacted values that the command's deletes copy into the history. Stops counting above
-/// `bytes_max`. Can take long.
+/// The disk space that the command's deletes need. Deleting a small value that was written at or before the compacted
+/// revision copies it into `history`. Stops counting above `bytes_max`. Can take long.
 pub fn copied_bytes(
     store: &Store,
     view: &ReadView<'_>,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// Collects the long reads of one transaction while it runs.
 pub(super) struct LongReads {
-    /// How much the transaction can still read at once. `None` if it must read everything at once.
+    /// How much more the transaction can read while it is applied. `None` if no read can be put off until later.
     quick: Option<Allowance<'static>>,
     /// How many ranges the transaction has had so far.
     ranges: usize,
@@ -31,7 +31,8 @@ impl LongReads {
         }
     }
 
-    /// Reads a range if that is quick. Otherwise holds it, and returns an empty result in its place.
+    /// Reads a range if that is quick. Otherwise sets the range aside to be read later, and returns an empty result as
+    /// a placeholder.
     pub(super) fn read(
         &mut self,
         txn: &WriteTxn<'_>,

@@ -1,7 +1,8 @@
 //! The state machine, which executes committed commands.
 //!
 //! It uses no async code, clock, randomness or network, so the same log produces the same logical state on every
-//! member. An error while applying either becomes a [`Reply`] or stops the process (invariant 5).
+//! member. An error while applying either becomes a [`Reply`] or stops the process (invariant 5 in
+//! `docs/architecture.md`).
 //!
 //! * [`command`] and [`outcome`]: the commands in the log, and the replies to clients.
 //! * [`apply`]: the [`StateMachine`], which turns entries into replies.

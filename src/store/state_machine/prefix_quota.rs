@@ -6,7 +6,7 @@ use super::txn::{admit_puts, chosen_operations, puts_among};
 use crate::mvcc::{Error, Quotas, ReadView, Refusal, RequestError};
 use bytes::Bytes;
 
-/// Whether the command could be rejected, if it ran all of its branches. It reads nothing.
+/// Whether the command's puts could exceed a quota, counting the puts of all branches. Reads no keys.
 pub fn may_exceed(quotas: &Quotas, command: &Command) -> bool {
     fn collect<'c>(operation: &'c Operation, puts: &mut Vec<&'c Put>) {
         match operation {

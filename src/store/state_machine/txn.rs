@@ -297,7 +297,8 @@ fn as_range(operation: &Operation) -> Option<&RangeQuery> {
     }
 }
 
-/// Checks the puts of one command against the quotas. `value_bytes` finds the size of a key's value, for a put that keeps it.
+/// Checks the puts of one command against the quotas. `value_bytes` returns the size of a key's current value, which a
+/// put with `ignore_value` keeps.
 pub(super) fn admit_puts(
     quotas: &Quotas,
     puts: &[&Put],

@@ -63,8 +63,8 @@ impl BackgroundWork {
         format!("bottommost_file_compaction_delay={delay_seconds};{flush}")
     }
 
-    /// Call this before an operation that both flushes and compacts. The operation's own flush then has nothing to do,
-    /// so it can't start a concurrent compaction.
+    /// Call this before an operation that both flushes and compacts. In a simulation, it flushes first. The operation's
+    /// own flush then has nothing to do, and can't start a concurrent compaction.
     pub(super) fn before(self, engine: &Engine) -> Result<(), Error> {
         match self {
             Self::Concurrent => Ok(()),

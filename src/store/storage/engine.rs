@@ -35,7 +35,8 @@ pub struct Engine {
     pub(super) layouts: Layouts,
 }
 
-/// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.
+/// The limit on open files for a read-only engine. With a limit, RocksDB opens at most 16 tables at startup, and the
+/// rest on demand.
 const FEW_FILES: i32 = 64;
 /// The number of levels in the LSM tree, which is RocksDB's default.
 pub(super) const LEVELS: usize = 7;
@@ -273,7 +274,8 @@ impl Engine {
         self.compact(family, None, None)
     }
 
-    /// Rewrites the files in the sieve's range without their dead events. That is as final as [`Self::drop_event_files`].
+    /// Rewrites the files in the sieve's range without the events that it marks as dead. As with
+    /// [`Self::drop_event_files`], the removal is permanent, even for open views.
     pub fn sift_events(&self, sieve: Sieve) -> Result<(), Error> {
         self.background.before(self)?;
         let keys = sieve.keys.clone();
@@ -283,7 +285,8 @@ impl Engine {
         done
     }
 
-    /// The keys and the size of each of a family's files, by first key. A range ends just after the last key.
+    /// The key range and the size of each of a family's files, sorted by first key. Each range's exclusive end is just
+    /// after the file's last key.
     pub fn file_ranges(&self, family: Family) -> Result<Vec<FileRange>, Error> {
         let files = self.db.live_files().map_err(Error::engine("list files"))?;
         let files = files
@@ -337,8 +340,8 @@ impl Engine {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(match to {
-            // Don't rewrite the files that this compaction has just made, because a sieve has nothing more to remove
-            // from them.
+            // Don't rewrite the files that this compaction has just made. The compaction filter has already removed
+            // their dead rows.
             Some(_) => rocksdb::BottommostLevelCompaction::ForceOptimized,
             None => rocksdb::BottommostLevelCompaction::Force,
         });

@@ -1,4 +1,5 @@
-//! The rows that RocksDB leaves out when it rewrites a file. Open views lose them too.
+//! Compaction filters, which choose the rows that RocksDB drops when it rewrites a file. Those rows disappear even from
+//! open views.
 
 use super::keys::{EventKey, Family};
 use parking_lot::RwLock;

@@ -12,14 +12,14 @@ pub const FORMAT_VERSION: u64 = 2;
 
 pub(super) const FILE: &str = "FORMAT";
 
-/// Whether one flipped bit turns the digit `current` into `found`. A version that is stored as text has no checksum, so no
-/// release may use such a number: 2 is followed by 4, and then by 7.
+/// Whether one flipped bit turns the digit `current` into `found`. A version that is stored as text has no checksum, so
+/// releases skip the numbers that damage could produce: after 2 come 4 and 7.
 pub fn is_flipped_version(found: u64, current: u64) -> bool {
     found < 10 && (found ^ current).is_power_of_two()
 }
 
-/// Checks the directory's version. If it is missing or older, writes the current one, because new rows will use the
-/// current format. An error leaves the directory unchanged.
+/// Checks the directory's version. If the version is missing or older, writes the current one, because new rows will
+/// use the current format. An error leaves the directory unchanged.
 pub(super) fn check_or_create(dir: &Path) -> Result<(), Error> {
     match check(dir)? {
         Some(FORMAT_VERSION) => return Ok(()),

@@ -5,9 +5,11 @@ use quorate_base::env::Disk;
 use quorate_base::env::disk_real::RealDisk;
 use rocksdb::properties;
 
-/// A compaction takes at most 25 files, or all flushed files and the level below them.
+/// The assumed maximum size of one compaction. It merges at most 25 files, or all flushed files and the level below
+/// them.
 pub const COMPACTION_BYTES_MAX: u64 = 1 << 30;
-/// Events arrive in order, so their files usually move down without being rewritten.
+/// The maximum for `events` is lower. Events arrive in order, so their files usually move down a level without being
+/// rewritten.
 pub const EVENT_COMPACTION_BYTES_MAX: u64 = 256 << 20;
 
 /// Sizes in bytes.
@@ -61,7 +63,8 @@ impl Engine {
             "disable_auto_compactions",
             if pause { "true" } else { "false" },
         )];
-        // RocksDB applies an option before it saves it, so try all families even if the disk is full.
+        // Don't stop at the first error. If the disk is full, RocksDB can't save the option to its file, but the option
+        // still takes effect.
         let results = Family::ALL.map(|family| self.set_options(family, &option));
         let saved: Result<(), _> = results.into_iter().collect();
         saved

@@ -93,7 +93,8 @@ pub const QUOTA_PREFIX: &[u8] = b"quota/";
 /// `meta`: the revision that those rows are valid for.
 pub const QUOTAS: &[u8] = b"quotas";
 
-/// `meta`: the size and the end of a value that only its event holds, under `large/` + the event's key.
+/// `meta`: a large value's size and the revision that superseded it, under `large/` + the key of its event. Only that
+/// event holds the value.
 pub const LARGE_PREFIX: &[u8] = b"large/";
 
 /// Builds a `meta` key from a prefix and a name or ID.

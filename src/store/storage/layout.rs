@@ -15,8 +15,11 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// Keys up to this length use the usual layout.
 pub(super) const SHORT_KEY_BYTES_MAX: usize = 512;
-/// Tables with longer keys aren't compressed, so that a table's size limits its number of blocks. Little is lost: such
-/// keys outweigh their values, and a block still stores a common prefix only once for every 16 keys.
+/// Tables with longer keys than this aren't compressed. The limit on a table's size then also limits its number of
+/// blocks, and so its index.
+///
+/// This costs little space: such keys are larger than their values, and a block still stores a common prefix only once
+/// for every 16 keys.
 const COMPRESSED_KEY_BYTES_MAX: usize = 2 << 10;
 const KEYS_PER_BLOCK: usize = 128;
 /// At this size, a table of 64 KiB keys has an index of up to 4 MiB.
@@ -24,13 +27,14 @@ const BLOCK_BYTES_MAX: usize = 512 << 10;
 /// A level with fewer bytes of keys is ignored when choosing a layout. It can't have a large index, and larger blocks
 /// would slow down reads of the other levels.
 const LEVEL_KEY_BYTES_MIN: usize = 4 << 20;
-/// The layouts are checked after this many bytes of writes that could change them.
+/// How many bytes are written between two checks of the layouts. While all layouts are the usual one, only long keys
+/// count.
 const CHECK_BYTES: usize = 1 << 20;
 
 /// The layout of one family.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Layout {
-    /// The length of the keys that it suits, as a power of two. 0 is the usual layout.
+    /// The key length that this layout suits, rounded up to a power of two. 0 means the usual layout.
     long_key_bytes: usize,
 }
 
@@ -130,7 +134,7 @@ impl Engine {
             if before != layout.long_key_bytes {
                 let options = layout.options(family);
                 let options = options.each_ref().map(|(name, it)| (*name, it.as_str()));
-                // RocksDB applies an option before it saves it, so this works even if the disk is full.
+                // If the disk is full, RocksDB can't save the options to its file, but they still take effect.
                 if let Err(error) = self.set_options(family, &options) {
                     tracing::warn!(%error, "cannot save the new layout of the tables");
                 }

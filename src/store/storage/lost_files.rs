@@ -70,7 +70,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Durably writes all rows to a new engine in `dir`, without relying on the names of this engine's files. Blocks.
+    /// Durably writes all rows to a new engine in `dir`. This works even if this engine's files were deleted, because
+    /// they are still open. Blocks.
     pub fn copy_rows(&self, dir: &Path) -> Result<(), Error> {
         // Little memory, because this engine's caches still count toward the limit.
         let options = EngineOptions {

@@ -14,7 +14,7 @@
 //! * `failure`: the kinds of failure.
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `filters`: the rows that compactions leave out.
-//! * `headroom`: the disk space that they need.
+//! * `headroom`: the disk space that flushes and compactions need.
 //! * `small_files`: merges the files that RocksDB never would.
 //! * `resize`: changes how much memory an open engine uses.
 //! * `checkpoint`: copies of the directory, with or without hard links.

@@ -18,7 +18,8 @@ const MIB: usize = 1 << 20;
 const WRITE_BYTES: u64 = 128 << 10;
 /// Target size of a table file.
 pub(crate) const FILE_BYTES: usize = 32 * MIB;
-/// Makes the index count toward `FILE_BYTES`. This bounds the index if long keys are too few for their own [`Layout`].
+/// Makes a table's index count toward `FILE_BYTES`. This bounds the index when a family has some long keys, but too few
+/// to switch to a [`Layout`] for long keys.
 const INDEX_COUNTS: &str = "target_file_size_is_upper_bound=true";
 
 /// The numbers of flush and compaction threads. They must cover what RocksDB needs, or it would start more threads
@@ -41,8 +42,8 @@ const READ_AHEAD_BYTES: usize = MIB / 4;
 /// The maximum size of each of RocksDB's two info log files.
 const LOG_BYTES: usize = 8 * MIB;
 
-/// RocksDB starts a new MANIFEST once the old one has this size, and is twice as large as a new one would be. Its default is
-/// 1 GiB, which checks and snapshots would read into memory.
+/// RocksDB replaces the MANIFEST once it has this size and is also twice as large as its replacement would be. The
+/// default limit is 1 GiB, and checks and snapshots would read all that into memory.
 pub(super) const MANIFEST_BYTES: usize = MIB;
 const MANIFEST_GROWTH: &str = "max_manifest_space_amp_pct=100";
 
@@ -194,7 +195,7 @@ impl EngineOptions {
         }
         options.set_block_based_table_factory(&table_format(family, cache));
         if family == Family::Events {
-            // No two large values share a block, because reading one decompresses all of it.
+            // Keep two large values from sharing a block, because reading either would decompress the whole block.
             options = with(
                 &mut options,
                 "block_based_table_factory={block_size_deviation=50}",

@@ -13,7 +13,8 @@ impl Engine {
             return Ok(());
         }
         *memtable_bytes = options.memtable_bytes;
-        // RocksDB applies an option before it saves it, so try all families even if the disk is full.
+        // Don't stop at the first error. If the disk is full, RocksDB can't save the option to its file, but the option
+        // still takes effect.
         let results = Family::ALL.map(|family| {
             let bytes = options.memtables(family).0.to_string();
             let option = [("write_buffer_size", bytes.as_str())];

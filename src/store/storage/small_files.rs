@@ -33,8 +33,8 @@ const AFTER_START: Runs = Runs {
     files_min: 4,
     ..USUAL
 };
-/// With long keys, merge sooner. RocksDB keeps several copies of each file's first and last key in memory, which then
-/// add up to a tenth of a flushed file's size.
+/// With long keys, merge sooner. RocksDB keeps several copies of each file's first and last key in memory. If the keys
+/// are long, those copies take a tenth of a flushed file's size.
 const LONG_KEYS: Runs = Runs {
     file_bytes_max: FILE_BYTES as u64 / 4,
     files_min: 4,

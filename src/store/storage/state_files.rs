@@ -19,7 +19,8 @@ pub struct StateFile {
     sum: Option<u32>,
 }
 
-/// In this module, damage is an error of the kind `InvalidData`, which names the file.
+/// Reads one file in pieces. Like the rest of this module, it reports damage as an `InvalidData` error that names the
+/// file.
 pub struct StateFileReader {
     file: StateFile,
     open: Box<dyn DiskFile>,
@@ -90,7 +91,8 @@ impl StateFile {
 }
 
 impl StateFileReader {
-    /// Reads from the disk itself, not from the page cache. The pieces are verified only once this returns `None`. Blocks.
+    /// Reads the next piece from the disk itself, not from the page cache. The checksum is verified at the end of the
+    /// file, so don't trust any piece until this returns `None`. Blocks.
     pub fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.next_piece_of(PIECE_BYTES)
     }

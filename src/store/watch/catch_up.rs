@@ -17,7 +17,8 @@ use std::sync::Arc;
 #[derive(Debug)]
 pub struct Plan {
     pub(super) watchers: Vec<Planned>,
-    /// The last revision to read. The watchers get later events from memory. If `None`, only one step is read.
+    /// The last revision to read. The watchers get later events from memory. If `None`, the plan ends after one bounded
+    /// scan (a step).
     pub(super) until: Option<Revision>,
     limits: Limits,
     spans: Arc<Vec<EventSpan>>,
@@ -186,7 +187,8 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
             ));
         }
     }
-    // Put the long notices last. They wait for memory, so no notice queued behind them may hold any.
+    // Put the `Long` notices last. Sending one waits for free memory, so the notices queued behind it must not hold any
+    // memory.
     found.sort_by_key(|(_, notice)| notice.events().is_none());
     Ok(Caught {
         found,

@@ -14,7 +14,8 @@ const VALUE_BYTES_MAX: usize = 12 << 10;
 /// The memory that a pair takes in the map, without its key and value.
 const OVERHEAD_BYTES: usize = 384;
 
-/// A pair is found by its revision and its key. So events that were skipped can cause a miss, but never a wrong value.
+/// Recent key-value pairs, by revision and key. If some events weren't passed in, a lookup can miss, but it never
+/// returns a wrong value, because the revision must match.
 #[derive(Default)]
 pub(super) struct RecentValues {
     pairs: BTreeMap<(Revision, Bytes), KeyValue>,
@@ -123,7 +124,8 @@ mod tests {
         assert_eq!(put(recent, "a", "after a gap", [3, 4]), None);
         assert_eq!(put(recent, "a", "same revision", [4, 4]), None);
         assert_eq!(put(recent, "a", "next", [4, 5]).unwrap(), "same revision");
-        // The key is deleted and created again in revision 5, and the watchers filter out deletes.
+        // The key is deleted and created again in revision 5, but the watchers filter out the delete. The new value is
+        // too large to keep, and the earlier value of revision 5 must not be used in its place.
         put(recent, "a", &"x".repeat(VALUE_BYTES_MAX + 1), [0, 5]);
         assert_eq!(put(recent, "a", "last", [5, 6]), None);
     }

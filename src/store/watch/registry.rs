@@ -22,10 +22,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
 
-/// Maximum number of spans of staged events to keep. This is enough for the largest delete.
+/// Maximum number of `EventSpan`s to keep. They let a catch-up skip the events of a staged batch that match no watcher.
+/// This is enough for the largest delete.
 const SPANS_MAX: usize = 4096;
-/// Maximum number of progress notices for single watchers in a stream's queue. All idle watchers are due at once, and
-/// their notices must not take the room of events.
+/// Maximum number of progress notices for single watchers in a stream's queue. All idle watchers are due for one at the
+/// same time, so without a limit these notices would crowd out events.
 const QUEUED_PROGRESS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -490,8 +491,8 @@ impl Registry {
         let Some(serial) = queue.watchers.get(&id).copied().filter(is_ready) else {
             return false;
         };
-        // A watcher that is already owed a notice keeps its position, so that a slow client's last watchers get their
-        // turn too.
+        // A watcher that is already in `owed_progress` keeps its place there. So even if the client reads slowly, every
+        // watcher gets its turn.
         if let Some(watcher) = self.watchers.get_mut(&serial)
             && !std::mem::replace(&mut watcher.is_owed_progress, true)
         {

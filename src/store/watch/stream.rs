@@ -87,8 +87,8 @@ impl Stream {
         self.hub.create(self.number, ask, is_reserved, revision)
     }
 
-    /// Cancels a watcher and drops its pending notices. Returns whether the watcher existed from the client's point
-    /// of view.
+    /// Cancels a watcher and drops its pending notices. Returns whether the watcher existed, counting one that has
+    /// ended if its client has not been notified yet.
     pub fn cancel(&mut self, id: WatchId) -> bool {
         let is_over = self.ends_untold(id);
         self.ready.retain(|notice| notice.id() != Some(id));

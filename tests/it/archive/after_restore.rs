@@ -1,4 +1,4 @@
-//! What follows a restore: the next loss, old disks that return, and the announcement.
+//! What follows a restore: losing the disks again, old disks that return, and how members report the restore.
 
 use super::auto_restore::Site;
 use super::{Archive, QUICK, between, caught_up, metric, succeeded};
@@ -11,7 +11,8 @@ use std::process::Command;
 
 const ADVISED: [&str; 2] = ["--bump-revision=1000000000000", "--mark-compacted"];
 
-/// Waits until `/readyz` gives this cause. Returns the page, and the configuration that overrides it.
+/// Waits until `/readyz` reports `cause`. Returns the page, and a config with the `--keep-own-data` value that the page
+/// suggests.
 async fn held_back(site: &Site, number: usize, cause: &str) -> (String, Config) {
     let page = eventually(cause, async || {
         let page = http::get(&site.cluster, number, "/readyz").await.body;

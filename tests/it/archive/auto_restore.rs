@@ -1,4 +1,5 @@
-//! `--archive-auto-restore`: members that have all lost their disks come back by themselves, and no others do.
+//! `--archive-auto-restore`: members restore themselves from the archive if all of them have lost their disks, and in
+//! no other case.
 
 use super::s3::S3;
 use super::{Archive, BEHIND, between, caught_up, succeeded};

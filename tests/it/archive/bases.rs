@@ -1,4 +1,4 @@
-//! Bases that are uploaded early, for the operator or after a failed proof.
+//! Bases (full backups) that are uploaded ahead of schedule, at an operator's request or after a failed verification.
 
 use super::{Archive, QUICK, caught_up, succeeded};
 use crate::harness::process::Server;

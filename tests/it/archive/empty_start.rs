@@ -1,10 +1,10 @@
-//! A cluster that would be founded empty waits while its archive has data, or can't be written to.
+//! A new cluster doesn't start empty while its archive has data, or while the archive can't be written to.
 
 use super::{Archive, QUICK, START_EMPTY, caught_up};
 use crate::harness::process::{Place, Server};
 use std::fs;
 
-/// Waits until the member has given this cause for waiting, and the way out.
+/// Waits until the member logs that it is waiting because of `cause`, and checks that the line suggests `START_EMPTY`.
 fn waits(member: &Server, cause: &str) -> String {
     let line = member.wait_for_log(cause);
     assert!(line.contains(START_EMPTY), "{line}");
@@ -96,7 +96,8 @@ async fn late_founder_joins_although_the_others_have_archived_data() {
     let early = Vec::from_iter(founders.by_ref().take(4));
     early.iter().for_each(Server::becomes_ready);
     early[0].text(&["put", "k", "v"]);
-    // A leader archives only once it knows that every member can, so bring the data from another cluster.
+    // The archive must have data before the fifth member starts. This cluster's leader archives only once it knows that
+    // every member supports archiving, so let another cluster write the data.
     let other = Server::start(archive.member(), &[QUICK, START_EMPTY]);
     other.text(&["put", "other", "v"]);
     caught_up(&other).await;

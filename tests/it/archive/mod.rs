@@ -79,7 +79,7 @@ impl Archive {
         assert!(proof.ends_with("as in the cluster\n"), "{proof}");
     }
 
-    /// Proves an archive whose cluster has stopped, and returns what was restored.
+    /// Verifies an archive whose cluster has stopped, and returns the report of the test restore.
     fn verify_stopped(&self, flags: &[&str]) -> String {
         let output = self.verify(&[flags, &[NO_LEADER]].concat());
         let (sentence, code) = failure(&output);

@@ -163,7 +163,7 @@ async fn restore_to_a_time_recovers_keys_users_leases_and_revision_times() {
 #[tokio::test]
 async fn verification_reports_a_missing_or_damaged_object() {
     let archive = Archive::in_directory();
-    // Stop the member, because a running leader would upload a new base after the first failed proof.
+    // Stop the member, because a running leader would upload a new base after the first failed verification.
     drop(four_keys(&archive).await);
     let logs = archive.logs();
     let third = logs
@@ -444,7 +444,8 @@ async fn proof_is_partial_after_a_new_base_and_names_the_remaining_gap() {
     );
     wait_for_metric(&member, "quorate_archive_proof_failed", |it| it == 0.0).await;
 
-    // New damage fails the next proof once, even though a later base makes the lost objects unnecessary.
+    // After new damage, one verification fails and the next one finds nothing wrong. The first fails even though a
+    // later base makes the lost objects unnecessary.
     member.kill();
     for lost in archive.objects(|name| name.starts_with("000") && name.contains("-r2-")) {
         std::fs::remove_file(lost).unwrap();
@@ -504,8 +505,8 @@ async fn archives_of_every_format_replay_to_the_same_state() {
     let proof = std::fs::read_to_string(sample.join("proof.txt")).unwrap();
     assert_eq!(format!("proven: {}", archive.verify_stopped(&[])), proof);
 
-    // Also start a member on the sample's data directory. Its state has the archive's row, and its log has the
-    // archive's commands.
+    // Also start a member on the sample's data directory. Its state and its log record the archive's progress, so the
+    // member must be able to read both formats.
     let place = Place::new();
     std::fs::rename(data_dir, &place.data_dir).unwrap();
     let member = Server::spawn(

@@ -75,7 +75,7 @@ async fn forced_survivor_forms_a_cluster_that_the_old_members_cannot_rejoin() {
     let listed = lease.lease_leases(LeaseLeasesRequest {}).await.unwrap();
     assert_eq!(listed.into_inner().leases[0].id, 7);
 
-    // If they could start, the other two would form a majority of the old cluster.
+    // The other two members must not be able to run, because they would form a majority of the old cluster.
     others.iter().for_each(|number| cluster.start(*number));
     for number in others {
         end_of(&mut cluster, number).await.unwrap();
@@ -235,7 +235,8 @@ async fn members_that_restart_together_with_the_force_flag_stay_one_cluster() {
     }
 }
 
-/// Members that joined later know each other only from the log, so they reject each other's calls until Raft runs.
+/// Added members know each other only from the log, so after a restart they reject each other's calls until Raft runs.
+/// That must not make either of them force a cluster of its own.
 #[tokio::test]
 async fn added_members_that_restart_together_with_the_force_flag_stay_one_cluster() {
     let mut cluster = Cluster::new(3);
@@ -287,7 +288,8 @@ async fn ignored_force_flag_does_not_let_a_member_vote_without_its_log() {
     cluster.converged().await;
     (0..3).for_each(|number| cluster.stop(number));
     lose_log(&cluster);
-    // The start without `--force-new-cluster` waits too, but it lets the flag take effect on the next start.
+    // Start with `--force-new-cluster`, and then without it. The member waits both times, but the start without the
+    // flag lets the flag take effect on the next start.
     for config in [forced(&cluster, 0), cluster.config(0)] {
         cluster.start_with(0, config);
         stop_once_it_waits(&mut cluster).await;

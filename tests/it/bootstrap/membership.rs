@@ -255,7 +255,8 @@ async fn learner_that_has_caught_up_is_not_promoted_unless_it_answers() {
     cluster.put(0, "a", "1").await;
     let (learner, _) = add(&cluster, 0, 1, true).await.unwrap();
     cluster.start_joining(1, &[0]);
-    // With this many entries, the learner has 90% of the log even if it misses the last few.
+    // A promotion requires 90% of the leader's log. With this many entries, the learner meets that rule even if it
+    // misses the last few, so the rejection below can't come from it.
     for number in 0..50 {
         cluster.put(0, "a", &number.to_string()).await;
     }

@@ -205,7 +205,8 @@ async fn original_member_exits_if_it_returns_after_its_copy_took_over() {
         cluster.put(3, "replicated", "1").await;
         cluster.converged().await;
     }
-    // A peer asks the copy over a new connection. One failed attempt must not make it go back to the original.
+    // When the original returns, each peer opens a new connection to check on the copy. One failed attempt must not
+    // make the peer switch back to the original.
     (0..2).for_each(|peer| cluster.cuts.fail_next_dial(peer, 3));
     cluster.start(2);
     stops_as_duplicate(&mut cluster, 2, 3).await;

@@ -23,7 +23,8 @@ async fn becomes_ready(pods: &Pods, pod: u32) {
     .await;
 }
 
-/// Drops every connection to a pod's peer port, like a member that can't match the caller's address to its certificate.
+/// Listens on a pod's peer port, and drops every connection. A member does the same if a caller's address doesn't match
+/// the caller's certificate.
 async fn reject_at(pods: &Pods, pod: u32) -> JoinSet<()> {
     let place = address(pod, pods.peer_port);
     let mut listener = pods.network.listen(&place).await.unwrap();
@@ -69,7 +70,8 @@ async fn scaled_down_pod_leaves_although_kubernetes_fails_its_first_request() {
     assert_eq!(pods.become_voters(1).await, ids[..1]);
 }
 
-/// The chart's recipe for a lost majority, with `startFromSnapshot` still set from the installation.
+/// Follows the chart's steps for recovering from a lost majority, with `startFromSnapshot` still set from the
+/// installation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_pod_joins_the_forced_survivor_instead_of_restoring_its_snapshot() {
     let dir = tempfile::tempdir().unwrap();

@@ -33,7 +33,8 @@ fn status_of(member: &Server) -> Value {
     status.parse().unwrap()
 }
 
-/// A cluster with TLS on both ports, users and an archive. The fourth place is for a replacement.
+/// A cluster with TLS on both ports, users and an archive. It has addresses for a fourth member, which replaces one of
+/// the first three.
 struct Site {
     dir: tempfile::TempDir,
     flags: Vec<String>,
@@ -222,7 +223,8 @@ fn objects(dir: &Path) -> BTreeSet<PathBuf> {
     found
 }
 
-/// Copies the objects of one moment. A single listing could miss a new object and still show a later one.
+/// Copies a consistent set of objects from an archive that is being written. Waits for two equal listings, because a
+/// single listing could miss a new object and still show a later one.
 async fn copy_live_archive(from: &Path, to: &Path) {
     let unchanged = async || Some(objects(from)).filter(|it| *it == objects(from));
     for object in eventually("two equal listings", unchanged).await {
@@ -285,7 +287,7 @@ fn cluster_returns_to_6fea425_with_every_write_until_the_upgrade_is_finished() {
     assert_has_writes(&site.text(&LIST), load.acknowledged.load(SeqCst));
 }
 
-/// Upgrades one member at a time, and returns when the week ends.
+/// Upgrades one member at a time. Returns the time, in Unix milliseconds, until which the upgrade can be taken back.
 async fn upgrade(site: &Site, load: &Load, members: &mut [(usize, Server)]) -> u64 {
     let (last, others) = members.split_last_mut().unwrap();
     for member in others {
@@ -409,7 +411,8 @@ fn sole_member_starts_a_new_week_after_a_return_to_6fea425_and_keeps_it_across_r
     );
 }
 
-/// The last release stays at level 0 while a member is away, even as the leader.
+/// While a member is absent, the last release leaves the feature level at 0, even if it leads. So an upgraded follower
+/// has to raise the level.
 #[test]
 #[ignore = "needs a released program"]
 fn followers_raise_a_cluster_of_6fea425_to_the_floor_while_a_member_is_absent() {

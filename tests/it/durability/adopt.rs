@@ -220,8 +220,8 @@ fn cutover_copies_the_current_users_and_roles() {
     }
 }
 
-/// Once a key has been created and deleted, nothing is left for a transaction to compare against. So two concurrent
-/// `adopt` processes could apply its creation twice.
+/// `adopt` relies on a transaction's compares to avoid repeating a change. But a key that was created and deleted
+/// leaves nothing to compare, so two concurrent processes could both apply its creation.
 #[test]
 fn running_adopt_yields_to_the_cutover_while_locks_are_created_and_deleted() {
     let (old, new) = (Server::started(&[]), Server::started(&[]));
@@ -561,7 +561,8 @@ fn failed_second_cutover_leaves_the_old_cluster_fenced() {
     let (old, new) = (Server::started(&[]), Server::started(&[]));
     old.text(&["put", "app", "1"]);
     assert_succeeds(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
-    // A cutover fails after raising its alarm if the roles have changed since it copied them.
+    // Make a second cutover fail after it has raised its alarm. That happens if the roles change after it has copied
+    // them, so keep adding roles while it runs.
     let mut roles = 0;
     let mut said = String::new();
     wait_until(|| {

@@ -41,7 +41,7 @@ pub async fn save(cluster: &Cluster, number: usize, dir: &Path) -> PathBuf {
 }
 
 async fn hash_kv(cluster: &Cluster, number: usize, revision: i64) -> HashKvResponse {
-    // Equal states don't show that a member which has just started serves yet.
+    // A member that has just started can have the same state as the others before it serves requests.
     eventually("the member to serve", async || {
         let read = RangeRequest {
             key: "any".into(),

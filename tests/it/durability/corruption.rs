@@ -85,8 +85,8 @@ async fn alarms(cluster: &Cluster, number: usize) -> Vec<AlarmMember> {
     answer.into_inner().alarms
 }
 
-/// Waits for the first alarm. Checks that it names member `number`, that the member repairs itself, and that all members
-/// still reject writes.
+/// Waits for the first alarm. Checks that it names member `number`, that the member repairs itself, and that all
+/// members reject writes even after the repair.
 async fn assert_detected(cluster: &Cluster, number: usize) {
     let raised = eventually("an alarm", async || {
         let others = cluster
@@ -281,7 +281,8 @@ async fn diverged_member_serves_nothing_of_its_own_while_it_waits_for_a_copy() {
     eventually("the right value", async || relays(&cluster).await).await;
     assert_eq!(cluster.glance(2).await.unwrap().repairs.unwrap().total, 0);
 
-    // With member 1 down, member 2 can't compare its state with a majority, and member 0 needs its vote.
+    // Restart member 2 while member 1 is down. Member 2 then can't compare its state with a majority, and member 0
+    // needs it for a quorum. Even so, member 2 must not serve its corrupt value.
     cluster.stop(2);
     cluster.stop(1);
     cluster.start_with(2, checked(&cluster, 2));
@@ -293,8 +294,8 @@ async fn diverged_member_serves_nothing_of_its_own_while_it_waits_for_a_copy() {
     assert_detected(&cluster, 2).await;
 }
 
-/// Waits until all copied states are confirmed. Until then, the hash of a member that has received a snapshot doesn't
-/// count as independent.
+/// Waits until every state that came from a snapshot has been checked against other members. Until then, its hash
+/// doesn't count as independent of the hash of the snapshot's sender.
 async fn copies_are_confirmed(cluster: &Cluster) {
     let is_copy = |number| {
         let peers = std::fs::read_to_string(cluster.data_dir(number).join("member/peers.json"));
@@ -318,7 +319,7 @@ async fn copy_of_a_wrong_row_is_not_confirmed_by_equal_changes() {
     for number in 0..40 {
         members[number % 3].text(&["put", &format!("k{number}"), "value"]);
     }
-    // The donor stops last, so that it has all entries of the member that copies.
+    // Member 2 will copy member 0's state. Stop member 0 last, so that it has every entry that member 2 has.
     for member in members.iter_mut().rev() {
         member.signal(rustix::process::Signal::TERM);
         member.child.wait().unwrap();

@@ -1,4 +1,5 @@
-//! Operators make a second history, and the members keep the two apart.
+//! Tests in which an operator's action, such as rolling back a disk, creates a second history. Members must never mix
+//! the two.
 
 use super::backup::{restored, save};
 use crate::harness::auth::get as range;
@@ -131,7 +132,8 @@ async fn only_copy_of_committed_entries_survives_a_rollback_and_can_be_chosen() 
 
 #[tokio::test]
 async fn damaged_member_takes_no_copy_from_another_history() {
-    // With its seal, member 0 can usually repair itself from its state. Without the seal, it has to wait for a peer.
+    // The seal records how far the lost log reached. With it, member 0 can usually repair itself from its state.
+    // Without it, member 0 has to wait for a peer.
     for has_seal in [true, false] {
         let mut cluster = after_a_rollback().await;
         fs::remove_dir_all(cluster.data_dir(0).join("member/log")).unwrap();
@@ -288,7 +290,8 @@ async fn forced_member_ignores_a_running_leader_of_the_term_that_it_takes() {
     let mut cluster = Cluster::started(5);
     cluster.gets_all_features(0).await;
     cluster.converged().await;
-    // The forced member misses the next election, so forcing gives it the same term as that election's winner.
+    // Stop `forced` before the next election. `--force-new-cluster` later raises its term to the same term that the
+    // winner of that election has.
     let first = cluster.leader().await;
     let forced = (first + 1) % 5;
     cluster.stop(forced);

@@ -49,7 +49,7 @@ fn assert_saves_everything_after(accidents: &[&str]) {
     for (number, accident) in accidents.iter().enumerate() {
         member.text(&["put", &format!("k{number}"), "v"]);
         expected += &format!("k{number}\nv\n");
-        // Pausing makes the accident a single step, however busy the machine is.
+        // Pause the member, so that it never sees a half-finished accident, however busy the machine is.
         member.signal(rustix::process::Signal::STOP);
         assert!(in_directory(&member, accident), "{accident}");
         member.signal(rustix::process::Signal::CONT);

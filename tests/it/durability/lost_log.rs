@@ -1,4 +1,5 @@
-//! A member that has lost the last entries of its log. Without a seal, that looks the same as a torn write.
+//! A member that has lost the last entries of its log. That looks the same as a torn write if the member has also lost
+//! its seal, the file that records how far the log is durable.
 
 use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
@@ -86,8 +87,8 @@ async fn follower_gets_lost_entries_back_from_the_leader_that_it_acknowledged_th
     })
     .await;
     cluster.stop(victim);
-    // The state is flushed when the member stops, and rarely before. Putting this older copy back later simulates `kill
-    // -9`.
+    // The state is flushed when the member stops, and rarely before. Putting this older copy back later simulates a
+    // SIGKILL.
     let data_dir = cluster.data_dir(victim);
     let older = tempfile::tempdir().unwrap();
     copy(&state_of(&data_dir), older.path());
@@ -122,6 +123,6 @@ async fn follower_gets_lost_entries_back_from_the_leader_that_it_acknowledged_th
         led,
         "there must be no election"
     );
-    // Stop the leader first. Otherwise it would wait for a successor when it stops.
+    // Stop the leader while its follower still runs. Otherwise its shutdown would wait for a successor.
     cluster.stop(leader);
 }

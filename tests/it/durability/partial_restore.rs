@@ -5,7 +5,7 @@ use crate::harness::http::get;
 use crate::harness::{Cluster, eventually};
 use std::path::{Path, PathBuf};
 
-/// Members 0 and 1 serve a backup, and have added a key to it.
+/// Restores members 0 and 1 of three from a backup, and puts another key. Returns the cluster and the backup.
 async fn two_of_three(dir: &Path) -> (Cluster, PathBuf) {
     let lost = Cluster::started(1);
     lost.put(0, "saved", "1").await;

@@ -309,7 +309,7 @@ fn mass_deletion_search_finds_a_burst_of_deletes_but_ignores_a_queue() {
         (vec![large.clone()], Some(19))
     );
     store.command(|txn| txn.compact(20).unwrap());
-    // The first part can no longer be undone, so it isn't merged with the second.
+    // The deletes of revision 20 can no longer be undone, so they aren't merged with the delete of revision 21.
     let compacted = (20, 20, 3, "b/c/".to_owned());
     assert_eq!(store.mass_deletions("", 0, 20), (vec![compacted], None));
 }

@@ -105,7 +105,7 @@ async fn filled_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
 
 fn kill_together(members: &mut [Server]) {
     // Signal all members before waiting, or the last two could elect a leader while the first one exits. Member 0 is
-    // killed last, so that its vote is never behind.
+    // killed last, so that no other member has a newer vote.
     for member in members.iter().rev() {
         member.signal(Signal::KILL);
     }
@@ -166,8 +166,8 @@ async fn three_damaged_logs_heal_each_other_and_can_be_rescued_together() {
 #[tokio::test]
 async fn member_whose_log_is_gone_waits_for_a_leader_of_the_others() {
     let (mut members, mut flags) = filled_cluster().await;
-    // After a restart, the old leader's log doesn't show how far the lost log reached, because a leader sends entries
-    // before they are on its own disk.
+    // Make the old leader member 1. After a restart, even its log doesn't show how far member 0's lost log reached,
+    // because a leader sends entries before they are on its own disk.
     let leads = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 1");
     let leader = eventually("a leader", async || members.iter().position(leads)).await;
     members.swap(1, leader);
@@ -259,8 +259,8 @@ fn rescue_is_partial_if_the_seal_is_missing_or_behind() {
 #[tokio::test]
 async fn rescue_of_removed_members_is_partial_without_one_that_stayed() {
     let (mut members, _) = Server::three(serve);
-    // A history begins with the first write after the feature level has risen. A member that leaves before that write
-    // can't prove which history it belongs to.
+    // Members identify a history by its first write after the feature level has risen. A member that leaves before that
+    // write can't prove which history it belongs to.
     members.iter().for_each(Server::gets_all_features);
     members[0].text(&["put", "first", "write"]);
     for member in &members {
@@ -269,7 +269,7 @@ async fn rescue_of_removed_members_is_partial_without_one_that_stayed() {
     let remove = |members: &[Server], name: &str| {
         let list = members[0].text(&["member", "list"]);
         let line = list.lines().find(|it| it.contains(name)).unwrap();
-        // A member that was not heard from for a moment blocks the removal.
+        // The removal is rejected if any member has been silent for a moment, so the callers retry.
         let id = line.split(',').next().unwrap();
         members[0]
             .client()
@@ -505,7 +505,8 @@ fn member_with_a_damaged_key() -> Server {
     let mut member = Server::started(&[]);
     fill(&member);
     empty_log(&mut member, &[]);
-    // This key gets a table of its own, and the second repair takes it out of the log.
+    // Stopping flushes this key to a table of its own. Damaging its log entry then causes another repair like the one
+    // in `empty_log`, which removes the key from the log.
     member.text(&["put", "zone", "unusual"]);
     stop(&mut member);
     flip(&member, Part::Log, "unusual");
@@ -604,8 +605,8 @@ fn records(segment: &[u8]) -> Vec<(usize, &[u8])> {
     found
 }
 
-/// Writes what a follower would when a new leader replaces its last two entries. A sole member has such records from the
-/// time before its peers were removed.
+/// Appends the log records that a follower writes when a new leader replaces its last two entries. A sole member can
+/// have such records from before its peers were removed.
 fn truncate_purge_and_put(member: &Server) {
     let env = quorate::env::Env::real();
     let log = SegmentedLog::open(
@@ -654,7 +655,7 @@ fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged(
     const ENTRY: u8 = 2;
     let mut member = Server::started(&[]);
     member.gets_all_features();
-    // This saves a state, so that the log's start can be purged.
+    // A clean stop flushes the state, so that the start of the log can be purged later.
     stop(&mut member);
     member.spawn_again(serve(), &[]);
     member.becomes_ready();

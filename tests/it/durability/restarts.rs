@@ -1,4 +1,4 @@
-//! A member keeps its segments and tables open, so their number must not grow with its restarts.
+//! Tests that restarts don't add more and more log segments and tables, because a member keeps all those files open.
 
 use crate::harness::{Cluster, eventually};
 

@@ -1,4 +1,4 @@
-//! An undo delivers what it announced, and the commands that we suggest touch the keys that they name.
+//! Tests that an undo makes the changes that it announced, and that suggested commands affect the keys that they name.
 
 use crate::harness::process::{BINARY, Server, command};
 use rand::rngs::StdRng;
@@ -113,7 +113,8 @@ fn undo_of_the_last_part_of_a_deletion_suggests_the_rest_on_the_same_cluster() {
         transact(&server, (0..100).map(|it| format!("put app/{part}{it} v")));
     }
     server.text(&["del", "--prefix", "app/a"]);
-    // No single revision has the last values of all keys, so this put splits the deletion.
+    // This put makes the two deletes count as separate mass deletions, because no single revision has the last values
+    // of all their keys.
     server.text(&["put", "app/b0", "newer"]);
     let before = server.text(&["get", "--prefix", "app/b"]);
     server.text(&["del", "--prefix", "app/b"]);

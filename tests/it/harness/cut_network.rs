@@ -73,7 +73,7 @@ impl Cuts {
         });
     }
 
-    /// Stalls each connection that `from` has opened to `to` in its next large request. Heartbeats still arrive.
+    /// Stalls each connection that `from` has opened to `to`, once it carries a large request. Heartbeats still arrive.
     pub fn hold_large_requests(&self, from: usize, to: usize) {
         self.held.send_modify(|held| {
             held.insert(Flow::LargeRequests(from, to));

@@ -29,7 +29,8 @@ pub struct Gate {
     capacity: Arc<AtomicU64>,
     /// Replaces the reported size, but not the free space.
     stated_size: Arc<OnceLock<u64>>,
-    /// The room under a quota, which the free space doesn't show. Only 0 makes writes fail.
+    /// The bytes left under a disk quota, which the reported free space ignores. Larger allocations fail, but writes
+    /// fail only if this is 0.
     quota: Arc<Mutex<Option<u64>>>,
     /// Opening a file hangs while its path contains this text.
     held: Arc<(Mutex<Option<&'static str>>, Condvar)>,

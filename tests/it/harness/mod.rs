@@ -450,7 +450,8 @@ impl Cluster {
             .map(|pair| String::from_utf8(pair.value.to_vec()).unwrap())
     }
 
-    /// A new member can be ready before it has applied the entry that raises the feature level.
+    /// Waits until the member has the newest feature level. A new member can be ready before it has applied the entry
+    /// that raises the level.
     pub async fn gets_all_features(&self, number: usize) {
         eventually("the newest feature level", async || {
             (self.inspect(number).await?.level == feature_level::KNOWN).then_some(())

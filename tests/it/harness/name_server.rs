@@ -10,7 +10,7 @@ pub fn name_server(service: &str, ports: Vec<u16>) -> String {
     name_server_with(Rcode::NXDOMAIN, service, ports)
 }
 
-/// Like `name_server`, but answers every other query with the response code `unknown`.
+/// Like `name_server`, but answers all queries for other records with the response code `unknown`.
 pub fn name_server_with(unknown: Rcode, service: &str, ports: Vec<u16>) -> String {
     let service = format!("{service}.quorate.example");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();

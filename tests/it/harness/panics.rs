@@ -1,4 +1,5 @@
-//! Any panic ends a real member. In a test's process, tokio would drop the task, and the test could still pass.
+//! Makes a panic in a member's task fail the test. Any panic ends a real member, but in a test's process, tokio would
+//! only drop the task, and the test could still pass.
 
 use std::cell::Cell;
 use std::sync::Once;
@@ -7,7 +8,7 @@ thread_local! {
     static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `work`, and then panics if anything on this thread has, even if that panic was caught.
+/// Runs `work`, and then panics if there was any panic on this thread, even one that was caught.
 pub fn including_tasks<T>(work: impl FnOnce() -> T) -> T {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {

@@ -34,7 +34,7 @@ pub(super) struct Changes {
     pub(super) head: Head,
     pub(super) overlay: Overlay,
     /// `settled` has the large values that an import has set below the compacted revision. `replaced` has the large
-    /// values that it replaced before any revision could show them.
+    /// values that no read can ever see, because the import or their own revision replaced them.
     pub(super) settled: Vec<(Bytes, Live)>,
     pub(super) replaced: Vec<Meta>,
     pub(super) membership: Option<Membership>,
@@ -92,8 +92,9 @@ impl Changes {
             for (number, ended) in touched.ended.iter().enumerate() {
                 let next = touched.ended.get(number + 1).map(|next| &next.meta);
                 let next = next.or(touched.now.as_ref().map(|live| &live.meta));
-                // A version that an unfinished command has ended always gets a row, because the command could change
-                // the key again.
+                // When a step is staged in the middle of a command, every version that the command has superseded gets
+                // a row. Reads can't rely on reaching it through `next`, because the command could change the key
+                // again.
                 if ended.ended <= self.head.revision && is_led_to(ended, next) {
                     continue;
                 }

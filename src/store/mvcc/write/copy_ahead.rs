@@ -15,7 +15,8 @@ const MISSING: Error = Error::Corrupt {
     what: "current: a live version is missing",
 };
 
-/// Writes the rows of the versions whose values `overlay` doesn't hold, in batches of about `batch_bytes`.
+/// Copies the superseded values that `overlay` doesn't hold from `current` to `history`, in batches of about
+/// `batch_bytes`.
 pub(super) fn copy_ahead(store: &Store, overlay: &Overlay, batch_bytes: u64) -> Result<(), Error> {
     // Only a key's first superseded version comes from the engine.
     let versions = overlay.keys().iter().filter_map(|(key, touched)| {
@@ -54,7 +55,8 @@ pub(super) fn copy_ahead(store: &Store, overlay: &Overlay, batch_bytes: u64) -> 
         if versions.peek().is_none() {
             break;
         }
-        // In a range delete, the next row is the next key to copy, so advancing saves a seek.
+        // After a range delete, the next key to copy is usually in the next row of `current`, so advancing saves a
+        // seek.
         current.advance()?;
         if batch.bytes() as u64 >= batch_bytes {
             store.set_in_hand(store.in_hand() + batch.bytes() as u64);

@@ -79,8 +79,8 @@ pub struct Overlay {
     undo: Vec<(Bytes, Option<Before>)>,
 }
 
-/// A touched key's state before a change. `ended` is append-only, so its length is enough to restore it. Copying it
-/// would make repeated changes to one key quadratic.
+/// A touched key's state before a change. `Touched::ended` is append-only, so its length is enough to restore it.
+/// Copying that list would make repeated changes to one key quadratic.
 struct Before {
     now: Option<Live>,
     ended: usize,

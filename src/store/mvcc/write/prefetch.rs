@@ -1,4 +1,4 @@
-//! Reads the versions that a batch will replace in parallel, if they have to come from disk.
+//! Uses parallel reads to load the versions that a batch will replace, if they have to come from disk.
 //!
 //! A put needs the version that it replaces. If neither the [`MetadataCache`](super::metadata_cache) nor RocksDB
 //! has it in memory, the read takes 0.1 to 0.4 ms. That is common after a restart or a snapshot install, and when

@@ -70,8 +70,8 @@ impl Writer {
         {
             let (event, _) = read_event(row)?;
             remove(place, &event, &mut batch);
-            // Don't revive a version that this same revision wrote. Undoing its own event restores the version before
-            // it.
+            // If the event replaced a version from the same revision, don't revive that version. This loop undoes the
+            // earlier event too, which restores the version from before the revision.
             if (1..main).contains(&event.previous) {
                 revive(&view, &event, self.latest.head.compacted, &mut batch)?;
             }
@@ -120,8 +120,8 @@ fn revive(
     );
     superseded(&source, key, event.previous, |meta, value| {
         let mut live = LiveValue::Inline(value);
-        // Check the list of large values too, because a value written before their feature level is inline whatever its
-        // size.
+        // The size alone doesn't decide, because values that were written at older feature levels are always inline. So
+        // also check that the value has a `large/` row.
         if let Ok(bytes) = u32::try_from(value.len())
             && u64::from(bytes) > SMALL_VALUE_BYTES_MAX
             && view
@@ -141,8 +141,8 @@ fn revive(
         if meta.lease != 0 {
             batch.put(Family::Lease, &keys::attached(meta.lease, key), &[]);
         }
-        // Keep the history row if it holds a copied value, as `copy_ahead` would have written it. The replay then
-        // doesn't need the disk space again.
+        // Keep the history row if it holds a copy of a compacted value. When the log is replayed, `copy_ahead` finds
+        // the row already there, and doesn't need the disk space a second time.
         if live.is_large() || meta.modified > compacted {
             batch.delete(Family::History, &keys::history(key, meta.modified));
         }
@@ -188,7 +188,8 @@ mod tests {
         }
     }
 
-    /// Has values that are small and large, compacted and recent, leased and not, and from before the feature level.
+    /// Returns a store with every kind of value: small and large, compacted and recent, with and without a lease. The
+    /// first 30 are written before the feature level is raised to `level`.
     fn filled(dir: &Path, level: u32) -> Writer {
         let mut writer = open(dir);
         let mut txn = writer.begin();
@@ -202,7 +203,7 @@ mod tests {
         writer
     }
 
-    /// All rows but the copies of compacted versions that are still live.
+    /// All rows, except the `history` rows that hold a copy of a version that is still live.
     fn rows(writer: &Writer) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
         let (view, mut rows) = (writer.store.engine.latest(), Vec::new());
         for family in Family::ALL {

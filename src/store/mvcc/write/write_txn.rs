@@ -40,8 +40,8 @@ use quorate_base::types::{
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// The size that one command's range deletes can have. All members must reject the same commands, so a change needs a
-/// feature level. The error in `api/messages/status.rs` quotes it.
+/// The size limit for one command's range deletes. All members must reject the same commands, so changing the limit
+/// needs a feature level. The error in `api/messages/status.rs` quotes the limit.
 const DELETE_BYTES_MAX: u64 = 2 << 30;
 /// Overhead counted per key, for its revisions, its rows and the memory used to apply it.
 const KEY_BYTES: u64 = 128;
@@ -77,7 +77,8 @@ impl OldVersion {
     }
 }
 
-/// The changes of one batch. If it is dropped after it has staged a step, the state must be opened again.
+/// The changes of one batch. If this is dropped after part of the batch was staged (written to the engine early), the
+/// state must be reopened to undo that part.
 pub struct WriteTxn<'w> {
     writer: &'w mut Writer,
     changes: Changes,
@@ -86,7 +87,8 @@ pub struct WriteTxn<'w> {
     /// Sizes of the current command and of the whole batch.
     command_bytes: u64,
     batch_bytes: u64,
-    /// The memory for deleted keys and old values. Unlike the rest of the batch, the size of its entries doesn't limit that.
+    /// The memory for deleted keys and old values. The rest of the batch is bounded by the size of its log entries, but
+    /// this part is not.
     loaded_bytes: u64,
     /// An import can't be undone from its events, so it must not be staged.
     has_imported: bool,
@@ -276,7 +278,8 @@ impl WriteTxn<'_> {
     /// Whether the next entry should begin a new batch, however small this one is.
     pub fn should_end(&self) -> bool {
         let (now, written) = (&self.changes.head, &self.writer.latest.head);
-        // Until a compaction is written, the batch must hold the small values that it makes later commands copy.
+        // After a compaction, later commands must copy more old values into `history`. Until the compaction is written,
+        // the small ones can't be copied ahead (see `carries`), and would pile up in this batch.
         now.compacted != written.compacted
             // These would keep the next entry from being staged.
             || now.level != written.level
@@ -289,7 +292,8 @@ impl WriteTxn<'_> {
     /// Writes and publishes the batch.
     pub fn commit(mut self) -> Result<Committed, Error> {
         self.post_charges();
-        // The stored quotas can catch up only through events that exist, and that aren't compacted.
+        // Opening the store brings the stored quotas up to date from the later events. After an import or a compaction,
+        // some of those events can be missing, so store the quotas now.
         self.changes.stores_quotas |=
             self.has_imported || self.changes.head.compacted != self.writer.latest.head.compacted;
         self.writer.commit(self.changes, self.batch_bytes)
@@ -530,7 +534,8 @@ impl WriteTxn<'_> {
         if old_rules::measures_deletes_by_size(self.level()) {
             return 3 * len(key) + old.value_bytes + KEY_BYTES;
         }
-        // A value that moves into a `history` row counts twice. Changing that needs a feature level.
+        // If the delete copies the value into a `history` row, the value's size counts twice. Changing this formula
+        // needs a feature level.
         deletion_memory(key)
             + if self.moves(old) {
                 2 * old.value_bytes
@@ -544,18 +549,20 @@ impl WriteTxn<'_> {
         !old.is_large && old.meta.modified <= self.changes.head.compacted
     }
 
-    /// Whether the batch moves a version's value into the history itself, if it has `other_bytes` more by then. Other
-    /// compacted values are [copied ahead](super::copy_ahead) of it.
+    /// Whether this batch itself copies a version's value into `history`, instead of having it
+    /// [copied ahead](super::copy_ahead). `other_bytes` is how much the batch will have grown by then.
     fn carries(&self, old: &OldVersion, other_bytes: u64) -> bool {
         let fits = self.batch_bytes + other_bytes + old.value_bytes < self.writer.copy_bytes;
-        // A copy whose batch is lost must be overwritten later. A compaction in this batch would be lost too.
+        // A row that is copied ahead can remain after a crash loses this batch. That is safe only if the change that
+        // later supersedes the version is sure to overwrite the row. Use the compacted revision from before this batch,
+        // because the crash would also lose a compaction in this batch.
         let always_gets_row = old.meta.modified <= self.writer.latest.head.compacted
             || old.value_bytes > CHAINED_BYTES_MAX;
         self.moves(old) && (fits || !always_gets_row)
     }
 
-    /// The live version of `key`. Its value is read only if it is `wanted`, or if the batch can carry it into the
-    /// history.
+    /// The live version of `key`. Its value is read only if it is `wanted`, or if superseding it would make this batch
+    /// copy the value into `history`.
     fn old(&self, key: &Bytes, wanted: bool) -> Result<Option<OldVersion>, Error> {
         if let Some(touched) = self.changes.overlay.get(key) {
             return Ok(touched.now.as_ref().map(OldVersion::pending));
@@ -826,11 +833,11 @@ impl WriteTxn<'_> {
         Ok(())
     }
 
-    /// Records the archive's progress, unless the leader of `term` was deposed before this entry. The progress is left
-    /// out of the digest, because members use the digest to tell whether anything else has changed.
+    /// Records the archive's progress, unless the leader of `term` was deposed before this entry. The digest ignores
+    /// the progress, so that members can use it to detect all other changes.
     ///
-    /// Once the archive is encrypted, unencrypted progress is ignored too, so a leader without a key can neither continue
-    /// the timeline nor start another. Only the end of the archive turns encryption off.
+    /// Once the archive is encrypted, unencrypted progress is ignored too, so a leader without a key can neither
+    /// continue the timeline nor start another. Only `None`, which ends archiving, turns encryption off.
     pub fn set_archived(&mut self, term: u64, archived: Option<Archived>) {
         let is_allowed = match archived {
             None => true,

@@ -75,7 +75,7 @@ impl Writer {
             stored_quotas,
             latest,
         };
-        // The index already describes the state without the staged steps, so take it out while they are undone.
+        // The count index doesn't include the staged steps. Take it out, so that undoing the steps doesn't change it.
         let index = writer.latest.index.take();
         writer.discard_steps(index)?;
         Ok(writer)

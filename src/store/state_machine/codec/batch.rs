@@ -79,7 +79,8 @@ impl BatchBuilder {
         });
     }
 
-    /// Adds a [ticket](super::stamp) for one of the commands that have just been stamped for `term`.
+    /// Adds a [ticket](super::stamp), by which a relaying member recognizes its write. `command` is the write's index
+    /// among the commands that have just been stamped for `term`.
     pub fn ticket(&mut self, ticket: u64, command: usize, term: u64) {
         push_record(&mut self.encoded, |out| {
             put_stamp(out, of_ticket(ticket, command, term), 0);

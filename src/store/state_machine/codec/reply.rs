@@ -154,7 +154,8 @@ fn put_outcome(out: &mut BytesMut, outcome: &Outcome) {
             out.put_u8(OMITTED);
             put_u64(out, *bytes);
         }
-        // Its views can't be sent, so the receiver must build its own reply.
+        // The unfinished reads need views of this member's store, which can't be sent. So the receiver must build its
+        // own reply.
         Outcome::UnfinishedTxn(_) => {
             out.put_u8(OMITTED);
             put_u64(out, 0);

@@ -13,7 +13,7 @@ pub struct Stamp {
     /// A random number that identifies the process that received the commands.
     pub process: u64,
     pub sequence: u64,
-    /// In an entry of any other term, the commands have no effect.
+    /// The commands take effect only if their log entry has this term.
     pub term: u64,
 }
 
@@ -53,7 +53,8 @@ pub(super) fn of_ticket(ticket: u64, command: usize, term: u64) -> Stamp {
     }
 }
 
-/// The tickets among a batch's stamps whose writes take effect in `term`, each with the write's index in the batch.
+/// Finds the tickets among a batch's stamps. Returns each ticket with the index of its write in the batch, and skips
+/// those whose writes have no effect in `term`.
 pub fn tickets(stamps: &[Stamped], term: u64) -> Vec<(u64, usize)> {
     let (mut found, mut covered) = (Vec::new(), 0..0);
     for (stamp, part) in stamps {

@@ -142,7 +142,8 @@ impl Replay<'_> {
 
     fn command(&mut self, mut wanted: Wanted) -> Result<(), Error> {
         if let Command::SetQuota(counted) = &mut wanted.command {
-            // Treat the count as current, because the events needed to bring it up to date may be lost.
+            // The quota's usage was counted at an earlier revision. Treat it as current, because the events needed to
+            // bring it up to date may be lost.
             counted.revision = self.txn.revision();
         }
         match &wanted.command {
@@ -188,9 +189,9 @@ impl Replay<'_> {
             false => None,
         };
         let is_revision_unknown = match result {
-            // A delete can be too large here although it originally succeeded, so treat `TooLarge` as an unknown
-            // outcome. Compacted values count toward a delete's size limit, and every salvaged value is compacted.
-            // The usage of a quota is only an upper bound here.
+            // These two refusals count as unknown outcomes, because the command may originally have succeeded. A delete
+            // can be larger here, because compacted values count toward its size, and every salvaged value is
+            // compacted. A quota can be fuller here, because its usage is only an upper bound.
             None | Some(Err(Refusal::TooLarge | Refusal::OverQuota { .. })) => {
                 if let Err(error) = self.lose(&wanted.command) {
                     error.into_refusal()?;

@@ -89,7 +89,7 @@ fn long_read_sees_the_middle_of_its_transaction_after_everything_is_deleted_and_
         txn("get k l; put k0002 first; del k0003; txn{|get k l; put k0004 second|}; get k l rev=3"),
         command("put k0005 later"),
     ];
-    // An allowance with a limit makes the member read everything at once.
+    // With `Awaited::Elsewhere`, the member puts off no reads, so this gives the expected replies.
     let at_once = Awaited::Elsewhere(ReplyLimit {
         command_bytes: usize::MAX,
         entry_bytes: usize::MAX,

@@ -70,7 +70,8 @@ impl TestStore {
             metadata_cache_bytes: 160,
             // One member copies every old value ahead of its batch, and the other only some.
             copy_bytes: (self.seed - 1) * 1000,
-            // The members stage their batches after every deleted key, after every third, and never.
+            // Depending on the seed, a member stages its batch after every deleted key, after every third one, or
+            // never.
             step_bytes: match self.seed {
                 1 => 0,
                 2 => 1000,
@@ -182,7 +183,7 @@ struct Step {
     entries: Vec<Vec<Command>>,
     /// An automatic compaction: how many revisions stay readable, and how many older ones are retained for undo.
     compaction: Option<(Revision, Revision)>,
-    /// A full disk drops the events up to this many revisions below the compacted one.
+    /// Simulates a full disk: drops the retained events that are more than this many revisions below the compacted one.
     cut: Option<Revision>,
     upkeep: [Upkeep; 2],
     queries: Vec<RangeQuery>,
@@ -329,7 +330,8 @@ fn run(steps: &[Step], seeds: [u64; 2]) {
     for step in steps {
         let mut entries = Vec::new();
         let mut expected = Vec::new();
-        // As on a leader, other entries come between choosing a cut and applying it.
+        // Choose where to cut the retained history now, but apply the cut after this step's other entries. A real
+        // leader has the same delay.
         let drop_history = step.cut.map(|kept| {
             let store = members[0].machine().store();
             let cut = store

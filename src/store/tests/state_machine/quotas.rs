@@ -145,7 +145,7 @@ struct Model {
     /// The key, the size and the end of every old version and deletion that isn't compacted.
     old: Vec<(Bytes, u64, i64)>,
     limits: BTreeMap<Bytes, u64>,
-    /// All bytes ever charged, which bounds what a compaction can leave behind.
+    /// All bytes ever charged. This bounds the compacted bytes that a quota's usage can still include.
     charged: u64,
 }
 
@@ -256,8 +256,10 @@ impl Model {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 40, rng_seed: RngSeed::Fixed(128), ..ProptestConfig::default() })]
 
-    /// One member gets whole entries, writes them in steps and restarts. The second gets one command at a time.
-    /// A lease records its log index, so the hash is compared with a third, which gets whole entries and never restarts.
+    /// The first member gets whole entries, writes them in steps and restarts. The second gets one command per entry.
+    ///
+    /// That changes the log indexes that leases record, and so the state hash. The first member's hash is therefore
+    /// compared with that of a third, which gets whole entries and never restarts.
     #[test]
     fn usage_matches_a_model_on_members_that_batch_and_restart_differently(
         entries in vec((vec(step(), 1..8), 0..10), 10..40),

@@ -132,7 +132,8 @@ impl WriteTxn<'_> {
         }
     }
 
-    /// Finds expired tokens by scanning all of them, which can be slow. Only old entries need this.
+    /// Finds expired tokens by scanning all of them, which can be slow. Only entries that are applied at old feature
+    /// levels need this.
     fn tokens_over(&self, round: u64) -> Result<Vec<TokenId>, Error> {
         let mut candidates = BTreeSet::new();
         tokens::each(&self.view(), |id, token| {
@@ -292,8 +293,8 @@ mod tests {
             scene.age(&[], Some(4));
             let known = [0, 1, 2].map(|number| scene.is_known(number));
             assert_eq!(known, [false, true, false]);
-            // Passing expired tokens to the aging command deletes any that remain. A late report of an old use does not
-            // revive them.
+            // Report that all three tokens were used in round 0. That must not revive the expired ones, and deletes
+            // them if they are still stored.
             let all: Vec<_> = (0..3).map(|number| (id(number), 0)).collect();
             scene.age(&all, None);
             let expected = TokenRounds {

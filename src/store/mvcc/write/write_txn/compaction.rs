@@ -63,7 +63,8 @@ impl WriteTxn<'_> {
         Ok(())
     }
 
-    /// Drops retained history to free space. Has no effect if retention was turned off after the leader chose the cut.
+    /// Drops the retained history before `cut` to free space. Has no effect if retention was turned off after the
+    /// leader chose `cut`.
     pub fn drop_history(&mut self, cut: Cut, shortage: Shortage) -> Result<(), Error> {
         let head = &mut self.changes.head;
         let is_valid = cut.since <= head.compacted && cut.events_floor <= cut.since;

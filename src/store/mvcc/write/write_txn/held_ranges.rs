@@ -13,8 +13,8 @@ impl WriteTxn<'_> {
         Allowance::up_to(self.writer.quick_read_bytes).without_long_scans()
     }
 
-    /// Whether [`Self::hold_range`] can be called. Once the batch has staged a step, a view of the published state lacks
-    /// those changes. And all held ranges together must fit in memory.
+    /// Whether [`Self::hold_range`] can be called. It can't once the batch has staged a step, because a held range
+    /// wouldn't see the staged changes. Nor can it while held ranges use too much memory.
     pub fn can_hold_range(&self) -> bool {
         !self.writer.is_staging && self.writer.held_bytes.load(Relaxed) <= self.writer.step_bytes
     }

@@ -5,7 +5,8 @@ use crate::mvcc::{Lineage, Parent, old_rules};
 use quorate_base::types::Position;
 
 impl WriteTxn<'_> {
-    /// Call this for each entry, before its commands. `is_signed` is called only for the first few entries of a term.
+    /// Call this for each entry, before its commands. `is_signed` says whether the entry has a stamp. It is called only
+    /// until the term has such an entry, which is one of its first few.
     pub fn note_entry(&mut self, at: Position, body: &[u8], is_signed: impl FnOnce() -> bool) {
         let lineage = self.changes.lineage.as_ref();
         let lineage = lineage.unwrap_or(&self.writer.latest.lineage);

@@ -8,7 +8,8 @@ use crate::mvcc::prefix_quota::table::Quotas;
 use crate::mvcc::{Error, Refusal, RequestError};
 use crate::storage::keys;
 
-/// A new quota's count can be at most this many revisions old, because catching up further would delay other commands.
+/// A new quota's usage is counted before the command is proposed. That count can be at most this many revisions old,
+/// because bringing an older one up to date would delay other commands.
 const COUNT_AGE_MAX: i64 = 50_000;
 
 impl WriteTxn<'_> {
@@ -78,7 +79,8 @@ impl WriteTxn<'_> {
         self.charge(key, || Charge::of(key, None, Some(value_bytes)));
     }
 
-    /// Notes what a change costs. The quotas change when the command ends, so that a rollback has nothing to undo.
+    /// Notes what a change adds to its quota's usage. The usage is updated only when the command ends, so that a
+    /// rollback has nothing to undo.
     pub(super) fn charge(&mut self, key: &[u8], charge: impl FnOnce() -> Charge) {
         let Some(place) = self.changes.quotas.place_of(key) else {
             return;

@@ -47,8 +47,8 @@ impl WriteTxn<'_> {
         let old = self.old(&key, false)?;
         let mut now = now.map(|(meta, value)| self.live(meta, value));
         if let Some(live) = &mut now {
-            // A running member stores the value inline. A large value needs an event below the events floor, and the
-            // member may be removing those events at this moment.
+            // On a running member, store even a large value inline. Otherwise the value would be held by an event below
+            // the events floor, and the member may be removing such events at this moment.
             live.is_large &= self.changes.head.applied.is_none();
             self.changes
                 .settled
