@@ -11,7 +11,8 @@ use std::process::Command;
 pub(super) fn issue(spec: &mut Spec) -> Result<ClientTlsSettings> {
     std::fs::create_dir_all(&spec.dir).context("make the directory")?;
     let dir = spec.dir.canonicalize()?.join("certificates");
-    // All members share one address, and so one certificate. Their connections come from 127.0.0.1.
+    // All members listen on one IP address, so they share one certificate. It also names 127.0.0.1, because their
+    // outgoing connections come from there.
     let hosts = format!("all={},127.0.0.1", spec.layout.client_socket(1).ip());
     let output = Command::new(Program::Quorate.binary()?)
         .args(["init", &hosts, "--dir"])

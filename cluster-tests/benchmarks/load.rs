@@ -111,8 +111,8 @@ impl Keys {
     }
 }
 
-/// Retries transient errors, which is safe for these puts. For example, a saturated disk can cause a leader change.
-/// Returns the revision of the puts.
+/// Sends the puts, and returns their revision. They are safe to repeat, so transient errors are retried, such as those
+/// from a leader change that a saturated disk causes.
 pub async fn put_all(kv: &mut KvClient<Connection>, request: TxnRequest) -> Result<i64> {
     let begun = Instant::now();
     loop {

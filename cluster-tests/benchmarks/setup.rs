@@ -351,7 +351,8 @@ impl Running {
         Ok(approximate(process::resident_bytes(self.process(node)?)?) / 1e6)
     }
 
-    /// The size of the first leader's data directory. `du` counts hard links once, and prints a total even if files vanish.
+    /// The size of the data directory of the member that was leader at startup. Uses `du`, because it counts hard links
+    /// once, and prints a total even if files vanish.
     pub fn disk_bytes(&mut self) -> Result<u64> {
         let leader = self.leader;
         let dir = self.cluster()?.data_dir(leader);
@@ -367,7 +368,7 @@ impl Running {
             .context("read the output of du")
     }
 
-    /// The total number of log fsyncs on all members. An empty handler has none.
+    /// The total number of log fsyncs on all members. It is 0 for `System::Empty`, which has no log.
     pub async fn fsyncs(&self) -> Result<u64> {
         let Servers::Cluster(cluster) = &self.servers else {
             return Ok(0);

@@ -48,8 +48,8 @@ macro_rules! calls {
             $($name($request),)*
             /// One stream, with a request for each of these leases.
             LeaseKeepAlive(Vec<i64>),
-            /// Grants a lease and revokes it immediately. No lease remains, so the request can use any TTL, and also ID
-            /// 0.
+            /// Grants a lease and revokes it immediately. No lease remains to expire or to differ between the stores.
+            /// So the request can use any TTL, and also ID 0, for which each store picks its own ID.
             LeaseGrantAndRevoke(LeaseGrantRequest),
             /// `holder` takes the lock, and `waiter` waits for it and gets it. The lock is free at the end.
             ContendedLock { name: Bytes, holder: i64, waiter: i64 },
@@ -216,8 +216,8 @@ impl Call {
         first.set_sort_target(SortTarget::Create);
         let answer = client.kv.range(first).await.context("who holds the lock")?;
         let holder = answer.into_inner().kvs.into_iter().next();
-        // For `ContendedLock`, even the holder's own key counts. Locking again creates a revision only in Quorate, so
-        // that case is compared only as a single Lock call.
+        // `ContendedLock` needs a free lock, so it is skipped even if `holder` already has it. Locking again creates a
+        // revision only in Quorate, and the comparison makes up for that only in a single call.
         if let Self::ContendedLock { .. } = self {
             return Ok(holder.is_some());
         }

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 /// How long the reference etcd can take to deliver a write's events.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long etcd can take to remove compacted data. Until then, its hash of an empty store still covers that data.
+/// How long etcd can take to remove compacted data. If the store is otherwise empty, etcd's hash covers that data until
+/// it is removed, so a comparison of hashes is retried for this long.
 const REMOVAL: Duration = Duration::from_secs(5);
 
 /// Both clusters, and the watch streams to them.
@@ -299,7 +300,8 @@ impl Lockstep {
             revision => revision,
         };
         let call = Call::HashKv(HashKvRequest { revision });
-        // The hash of a compacted revision stays available, unless another compaction ran before the hash was computed.
+        // A store keeps the hash of a revision at which it compacted. But it lacks that hash if the next compaction ran
+        // before it was computed. So accept an error for revisions before the latest compaction.
         let may_be_lost = revision < self.stores.compacted;
         let who = self.subject.describe(member);
         let what = format!("{who} to hash revision {revision} as etcd does");

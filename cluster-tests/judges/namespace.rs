@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 static CURRENT: RwLock<Option<Namespace>> = RwLock::new(None);
 
-/// The only calls that are sent from inside a namespace, whatever a workload or a fault asks for.
+/// While a namespace is set, only these calls are sent. Any other call is blocked, even if a workload or a fault asks
+/// for it.
 const ALLOWED_CALLS: &[&str] = &[
     "Range",
     "Put",

@@ -1,4 +1,5 @@
-//! Lists the stories for `quorate-lab`, whose users have no clone to read them from.
+//! Embeds the stories (the scripts in `cluster-tests/golden`) in `quorate-lab`, whose users have no clone of the
+//! repository to read them from.
 #![allow(clippy::print_stdout, reason = "how a build script talks to cargo")]
 
 use std::error::Error;

@@ -15,7 +15,8 @@ use std::fmt::Write as _;
 /// A name and its description.
 type Entry = (String, String);
 
-/// Formats the whole list, with the faults that either a simulation or a real run can inject.
+/// Formats the whole list. It shows the faults of a simulation if `for_simulation` is set, and otherwise those of a run
+/// with real processes.
 pub fn text(for_simulation: bool) -> Result<String> {
     let mut text = String::new();
     let sections = [

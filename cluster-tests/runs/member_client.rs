@@ -49,7 +49,8 @@ impl MemberClient {
     /// Creates a client that connects on first use and reconnects automatically.
     pub fn open(url: &str, deadline: Duration) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())
-            // Members reject this user agent's calls instead of holding them. Workloads then move on to another member.
+            // With this user agent, a member that can't serve a call rejects it instead of keeping it waiting.
+            // Workloads then move on to another member.
             .and_then(|it| it.user_agent("quorate-client"))
             .context("endpoint")?
             .connect_timeout(deadline.min(Duration::from_secs(1)))

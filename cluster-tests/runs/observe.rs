@@ -1,6 +1,6 @@
 //! A member's status for the judges, from Quorate's `Inspect` call or etcd's `Status`.
 //!
-//! The judges also run against a real etcd, which validates them.
+//! etcd is supported so that the judges can be validated, by running them against a real etcd.
 
 use crate::dial;
 use crate::member_client::MemberClient;

@@ -1,5 +1,7 @@
-//! The commands of `scripts/partition` that need none of Quorate's code. `cluster-tests` and `quorate-lab` both have
-//! them, so the script builds no server if it is given one.
+//! The commands of `scripts/partition` that need none of Quorate's code.
+//!
+//! Both `cluster-tests` and `quorate-lab` have these commands. So if the script is given an existing `quorate` binary,
+//! it builds only `quorate-lab`, which contains no server.
 
 use crate::application;
 use crate::cluster::access::Access;

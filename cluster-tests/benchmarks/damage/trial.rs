@@ -159,8 +159,8 @@ impl Original {
     }
 }
 
-/// Prepares a cluster whose members run in the calling thread's network namespace. Each member gets a new spawner,
-/// which inherits that namespace.
+/// Prepares a cluster whose members run in the calling thread's network namespace. A `Spawner` is the thread that
+/// starts a member, so each member gets a new one, which inherits that namespace.
 async fn prepare(spec: Spec) -> Result<Cluster> {
     let mut cluster = Cluster::prepare(spec).await?;
     for node in NODES {

@@ -41,7 +41,8 @@ impl Controller {
         controllers.collect()
     }
 
-    /// Updates the object if it is unchanged, and returns whether it was. Either way, records its current revision.
+    /// Updates the object unless it has changed since this client last saw it. Returns whether the update succeeded.
+    /// Either way, records the object's current revision.
     async fn update(&mut self, number: u64, value: Bytes) -> Result<bool, Status> {
         let (key, known) = (
             self.keys.key(number),

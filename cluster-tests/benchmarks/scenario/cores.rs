@@ -1,6 +1,8 @@
 //! Estimates how a member scales beyond this machine's processors. The member is configured for more processors, and
-//! each thread's CPU time is measured. Client requests are spread over several threads, so the throughput limit is the
-//! busiest thread that all clients share.
+//! each thread's CPU time is measured.
+//!
+//! The threads that serve clients grow in number with the processors. The threads that all clients share don't, so the
+//! busiest of those limits the throughput.
 
 use crate::figures::{Figures, Unit};
 use crate::load::{Call, Keys, KvCaller, closed_loop};
@@ -9,7 +11,8 @@ use anyhow::{Context as _, Result};
 
 const KEYS: Keys = Keys::new(10_000);
 const CLIENTS: usize = 256;
-/// The processor counts to configure. They give one to four client threads, in addition to the two shared threads.
+/// The processor counts to configure. With 3 to 6, a member runs one to four threads that serve clients, and two
+/// threads that all clients share.
 const PROCESSORS: [usize; 4] = [3, 4, 5, 6];
 /// Name prefixes of the threads whose number grows with the processors.
 const SPREAD: [&str; 2] = ["clients-", "rocksdb:"];

@@ -10,8 +10,8 @@ use lab_runs::cluster::local::Spec;
 use lab_runs::cluster::proxies::Wiring;
 use std::time::Duration;
 
-/// The links get their delay only after startup. A member then needs 32 heartbeats to attribute the longer round trip
-/// to distance rather than to queueing.
+/// The time for members to adapt to the links' delay, which is added only after startup. For the first 32 heartbeats, a
+/// member takes the longer round trip for queueing rather than distance.
 const WARM_UP: Duration = Duration::from_secs(5);
 const SMALL: Keys = Keys::new(10_000);
 const LARGE: Keys = Keys {

@@ -44,8 +44,8 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
     // A p99 needs about a thousand calls.
     let duration = 3 * setup.duration;
-    // During a flood, etcd rejects the quiet client too. So that client retries on etcd, and its latency is the time
-    // until a call succeeds.
+    // During a flood, etcd rejects the quiet client's calls as well as the flood's. So on etcd the quiet client
+    // retries, and its latency is the time until a call succeeds.
     let puts = match setup.system {
         System::Etcd => format!("{QUIET} -retry"),
         System::Quorate | System::Empty => QUIET.to_owned(),

@@ -1,5 +1,5 @@
-//! Row 27 in `goals.rs`: puts and gets through etcd's Go client. It takes more CPU time away from the servers than the
-//! benchmark's own client does.
+//! Row 27 in `goals.rs`: puts and gets through etcd's Go client. That client needs more CPU time than the benchmark's
+//! own, which leaves less for the servers on the same machine.
 
 use crate::figures::{Figures, Unit};
 use crate::load::Keys;

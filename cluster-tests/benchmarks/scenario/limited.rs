@@ -1,4 +1,4 @@
-//! Members with a memory limit. `scripts/test memory` turns it into a hard one.
+//! Members that are configured with a memory limit. Under `scripts/test memory`, a cgroup also enforces that limit.
 
 use crate::figures::{Figures, Unit};
 use crate::load::approximate;

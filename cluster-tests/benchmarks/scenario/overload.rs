@@ -1,6 +1,7 @@
 //! Row 19 in `goals.rs`: puts at a fixed rate of three times the cluster's capacity.
 //!
-//! The figure includes the client's own CPU use, which is the same whether a call succeeds or is rejected.
+//! The client shares the machine with the members, so its own CPU use affects the result. A rejected call costs it as
+//! much as a successful one.
 
 use crate::figures::{Figures, Unit};
 use crate::load::{Call, Keys, KvCaller, approximate, closed_loop};

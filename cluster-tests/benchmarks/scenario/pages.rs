@@ -112,7 +112,8 @@ impl Pages {
     }
 }
 
-/// Counts frames by the prefix that follows each chunk's length, and ignores the rest.
+/// Counts the frames that a page receives, without parsing them. A read counts as a frame if it starts with an HTTP
+/// chunk length followed by `event: frame`.
 async fn read(mut page: TcpStream, frames: Arc<AtomicU64>) {
     const BEGINNING: &[u8] = b"event: frame\n";
     const LENGTH_MAX: usize = 8;

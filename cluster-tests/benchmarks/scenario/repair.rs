@@ -18,8 +18,8 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         .await?;
     servers.fill(KEYS, 0).await?;
     servers.wait_until_idle().await?;
-    // A p99 varies a lot, so alternate between the two settings. With an interval of 1 s, all members scrub
-    // continuously, on one shared disk.
+    // Measure without and with scrubbing in turn, several times, because a single p99 varies a lot. An interval of 1 s
+    // makes all members scrub continuously, on one shared disk.
     let mut p99s = [Vec::new(), Vec::new()];
     for _ in 0..TURNS {
         p99s[0].push(put_p99(setup, &mut servers, "--scrub-interval=0s").await?);

@@ -32,7 +32,8 @@ pub fn common(recording: &Recording) -> Recording {
     {
         errors.truncate(1);
     }
-    // If no endpoint is reachable, our client also lists the endpoints and suggests a fix.
+    // If no endpoint is reachable, our client follows the error with the endpoints and a suggested fix. etcdctl
+    // doesn't, so keep only the error.
     if errors.last().is_some_and(|line| line.starts_with(ADVICE)) {
         errors.truncate(1);
     }
@@ -46,7 +47,8 @@ pub fn common(recording: &Recording) -> Recording {
         stdout = parts.join(",");
     }
     if recording.line.ends_with("-w protobuf") {
-        // Mask the term, which is a header's last field, because etcd starts in term 2.
+        // Mask the term, because etcd starts in term 2. It is the header's last field, and its protobuf tag (0x20)
+        // reads as a space.
         let is_number = |character| ('\u{1}'..'\t').contains(&character);
         stdout = masked_after(&stdout, " ", is_number);
     }

@@ -1,7 +1,7 @@
 //! Commands for users, roles and authenticated requests. Each line runs to completion.
 //!
-//! Text after `<<` goes to stdin, with `;` for a newline. etcdctl hides that input with `stty`, which complains that
-//! there is no terminal.
+//! Text after `<<` goes to stdin, with `;` for a newline. etcdctl runs `stty` to hide passwords as they are typed.
+//! `stty` complains that there is no terminal, and `mask` removes that complaint.
 
 use super::tool::{Recording, Tool};
 use anyhow::Result;

@@ -13,7 +13,8 @@ use rand::rngs::StdRng;
 
 /// The range of costs for the longest path.
 const COSTS: std::ops::RangeInclusive<usize> = 126..=130;
-/// The client can't decode responses that are nested more deeply. The hostile-input test covers those.
+/// The deepest nesting to generate, because the client can't decode deeper responses. The hostile-input test covers
+/// deeper transactions.
 const LEVELS_MAX: usize = 40;
 
 /// A transaction whose longest path costs 126 to 130.

@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 /// The small key pool. All keys are between "s" and "t". There can be at most twelve, because Go's sort is unstable for
-/// longer lists.
+/// longer lists, so etcd would return tied keys in an arbitrary order.
 const SMALL: &[&[u8]] = &[
     b"s",
     b"s\0",
@@ -53,7 +53,9 @@ pub enum Area {
 }
 
 /// Generates steps from the stores' current revision, leases and watchers. `exceptions` later filters out the steps
-/// that must not be sent to etcd. It never adds a valid member, because the cluster's size affects responses.
+/// that must not be sent to etcd.
+///
+/// No generated step succeeds in adding a member, because the cluster's size affects responses.
 #[derive(Debug)]
 pub struct Generator {
     pub(super) random: StdRng,

@@ -220,7 +220,8 @@ impl Generator {
         AlarmRequest {
             action,
             member_id: match self.random.random_range(u64::from(action != 0)..4) {
-                // Avoid member ID 2. `adopt` uses that ID for a CORRUPT alarm that also blocks reads.
+                // Avoid member ID 2, which `quorate adopt` uses. A CORRUPT alarm with that ID blocks reads as well as
+                // writes.
                 2 => 4,
                 id => id,
             },

@@ -1,8 +1,8 @@
 //! After a random run, takes a snapshot of etcd and an etcd-format snapshot of Quorate, and imports both as `quorate
 //! snapshot restore` does.
 //!
-//! The import recomputes every number and the overall hash, and checks them against the file. So it is enough to check
-//! here that both imports give the same result.
+//! The import recomputes each key's create revision and version, and the overall hash, and checks them against the
+//! file. So it is enough to check here that both imports give the same result.
 
 use crate::lockstep::Lockstep;
 use anyhow::{Context as _, Result, ensure};

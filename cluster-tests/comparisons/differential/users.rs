@@ -32,8 +32,8 @@ use std::collections::{BTreeMap, VecDeque};
 use tonic::Code;
 
 const USERS: [&str; 4] = ["root", "ann", "bob", "cat"];
-/// Each role with its range ends, one for each of [`KEYS`]. A role is granted only one range per key here.
-/// `src/store/auth/change/tests.rs` covers several.
+/// Each role, with the range end that its permission uses for each of [`KEYS`]. So a role never has two ranges that
+/// start at the same key. `src/store/auth/change/tests.rs` covers that case.
 const ROLES: &[(&str, [&str; 5])] = &[
     ("root", [""; 5]),
     ("readers", ["c", "", "\0", "b", ""]),

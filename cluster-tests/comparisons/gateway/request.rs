@@ -125,7 +125,7 @@ fn masked(path: &str, text: &str) -> String {
     let masks = MASKED.iter().filter(|(part, _)| path.contains(part));
     for field in masks.flat_map(|(_, fields)| *fields) {
         for before in [format!("\"{field}\":\""), format!("\"{field}\":[\"")] {
-            // Keep the TTL of -1, which means that the lease doesn't exist.
+            // Masking stops at a minus sign, so that a TTL of -1 stays visible. It means that the lease doesn't exist.
             text = masked_after(&text, &before, |character| !['"', '-'].contains(&character));
         }
     }

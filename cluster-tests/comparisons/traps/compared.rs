@@ -42,7 +42,8 @@ pub(super) async fn limit_interacts_with_sorting_and_counting(
     for (key, value) in [("a", "3"), ("b", "2"), ("c", "1")] {
         store.send(put(key, value)).await?;
     }
-    // With an order, the limit applies after sorting. Without one, only the first two keys are sorted.
+    // With `Ascend`, etcd sorts all keys and then applies the limit, which gives "c". With `None`, it sorts only the
+    // first two keys (one more than the limit), which gives "b".
     for order in [SortOrder::Ascend, SortOrder::None] {
         let sorted = with(all(), |range| {
             range.limit = 1;
@@ -177,7 +178,8 @@ pub(super) async fn duplicate_keys_are_refused_in_the_branch_not_taken_too(
 pub(super) async fn a_path_of_128_operations_is_taken_and_129_is_refused(
     store: &mut Transcript,
 ) -> Result<()> {
-    // The limit applies to the longest path. The hostile-input test covers deeper nesting.
+    // Each outer level counts as one operation, so 28 levels with 101 puts in the innermost make 128. The hostile-input
+    // test covers deeper nesting.
     for (levels, puts) in [(1, 128), (1, 129), (28, 101), (28, 102)] {
         let puts: Vec<_> = (0..puts)
             .map(|n: usize| put(n.to_string(), "x").op())
@@ -305,7 +307,8 @@ pub(super) async fn without_space_deletions_and_reads_go_through(
     store.send(alarm(1)).await?;
     store.send(put("c", "x")).await?;
     store.send(grant(2601, 600)).await?;
-    // A put is rejected even in the branch that is not taken.
+    // During the NOSPACE alarm, a transaction with a put is rejected, even if the put is in the branch that is not
+    // taken.
     let puts = vec![put("c", "x").op()];
     store
         .send(with(just([delete("a", "").op()]), |txn| txn.failure = puts))

@@ -127,7 +127,8 @@ pub(super) async fn a_stream_that_needs_a_leader_ends_without_one(
     let killed = Instant::now();
     let words = "etcdserver: no leader";
     is_status(&needs.end().await?, Code::Unavailable, words)?;
-    // Expect three election timeouts, plus the time to notice that the leader is gone.
+    // The stream should outlive the quorum by three election timeouts, plus the time to notice that the leader is gone.
+    // This checks only that it didn't end right away.
     let after = killed.elapsed();
     ensure!(
         after > Duration::from_millis(300),
@@ -210,8 +211,8 @@ pub(super) async fn members_are_added_once_and_promoted_when_in_sync(
         peer_ur_ls: urls.iter().map(|url| (*url).to_owned()).collect(),
         is_learner,
     };
-    // Nothing listens on this port. Adding a member fails until the existing members have been up for a while, so
-    // retry.
+    // The learner gets a port on which nothing listens, so it never starts. Retry the call, because it is rejected
+    // until the existing members have been up for a while.
     let stranger = "http://127.0.0.1:9";
     let added = until(
         "a learner to be taken",
@@ -235,8 +236,8 @@ pub(super) async fn members_are_added_once_and_promoted_when_in_sync(
         added.members.len()
     );
 
-    // A member's ID is derived from its URLs and the current second. The case that repeats the learner's URL adds a
-    // second URL, so that its ID differs from the learner's.
+    // The case that repeats the learner's URL adds a second URL. A member's ID is derived from its URLs and the current
+    // second, so the learner's URL alone could fail as a duplicate ID instead of as a duplicate URL.
     let known = format!("http://{}", cluster.peer_address(1));
     for (request, code, words) in [
         (

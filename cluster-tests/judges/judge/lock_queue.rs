@@ -282,7 +282,8 @@ mod tests {
         store.call("lock.3", Call::Acquire { name, lease, value })
     }
 
-    /// Deletes the lease's key. `client` belongs to the workload only if its name says so.
+    /// Deletes the lease's key. A `client` named like `lock.3` counts as one of the lock workload's clients, and one
+    /// named `member` doesn't.
     fn delete(store: &mut ModelStore, client: &str, lease: i64) {
         store.delete(client, &queue_key(QUEUE, lease));
     }

@@ -110,7 +110,8 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
     let mut findings: Vec<Finding> = JUDGES.iter().flat_map(|judge| judge(&case)).collect();
     findings.push(coverage::judges(recording, &findings));
     if let Some(time) = liveness::time_without_copy(recording) {
-        // Calls that began just before the damage, or just before the repair, can fail too.
+        // Widen the period by a call's deadline at both ends, because calls that began just before the damage, or just
+        // before the repair, can fail too.
         let margin = DEADLINE.as_secs() * 1_000_000;
         let time = time.start.saturating_sub(margin)..time.end.saturating_add(margin);
         for finding in &mut findings {

@@ -147,7 +147,8 @@ impl ModelStore {
                 self.expire(*id);
                 Answer::Revoked
             }
-            // Every call wins at once, so a test decides whether that is right.
+            // The model grants every lock immediately, even one that is held. So a test can build wrong histories as
+            // well as correct ones.
             Call::Acquire { name, lease, value } => {
                 let key = queue_key(name, *lease);
                 let put = Act::Put {

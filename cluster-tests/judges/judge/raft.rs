@@ -19,8 +19,8 @@ use std::collections::BTreeMap;
 
 /// The maximum number of violations to report.
 const SHOWN: usize = 5;
-/// The most terms that may have a leader after the last fault. Each of seven members may still hand over leadership
-/// once for a repair, and once more when it stops.
+/// The maximum number of terms with a leader after the last fault. It allows for seven members that each hand over
+/// leadership twice: once for a repair, and once when they stop.
 const LAST_TERMS_MAX: usize = 20;
 
 fn finding(
@@ -216,9 +216,9 @@ fn commits(samples: &[Sample], at: usize) -> bool {
 /// Whether the sample at index `at` was taken during a snapshot installation. The state is replaced first and the log a
 /// moment later, and on a busy machine several samples can fall in between.
 ///
-/// To confirm this, the next sample that differs must report one more installed snapshot than the last one before, and
-/// that snapshot must cover the applied index. If the member restarts first, this sample is accepted, and the new
-/// process's samples are checked instead.
+/// The evidence is the member's next sample with a different log or snapshot. It must count more installed snapshots
+/// than the member had before it entered this state, and its snapshot must cover this sample's applied index. If the
+/// member restarts first, this sample is accepted, and the new process's samples are checked instead.
 fn installs(samples: &[Sample], at: usize) -> bool {
     let (earlier, later) = samples.split_at(at);
     let Some((sample, later)) = later.split_first() else {
@@ -231,7 +231,8 @@ fn installs(samples: &[Sample], at: usize) -> bool {
     let counted = before
         .filter(|before| before.boot == sample.boot)
         .map_or(0, |before| before.snapshots_installed);
-    // Don't compare `snapshots_installed`, because it rises after the state is replaced but before the log is.
+    // A higher `snapshots_installed` doesn't show that the installation is over, because the counter rises after the
+    // state is replaced but before the log is.
     let is_same = |next: &&Sample| {
         (next.boot, next.last_log, next.snapshot) == (sample.boot, sample.last_log, sample.snapshot)
     };

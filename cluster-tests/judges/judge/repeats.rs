@@ -1,6 +1,7 @@
-//! Checks that no put of the simulation's model clients is applied twice.
+//! Checks that no put is applied twice, for the simulation's two extra clients: the model of etcd's Go client, and the
+//! client with one endpoint.
 //!
-//! The [oracle](super::oracle) checks the same for the workloads. But the model clients' deadline is over three times
+//! The [oracle](super::oracle) checks the same for the workloads. But these two clients' deadline is over three times
 //! as long, which gives a member time to propose a write again after an election or a snapshot.
 
 use super::case::Case;

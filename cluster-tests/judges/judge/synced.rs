@@ -1,4 +1,7 @@
-//! Checks that a member relies on nothing that a power cut could take away. The simulation rehearses those cuts.
+//! Checks that a member relies on nothing that a power cut could take away.
+//!
+//! When a member acknowledges something, the simulation can *rehearse* a power cut: it checks what would be left on the
+//! disk, without stopping the member.
 
 use super::finding::{Finding, Violation};
 use crate::record::recording::Recording;

@@ -275,8 +275,10 @@ fn life(history: &UserChanges, login: &Operation) -> Option<u32> {
         .then_some(life)
 }
 
-/// The first and last state that a call could have seen. For a serializable read, `known` is the highest revision that
-/// the member had reported before.
+/// The first and last state of the user's permissions that a call could have seen. State N is the one after N changes.
+///
+/// `known` is set only for a serializable read. It is the highest revision that the member had reported before the
+/// read.
 fn state_range(
     history: &UserChanges,
     operation: &Operation,
@@ -316,7 +318,8 @@ fn reached(operations: &[Operation]) -> Vec<(u64, i64)> {
     rising(told.collect())
 }
 
-/// Like [`reached`], but for the reads of each member. A restart resets the member's revision.
+/// For each member, the highest revision that it had returned in a read, over time. The value drops to 0 when the
+/// member restarts.
 fn shown(case: &Case<'_>) -> FxHashMap<usize, Vec<(u64, i64)>> {
     let mut moments: FxHashMap<usize, Vec<(u64, Option<i64>)>> = FxHashMap::default();
     let lives = case.recording.lives.iter();

@@ -22,7 +22,8 @@ fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
         "durability" | "lock-fenced" if lacks.contains(&Feature::Watch) => {
             &[Feature::PreviousValues]
         }
-        // No response shows the writes that a member makes for a Lock or a Campaign.
+        // This judge needs a watch to see the writes that a member makes for a Lock or a Campaign, because no response
+        // shows them.
         "lock-holder" => &[Feature::Watch, Feature::Versions],
         "watch-progress" | "watch-bookmarkable" => &[Feature::Progress],
         _ if judge.starts_with("raft") => &[Feature::Status],

@@ -57,8 +57,10 @@ impl Operation {
         self.answer().is_some()
     }
 
-    /// Whether the response proves that the cluster committed something. A leader that can't commit still renews leases, and
-    /// a transaction whose branch only reads needs no commit either. A lock's commit can be long before its response.
+    /// Whether the response proves that the cluster has just committed something.
+    ///
+    /// Three kinds of response don't. A leader that can't commit still renews leases. A transaction whose branch only
+    /// reads needs no commit. And a Lock or Campaign can respond long after its commit.
     pub fn is_acknowledged_write(&self) -> bool {
         match (&self.call, self.answer()) {
             (Call::KeepAlive { .. } | Call::Acquire { .. }, _) | (_, None) => false,

@@ -46,7 +46,8 @@ pub enum Kind {
     Watch,
     /// A put by another client, which knows one endpoint and never retries.
     PlainPut,
-    /// An undo that reported success, by a third client. An error says what it left wrong.
+    /// An undo that reported success, sent by a separate client. The request's `error` is set if the undo didn't
+    /// restore the keys, and says what is wrong.
     Undo,
 }
 

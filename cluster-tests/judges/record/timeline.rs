@@ -125,7 +125,8 @@ pub enum Fact {
         member: u64,
         entries: u64,
     },
-    /// Whether a power cut at this moment would have kept what the member relied on.
+    /// The member began to rely on `what` being on its disk. `is_kept` says whether it would have survived a power cut
+    /// at this moment.
     Rehearsed {
         what: Promised,
         is_kept: bool,

@@ -206,7 +206,8 @@ pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String>
         counted(summary.elections, "change of leader", "changes of leader"),
         grouped(summary.availability.served),
         grouped(summary.availability.of),
-        // During a fault, the judges count only the writes that were sent after it began.
+        // A fault's own wait can exceed the run's longest wait, because it counts only the writes that were sent after
+        // the fault began.
         in_seconds(summary.struck().map(|it| it.silence).fold(summary.silence, u64::max)),
     ));
     if let Some((fault, recovered)) = summary.slowest_recovery() {

@@ -187,8 +187,8 @@ pub const CATALOGUE: &[Nemesis] = &[
     at_leader(nemesis("kill-majority", NO_MAJORITY, |_| Fault::Kill {
         who: Who::Majority,
     })),
-    // The leader survives, so it can keep its term. The outage lasts longer than the TTL of the lease that the workload
-    // keeps renewing.
+    // This tests an outage without an election: the leader survives, so it can keep its term. The outage is longer than
+    // the TTL of the lease that the workload keeps renewing.
     at_leader(lasting(
         nemesis("kill-followers", NO_MAJORITY, |_| Fault::Kill {
             who: Who::Followers,
@@ -285,7 +285,8 @@ pub const CATALOGUE: &[Nemesis] = &[
     nemesis("slow-consumers", SERVES, |_| Fault::SlowConsumers {
         watchers: 16,
     }),
-    // Each round takes about three seconds or more, so the member returns late enough to need a snapshot.
+    // Each round of `Fault::CatchUp` takes about three seconds or more, because the member must stay away long enough
+    // to need a snapshot.
     lasting(
         nemesis("snapshot-kill", SERVES, |random| {
             catch_up(Interruption::Receiver, random)
@@ -363,7 +364,8 @@ pub const CATALOGUE: &[Nemesis] = &[
             let what = [Store::Log, Store::State, Store::Log, Store::SmallFiles]
                 [random.random_range(0..4)];
             let how = match what {
-                // Only flip a bit, because a majority that loses the ends of its logs has to wait for an operator.
+                // Only flip a bit in a log. If a majority loses the ends of its logs, the cluster can't repair itself
+                // and has to wait for an operator.
                 Store::Log => Corruption::Flip,
                 _ => Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
             };
@@ -515,7 +517,8 @@ pub const CATALOGUE: &[Nemesis] = &[
 const SILENCE: &str = "silence-";
 const SLOW_LINKS: &str = "slow-links";
 
-/// The faults that also hit the links of a tested program (`cluster-tests/runs/application/`). Schedules have them only if they are named.
+/// The faults that also hit the links between a user's program and the members (`cluster-tests/runs/application/`). A
+/// schedule includes them only if the user asks for them by name.
 pub const FOR_PROGRAMS: &[Nemesis] = &[
     at_leader(nemesis("silence-leader", SERVES, |_| {
         partition(Shape::IsolateLeader)

@@ -41,9 +41,10 @@ pub enum Fault {
     /// Members are restarted one at a time.
     RollingRestart,
     /// In each round, a follower is cut off for `away_ms`, long enough for the entries it lacks to be purged. It
-    /// reconnects over links of `rate` bytes a second and is sent a snapshot. After `after_ms`, the transfer is
-    /// interrupted for `down_ms`. That delay grows by `after_ms` each round, so the interruption hits the snapshot
-    /// while it is built, sent or installed.
+    /// reconnects over links of `rate` bytes a second and is sent a snapshot.
+    ///
+    /// The transfer is then interrupted for `down_ms`. In round N, that happens N times `after_ms` after the follower
+    /// reconnects. So different rounds hit the snapshot while it is built, sent or installed.
     CatchUp {
         away_ms: u64,
         rate: u64,
@@ -57,7 +58,8 @@ pub enum Fault {
     Members { change: Change },
     /// Leadership is transferred at this interval.
     Transfer { every_ms: u64 },
-    /// One follower's links have this delay, while the others pass leadership around faster than that.
+    /// One follower's links are delayed by `delay_ms`. The other members transfer leadership among themselves twice in
+    /// that time.
     Bounce { delay_ms: u64 },
     /// Watchers on all keys that never read their events.
     SlowConsumers { watchers: usize },
@@ -81,7 +83,8 @@ pub enum Fault {
     Greedy,
     /// Each member is asked to defragment, in turn.
     Defragment,
-    /// Adds nothing to the faults that the last act leaves outside its majority.
+    /// No fault. The last act uses this when the members outside its majority only keep the faults that they already
+    /// have.
     Nothing,
     /// A minority is killed, and restarted with states that differ from the others' although their checksums are right. The
     /// operator disarms the alarm when the fault ends.
@@ -164,8 +167,10 @@ impl Fault {
     }
 
     /// An endless sequence of the times at which [`Fault::LargeValues`] puts its values, counted from the fault's
-    /// start. The links carry no large value for more than half of the time, so the cluster must serve requests between
-    /// two puts.
+    /// start.
+    ///
+    /// A value occupies the links for less than half of the time until the next put. The cluster must serve requests in
+    /// the rest of that time.
     pub fn large_puts_ms(&self) -> impl Iterator<Item = u64> + use<> {
         let period = 5000 + 2 * self.delay_ms();
         let first = matches!(self, Self::LargeValues { .. }).then_some(FIRST_PUT_MS);
@@ -268,8 +273,8 @@ pub enum Shape {
     Bridge,
     /// All members reach only the hub, which is a follower.
     QuorumLoss,
-    /// Like a quorum loss, but the hub lacks the newest entries and the leader is isolated. Only the hub could win an
-    /// election, and it must not.
+    /// Like `QuorumLoss`, but the hub lacks the newest entries and the leader is isolated. Only the hub reaches a
+    /// majority, but it must not be elected, because its log is too old.
     Constrained,
     /// The leader and one follower can't reach each other (Cloudflare, 2020).
     Chained,

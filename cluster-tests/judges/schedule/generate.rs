@@ -18,14 +18,14 @@ use std::time::Duration;
 
 /// The time before the first fault, once the clients have made progress.
 const CALM_MS: u64 = 100;
-/// Before this time, few members have a snapshot or a table that could be damaged.
+/// Damage faults begin no earlier than this, because until then few members have a snapshot or a table to damage.
 const DAMAGE_AFTER_MS: u64 = 4000;
 /// The minimum time after the last fault, if `Pace::lingers` is set or the run has no last act.
 const RECOVERY_MS: u64 = 6000;
 /// The minimum length to which a short run shortens its faults.
 const FAULT_MS_MIN: u64 = 1500;
-/// The shortest fault under which the cluster must serve, in election timeouts. Writes may stall for eight, so a shorter
-/// fault could not fail.
+/// The minimum length of a fault during which the cluster must serve, in election timeouts. The judge allows writes to
+/// stall for eight timeouts, so it could never fail a shorter fault.
 const JUDGED_TIMEOUTS: u64 = 9;
 const JUDGED_SPREAD_MS: u64 = 1500;
 /// How many election timeouts the last act lasts if `Pace::lingers` is set, in addition to [`ALONE_START_MS`]. That is
@@ -47,9 +47,11 @@ pub struct Pace {
     pub fault_ms: Range<u64>,
     /// The time between two faults.
     pub pause_ms: Range<u64>,
-    /// Whether that pause begins only when every member has recovered. Otherwise a fault can hit a recovery.
+    /// Whether `pause_ms` starts to count only when every member has recovered. Otherwise a fault can begin while
+    /// members are still recovering from the previous one.
     pub awaits_recovery: bool,
-    /// Whether the last act and the time after it go on after their roll calls have passed, to show late relapses.
+    /// Whether the run keeps going for a while after each of its two roll calls has passed. That catches a cluster that
+    /// recovers and then fails again.
     pub lingers: bool,
     /// See [`LastAct::trusts_doctor`].
     pub trusts_doctor: bool,
@@ -217,8 +219,8 @@ impl<'a> ScheduleSpec<'a> {
         };
         let own = step(name, at_ms, for_ms, (nemesis.make)(random));
         let mut steps = self.with_other_faults(own, random);
-        // Usually damage the snapshots too. If only the states are damaged, some member's own snapshot nearly always
-        // survives, and the archive is never the last copy.
+        // Usually damage the snapshots too, so that the repair has to use the archive. Otherwise some member's own
+        // snapshot nearly always survives, and is used instead.
         if name == EVERY_STATE && random.random_ratio(2, 3) {
             let (who, what, how) = (Who::All, Store::Snapshot, Corruption::Flip);
             steps.push(step(name, at_ms, for_ms, Fault::Damage { who, what, how }));

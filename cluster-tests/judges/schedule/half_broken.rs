@@ -16,8 +16,8 @@ const BYTES_PER_MEGABIT: u64 = 125_000;
 /// How long the cluster is observed under the fault before the kill, and again after the restart. It covers a settling
 /// time, a request deadline and a margin.
 const PHASE_MS: u64 = 10_000;
-/// A long downtime. It exceeds a lease's TTL, and the time that a member with little disk space waits for the other
-/// members.
+/// A downtime that outlasts two timers: a lease's TTL, and the time for which a member that is low on disk space waits
+/// for offline voters.
 const LONG_DOWN_MS: u64 = 13_000;
 /// The time between two freezes, once the cluster has recovered.
 const PAUSE_MS: u64 = 1000;

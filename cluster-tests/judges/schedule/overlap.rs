@@ -33,8 +33,10 @@ impl ScheduleSpec<'_> {
         steps
     }
 
-    /// Returns the step `own`, and sometimes faults that overlap it. Combinations never draw the exclusive faults, so a
-    /// simulation adds other faults to those half of the time.
+    /// Returns the step `own`, and sometimes faults that overlap it.
+    ///
+    /// `combination` never draws the faults that `is_exclusive` lists, so they would always run alone. To test them
+    /// under other faults too, a simulation adds some here half of the time.
     pub(super) fn with_other_faults(&self, mut own: Step, random: &mut StdRng) -> Vec<Step> {
         let (at_ms, for_ms) = (own.at_ms, own.for_ms);
         // The nemeses in `REPAIRS` get their extra faults from `interrupt_repair`.
@@ -53,8 +55,8 @@ impl ScheduleSpec<'_> {
             }
             Fault::Damage { .. } if damages_one && random.random() => last_copy(&mut own, random),
             _ if damages_one && random.random() => {
-                // Start the other faults first. Losing a member's data matters most if the member was needed for a
-                // quorum.
+                // Start the other faults before the damage. They can make the quorum depend on this member, and then
+                // the loss of its data matters most.
                 let lead_ms = random.random_range(0..2 * for_ms);
                 own.at_ms += lead_ms;
                 self.combination(at_ms, lead_ms + 2 * for_ms, random)

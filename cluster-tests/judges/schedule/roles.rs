@@ -108,8 +108,8 @@ impl Roles {
             Who::Leader => vec![self.first()],
             Who::Follower => vec![self.follower()],
             Who::One if let Some(target) = self.target => vec![target],
-            // `Who::One` must be able to pick the leader too. The leader is always first in `order`, so derive a
-            // position in the sorted list from the randomly chosen follower instead.
+            // Pick any member, including the leader. A fixed position in `order` would be either always or never the
+            // leader. So use the randomly chosen follower's number as a seed for a position in the sorted list.
             Who::One => {
                 let mut sorted = self.order.clone();
                 sorted.sort_unstable();

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The marks that most runs reach many times, each with the limit on how many passes a trap lets through before it
-/// springs.
+/// The marks that most runs reach many times, each with an upper bound for `Trap::spares`. For example, a trap at
+/// `log-purged` springs at one of the first 20 purges.
 const FREQUENT: &[(&str, u32)] = &[
     (FORWARDS, 150),
     ("log-purged", 20),
@@ -92,8 +92,10 @@ impl Trap {
         )
     }
 
-    /// The trap's fault. It must run with `node`, which has reached the mark, in the leader's role. `leader` is the
-    /// real leader.
+    /// The trap's fault. `node` has reached the mark, and `leader` is the real leader.
+    ///
+    /// Some of these faults target the leader's role, such as `Shape::IsolateLeader`. So the caller must give that role
+    /// to `node` when it applies the fault.
     pub fn fault(&self, node: usize, leader: Option<usize>) -> Fault {
         let kill = |who| match self.cuts_power {
             true => Fault::PowerCut { who },
@@ -158,9 +160,11 @@ fn stream(name: &str, seed: u64) -> StdRng {
     StdRng::seed_from_u64(xxh3_64_with_seed(name.as_bytes(), seed))
 }
 
-/// Sets a trap at about every third mark, or several at each mark of the run's focus. Traps at the same mark spring one
-/// after another, so they also hit the retries. Each mark has its own random stream, so that adding a mark doesn't
-/// change the other traps.
+/// Draws a run's traps. If the seed has a `focus`, only the marks with that prefix get traps, usually several each.
+/// Otherwise about every third mark gets one.
+///
+/// Traps at the same mark spring one after another, so they also hit the retries. Each mark has its own random stream,
+/// so that adding a mark doesn't change the other traps.
 pub(super) fn traps(seed: u64) -> Vec<Trap> {
     let mut traps = Vec::new();
     for mark in MARKS {
@@ -184,8 +188,8 @@ fn suitable(mark: &str) -> &'static [Strikes] {
     };
     let is = |prefixes: &[&str]| prefixes.iter().any(|it| mark.starts_with(it));
     if is(&[REPAIRS]) {
-        // After a failed transfer, a repair tries the next donor. So only a series of failures makes it use its last
-        // resort.
+        // Make every such trap fail the transfer. A repair then tries the next peer, so it reaches its last resort only
+        // after several failures in a row.
         &[Connections]
     } else if is(&[TRANSFERS]) {
         &[
@@ -220,7 +224,8 @@ fn draw(mark: &str, random: &mut StdRng) -> Trap {
         None => [0, 0, 1, 4][random.random_range(0..4)],
     };
     let strikes = suitable(mark).choose(random).copied().unwrap_or_default();
-    // Such a fault may last long enough for an election, or for the member to need a snapshot.
+    // Cuts, lost responses and pauses can last up to 3.5 s. That is long enough for an election, or for the member to
+    // need a snapshot.
     let is_long = matches!(
         strikes,
         Strikes::Links | Strikes::Responses | Strikes::Process

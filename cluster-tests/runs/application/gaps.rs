@@ -48,8 +48,11 @@ pub(super) fn gaps(traffic: &Traffic, events: &[Event], end: u64) -> Vec<Gap> {
     gaps
 }
 
-/// For each late or missed event: when it was due, when the program learned of it, and when this watcher stopped being
-/// responsible for it.
+/// Three times for each late or missed event: when it was due, when the program learned of it (`None` for never), and
+/// when this watcher's period ended.
+///
+/// That period ends when the watcher is closed. If the watcher failed, it lasts until the program opens a replacement,
+/// or until `end`.
 fn delays(
     watcher: &Watcher,
     later: &[Watcher],

@@ -1,4 +1,5 @@
-//! Follows the calls of the JSON gateway on one HTTP/1 connection. It reads only how each request and each response begins.
+//! Records a program's calls to the JSON gateway on one HTTP/1 connection. Only the start of each request and each
+//! response is parsed.
 
 use super::grpc::{CANCELED, CONNECTION_LOST, Scene, error_of, note_disturbance};
 use super::traffic::{Call, Error, Side};

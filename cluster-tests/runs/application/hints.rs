@@ -7,7 +7,8 @@ use lab_judges::report::text::{counted, in_seconds};
 use serde::Serialize;
 use std::collections::BTreeSet;
 
-/// Go's and Java's gRPC ping after ten seconds of silence at the earliest.
+/// After this much silence, a client with keep-alive would have sent a ping. It is ten seconds plus a margin, because
+/// the Go and Java gRPC libraries allow no shorter interval.
 const PING_DUE: u64 = 11 * SECOND + SECOND / 2;
 const PING_FIX: &str = "In Go, set DialKeepAliveTime to 10 s and DialKeepAliveTimeout to 3 s. In other gRPC libraries, \
                         set grpc.keepalive_time_ms and grpc.keepalive_timeout_ms.";

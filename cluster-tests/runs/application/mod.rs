@@ -155,8 +155,10 @@ fn is_complete(recording: &Recording, ending: Ending) -> bool {
     ending.stop == Some(child::Stop::TimeIsUp) || ending.at / 1000 >= recording.schedule.ends_ms
 }
 
-/// The judges' findings. If the program changed the laboratory's keys or removed their history (`disturbance`), a
-/// failure proves nothing, and all findings become not applicable.
+/// The judges' findings.
+///
+/// `disturbance` is set if the program changed the keys of the laboratory's own clients, or removed their history. A
+/// failure then proves nothing, so if any judge fails, all findings become not applicable.
 fn findings(recording: &Recording, disturbance: Option<&str>) -> Vec<Finding> {
     let mut findings = judge(recording);
     // Drop the coverage findings, because the laboratory's own load is deliberately light.

@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::interval;
 
-/// The program's number among the ends of links. Members count from 1.
+/// The node number that stands for the program in a link. It is free, because members count from 1.
 const PROGRAM: usize = 0;
 const READ_BYTES: usize = 64 << 10;
 const TICK: Duration = Duration::from_millis(10);

@@ -38,7 +38,8 @@ pub struct CommandedCluster {
 }
 
 impl CommandedCluster {
-    /// First heals every link and starts every member, because a fault must not be injected if it can't be undone.
+    /// Runs the user's heal command for every link and the start command for every member. This proves that they work,
+    /// because a fault must not be injected if it can't be undone.
     pub async fn open(endpoints: &Endpoints, stop: watch::Sender<bool>) -> Result<Self> {
         let cluster = Self {
             endpoints: endpoints.clone(),

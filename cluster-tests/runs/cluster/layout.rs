@@ -16,7 +16,8 @@ const PEER_PORT: u16 = 22_380;
 const SPARE_PORT: u16 = 22_381;
 /// The distance between the ports of consecutive members.
 const PORT_STEP: u16 = 10;
-/// The proxy from A to B listens on `LINK_PORT + 64 * A + B`. B's advertised proxy uses A = 0.
+/// The proxy from A to B listens on `LINK_PORT + 64 * A + B`. If B has one proxy that all other members dial, as with
+/// etcd, that proxy uses A = 0.
 const LINK_PORT: u16 = 23_000;
 /// The highest node number. Numbers are never reused, and long runs replace many members.
 pub const NODES_MAX: u16 = 40;

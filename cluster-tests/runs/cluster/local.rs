@@ -165,8 +165,10 @@ impl Cluster {
     }
 
     /// Sets the initial cluster of a member that hasn't started yet. `peer_urls` lists the current members, including
-    /// this one. [`Cluster::prepare_member`] assumes that all local nodes are members, and a joining member exits if
-    /// its list is wrong.
+    /// this one.
+    ///
+    /// This corrects the list from [`Cluster::prepare_member`], which assumes that all local nodes are members. A
+    /// joining member exits if its list is wrong.
     pub fn set_initial_cluster(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
         let mut members = Vec::new();
         for url in peer_urls {

@@ -31,7 +31,8 @@ pub trait ClusterMembers: Send + Sync {
     }
 }
 
-/// Part of every error about a member's exit. Such an error stands even if the run's other ones are excused.
+/// Every error about a member's unexpected exit contains this text. A run uses it to keep those errors when it excuses
+/// all others.
 pub const ENDED_BY_ITSELF: &str = "has ended by itself";
 
 /// Fetches the status of `node`.

@@ -1,4 +1,5 @@
-//! Process handling that `quorate dev` doesn't need: graceful termination and resource measurements.
+//! Adds graceful termination and resource measurements to `Process`. That type lacks them because it is shared with
+//! `quorate dev`, which doesn't need them.
 //!
 //! No child process outlives this program. [`new`] starts each one through `setpriv --pdeathsig`, so the kernel kills
 //! it when this program exits for any reason.

@@ -110,8 +110,8 @@ impl Store {
         self.has_etcds_flags() || self.uses(&["{cluster}"]) || meet_elsewhere
     }
 
-    /// Whether the command sets a port but no host. Clusters differ only in their IP address, so if the store listens
-    /// on all addresses, only one cluster can run at a time.
+    /// Whether the command sets a port but no host. The store may then listen on all addresses. All test clusters use
+    /// the same ports on different addresses, so only one could run at a time.
     pub fn ignores_host(&self) -> bool {
         self.uses(&["{port}"]) && !self.uses(&["{host}"])
     }

@@ -100,7 +100,8 @@ impl Warden {
 /// The child's main function.
 pub fn serve(runtime: &Runtime) -> Result<()> {
     let _inside = runtime.enter();
-    // Install handlers that do nothing. Ignoring the signals instead would make the commands ignore them too.
+    // Survive these signals with handlers that do nothing. `SIG_IGN` would work too, but the user's commands would
+    // inherit it and ignore the signals as well.
     for kind in STOP_SIGNALS {
         drop(signal(kind)?);
     }
@@ -165,7 +166,8 @@ async fn change(active: &mut BTreeSet<Injection>, wanted: &BTreeSet<Injection>) 
 pub async fn execute(words: &[String]) -> Result<()> {
     let line = shell_line(words);
     let (program, arguments) = words.split_first().context("the command is empty")?;
-    // Send the output to a file. A member that the command leaves running would inherit a pipe, and lose its reader.
+    // Send the output to a file, not a pipe. A member that the command starts inherits that output, and would be left
+    // writing to a pipe that has no reader.
     let mut output = tempfile::tempfile().context("create a temporary file")?;
     let mut command = Command::new(program);
     command

@@ -444,7 +444,8 @@ impl MembershipRequest {
             }
         };
         match (self, answer) {
-            // A "too many learners" error may mean that an earlier attempt added this member.
+            // Check whether the member is there anyway. If an earlier attempt added it, this one can fail with "too
+            // many learners".
             (Self::Add(url), Err(status)) => {
                 let list = MemberListRequest { linearizable: true };
                 let members = cluster.member_list(list).await?.into_inner().members;

@@ -88,7 +88,8 @@ impl FaultApplier {
             self.note_links();
         }
         if world.disks != self.disks {
-            // A fault that ends here has lasted until now, however long ago the last call was.
+            // Before the old faults are replaced, record that they lasted until now. The last record can be much older,
+            // and a member's exit would then not be attributed to them.
             self.track_disk_faults();
             cluster.set_disks(&world.disks)?;
             self.disks = world.disks.clone();

@@ -168,8 +168,8 @@ pub async fn run_with(
         }
     }
     if let Some(cause) = liveness::needs_operator(&recording) {
-        // A cluster that needs an operator can't be examined at the end, so drop its errors. Keep only unexpected
-        // exits, because its members must stay up.
+        // A cluster that needs an operator can't be examined at the end, so drop the run's errors. But keep those about
+        // unexpected exits, because the members must stay up even then.
         let about = &mut recording.about;
         about.trouble.retain(|it| it.contains(ENDED_BY_ITSELF));
         about

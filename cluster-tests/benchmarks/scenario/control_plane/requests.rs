@@ -59,7 +59,8 @@ impl Resource {
         format!("{}/namespace/object-{hash:016x}", self.folder()).into()
     }
 
-    /// Half of a value is random. It starts with the time at which its write was due, which watchers read.
+    /// An object's value, half of which is random. The first eight bytes hold `due`, so that a watcher can tell how
+    /// late the event is.
     pub(super) fn value(self, number: u32, due: Duration) -> Bytes {
         let bytes = match self {
             Self::Leases | Self::ConfigMaps => 900,

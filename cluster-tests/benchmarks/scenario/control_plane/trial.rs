@@ -245,7 +245,8 @@ fn list_once(
     })
 }
 
-/// Judges all minutes but the last, and measures the CPU time. Returns the term after the warm-up.
+/// Checks the limits after each minute, and measures the CPU time. The caller checks the last minute, once its late
+/// responses have arrived. Returns the Raft term at the end of the warm-up.
 async fn judge(
     servers: &mut Running,
     traffic: &Traffic,

@@ -39,8 +39,8 @@ impl Watch {
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
-        // Only the watch on nodes sends progress requests. They accompany `Work::ReadRevision`, which also uses that
-        // resource.
+        // An API server both reads the revision and requests progress ten times a second. `Work::ReadRevision` does the
+        // first on nodes, so only the watch on nodes does the second.
         let progress = stream::iter((folder == Resource::Nodes.folder()).then_some(()))
             .cycle()
             .then(async |()| {

@@ -30,7 +30,8 @@ impl Edge {
     }
 }
 
-/// The nodes are the transactions, followed by one node for each response in time order.
+/// The dependency graph. With N transactions, nodes 0 to N - 1 are the transactions. The remaining nodes are their
+/// responses, in time order.
 pub(super) struct Graph {
     transactions: usize,
     next: Vec<Vec<(usize, Edge)>>,
@@ -62,7 +63,8 @@ impl Graph {
                 let (Some(saw), Some(order)) = (&access.saw, orders.get(access.list)) else {
                     continue;
                 };
-                // Without a response, what a transaction claims to have read counts only if its append took effect.
+                // Without a response, `saw` is only the list that the transaction expected to find. The list really had
+                // that value only if the append took effect.
                 if transaction.answered.is_none() && !order.contains(&at) {
                     continue;
                 }

@@ -14,8 +14,8 @@ use crate::schedule::nemesis::AT_MARKS;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SECOND: u64 = 1_000_000;
-/// How long requests can fail after a change if only one member is faulty. The limit is [`SETTLING_TIMEOUTS`] election
-/// timeouts if that is longer.
+/// How long requests can fail after a fault begins or ends, if only one member is faulty. The limit is
+/// [`SETTLING_TIMEOUTS`] election timeouts if that is longer.
 const SETTLING: u64 = 2 * SECOND;
 const SETTLING_TIMEOUTS: u64 = 4;
 /// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
@@ -24,8 +24,8 @@ const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
 /// The sequential syncs that installing a small snapshot takes: for its directory, its files, their names, the switch
 /// to the new state, and the log's new start. etcd needs the same number.
 const SNAPSHOT_SYNCS: u64 = 5;
-/// How long a repair from a donor can take if the quorum needs the damaged member. That member checks every second
-/// whether it is needed, and a simulated state is quick to copy.
+/// How long a damaged member can take to copy a peer's intact state, if the quorum needs that member. It checks every
+/// second whether it is needed, and a simulated state is quick to copy.
 const REPAIR: u64 = 2 * SECOND;
 /// etcd cancels watches that require a leader once the member has had no leader for this long.
 pub(super) const LEADERLESS_MAX: u64 = 3 * SECOND;
@@ -148,8 +148,10 @@ fn slow_snapshot(recording: &Recording, repairs: &Repairs, at: u64) -> Option<Ex
     })
 }
 
-/// The time by which repairs must have restored a majority. `None` unless repairs that have a donor are all that a
-/// healthy majority lacks at time `at`.
+/// The time by which repairs must have restored a majority.
+///
+/// Returns a time only if a healthy majority would exist at `at` once the damaged members that can reach an intact copy
+/// are repaired. Other repairs may have to wait, so they have no deadline.
 fn repair_deadline(recording: &Recording, repairs: &Repairs, at: u64) -> Option<u64> {
     let waiting = repairs.without_donor(recording, at);
     (majority_delay(recording, &waiting, at, Space::Ignored) == Some(0)).then_some(at + REPAIR)
@@ -192,8 +194,10 @@ fn settling(recording: &Recording, at: u64) -> u64 {
     2 * usual + disks.map(delay).max().unwrap_or(0)
 }
 
-/// The periods in which a large value crosses a low-bandwidth link and delays the log entries behind it. The cluster
-/// can avoid that delay only if the slow link belongs to a follower.
+/// Excuses the periods in which a large value crosses a low-bandwidth link and delays the log entries behind it.
+///
+/// If only a follower's links are slow and there is no other fault, the cluster can commit without that follower. Then
+/// only the settling time is excused.
 fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
     let Fault::LargeValues { scope, quality, .. } = &window.fault else {
         return Vec::new();
@@ -204,7 +208,8 @@ fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
         .map(|ms| window.began + ms * 1000);
     let times = times.take_while(|at| *at < window.ended);
     if quality.rate.is_none() {
-        // A link that drops large packets works normally until the first large value is sent.
+        // Without a rate limit, this fault drops large packets. It has no effect until the first large value is sent,
+        // so the settling time starts then.
         return times
             .take(1)
             .map(|at| Excuse::of_requests(at, at + settling(recording, at)))
@@ -227,7 +232,8 @@ fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
 fn slow_failover(recording: &Recording, repairs: &Repairs, window: &Window) -> Option<Excuse> {
     let kills_leader = matches!(window.fault, Fault::Kill { .. })
         && window.leader.is_none_or(|it| window.struck.contains(&it));
-    // Evaluate the delay at the middle of the window, because the member is recorded as down by then.
+    // Use the middle of the window. At its start, the killed member may not be recorded as down yet, and would count
+    // toward the majority.
     let middle = window.began.midpoint(window.ended);
     let disks = majority_delay(recording, repairs, middle, Space::Ignored)?;
     let is_slow = disks + 2 * recording.election_timeout_us() > LEADERLESS_MAX;

@@ -1,4 +1,4 @@
-//! Finds the new leaders whose first commit had to wait for a large value on a thin link.
+//! Finds the new leaders whose first commit had to wait for a large value on a low-bandwidth link.
 //!
 //! Such a leader can't renew leases, in Quorate or in etcd. Until it has committed, another member's log can still
 //! replace its own, and that log may revoke the lease.
@@ -11,7 +11,8 @@ use crate::schedule::fault::Fault;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The shortest wait that is excused. A lease must survive a failover plus any shorter wait.
+/// A lost lease is excused only if the new leader waited at least this long for its first commit. A lease must survive
+/// a failover with a shorter wait.
 const WAIT_MIN: u64 = 3_000_000;
 
 /// The periods in which a large value of this fault kept a new leader from its first commit, in microseconds.

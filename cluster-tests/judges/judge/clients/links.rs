@@ -50,8 +50,8 @@ fn is_severed(way: &LinkState) -> bool {
     way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
 }
 
-/// Whether a link that refuses only new connections has lost its old ones, because it was cut or one of its two members
-/// wasn't running.
+/// Whether two members need a new connection on a link that refuses new ones but keeps existing ones. They do if the
+/// link was also cut, or if one of them wasn't running.
 fn must_redial(
     recording: &Recording,
     changes: &[LinkChange],
@@ -72,7 +72,8 @@ fn must_redial(
         }
         since = change.at;
     }
-    // A dial that was dropped by a cut is retried only a second later. By then, the link may refuse new connections.
+    // A cut that ended just before `since` counts too. A dial that it dropped is retried only a second later, when the
+    // link may already refuse new connections.
     let was_just_cut = changes.windows(2).any(|pair| {
         let mut ways = pair[0].ways.iter();
         (since.saturating_sub(REJOIN)..=since).contains(&pair[1].at)

@@ -21,7 +21,8 @@ use std::collections::BTreeMap;
 
 const JUDGE: &str = "liveness-clients";
 const PROMISE: &str = "While a majority can write, a client that knows all endpoints keeps its leases and watches, and its requests succeed.";
-/// A connection to a machine that lost power stays silent until TCP's next retransmission, even if the machine is back.
+/// The longest time between two TCP retransmissions. A connection to a machine that lost power can stay silent for this
+/// long, even if the machine is back.
 pub(super) const RETRANSMISSION_MAX: u64 = 10_000_000;
 /// How late a kill by a trap can be recorded. The schedule's runner records it only on its next turn.
 const RECORDING_DELAY: u64 = 30_000;
@@ -86,8 +87,10 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
         })
 }
 
-/// Whether the watch waited during an election that the member's slow links explain. After a split vote, it takes two
-/// pre-votes, two votes, a timeout between them and a first entry until the member knows a leader.
+/// Whether the member's slow links explain an election that outlasted the watch's wait for a leader.
+///
+/// After a split vote, the member knows a leader only after one election timeout and five round trips: two pre-votes,
+/// two votes and the leader's first entry.
 fn awaited_distant_election(recording: &Recording, request: &Request, node: usize) -> bool {
     let at = request
         .completed
@@ -106,8 +109,11 @@ fn awaited_distant_election(recording: &Recording, request: &Request, node: usiz
         })
 }
 
-/// Whether the client had no connection to a majority because of a power cut. If a machine loses power after it has accepted
-/// a connection but before it has responded, nothing tells the client, and gRPC waits 20 s before it dials again.
+/// Whether a power cut left the client's dial to a member hanging, and every other member was in the same state or cut
+/// off from a majority.
+///
+/// A dial hangs if the machine loses power after it has accepted the connection but before it has responded. Nothing
+/// tells the client, and gRPC waits 20 s before it dials again.
 fn had_only_dead_dials(recording: &Recording, request: &Request) -> bool {
     let has_dead_dial = |node: usize| {
         let dial = request.dialed.iter().find(|it| it.0 == node);
@@ -122,8 +128,10 @@ fn had_only_dead_dials(recording: &Recording, request: &Request) -> bool {
         && members.all(|node| has_dead_dial(node) || was_isolated(recording, request, node))
 }
 
-/// Whether the request waited for a member that couldn't serve it. A watch doesn't time out, so it is excused only if
-/// its member had a good reason to report that it has no leader.
+/// Whether the request is excused because it waited for a member that couldn't serve it.
+///
+/// Waiting doesn't end a watch, but a "no leader" error does. So a watch is excused only if its member had a good
+/// reason to send that error.
 fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) -> bool {
     let was = |node: usize, life: Life, before: u64| {
         let from = request.invoked.saturating_sub(before);
@@ -132,8 +140,9 @@ fn was_unreachable(recording: &Recording, repairs: &Repairs, request: &Request) 
             changes.filter(|it| (from..=request.completed + RECORDING_DELAY).contains(&it.at));
         life_at(recording, node, from) == life || during.any(|it| it.life == life)
     };
-    // Connections to a killed member are reset immediately, so the client has time to retry on another member. That
-    // retry must succeed.
+    // A silent member excuses the request if any attempt went to it. A killed member does so only if it got the last
+    // attempt. Its connections are reset immediately, so the client has time to retry on another member, and that retry
+    // must succeed.
     let is_silent = |node: &usize| {
         was(*node, Life::Paused, 0) || was(*node, Life::PowerCut, RETRANSMISSION_MAX)
     };

@@ -58,8 +58,10 @@ fn leaves_damage(recording: &Recording, window: &Window, node: usize) -> bool {
         .is_some_and(|it| it.knows_damage)
 }
 
-/// Whether only the member's state is damaged, and it has a healthy link to a peer with an intact state that the
-/// member's log can bring up to date. A damaged log never has a proven donor, because some of its entries may exist
+/// Whether the member is sure to reach a *donor*: a peer with an intact state that it can copy.
+///
+/// The link must be healthy, and the peer's state must be recent enough for the member's own log to continue from it.
+/// False if anything but the member's state or snapshot is damaged, because some entries of a damaged log may exist
 /// only on an unreachable member.
 fn has_donor(recording: &Recording, node: usize, at: u64) -> bool {
     let damages = happened(recording).filter(|it| it.fault.damages().is_some() && it.began <= at);
@@ -117,7 +119,8 @@ fn periods(recording: &Recording, window: &Window, node: usize) -> Vec<Range<u64
         }
         (well_at, boot, was_busy) = (sample.at, sample.boot, false);
     }
-    // No repair was seen. A member isn't sampled while it is stopped for a repair, so count the rest of the run too.
+    // No sample showed a finished repair. The member may be stopped for one, and isn't sampled then, so the time after
+    // its last healthy sample counts as a period too.
     periods.extend(Some(well_at..recording.about.stopped).filter(|it| !it.is_empty()));
     periods
 }

@@ -62,7 +62,7 @@ fn deposing(recording: &Recording) -> Vec<&Window> {
         })
         .filter(|window| window.ended - window.began > long)
         .filter(|window| deposes(&window.fault, recording.election_timeout_us()))
-        // Another fault can take away the majority that would elect a successor.
+        // Skip a fault that overlaps faults on other members, because no majority may be left to elect a successor.
         .filter(|window| others_struck(recording, window).next().is_none())
         .collect()
 }
@@ -158,7 +158,8 @@ pub fn faults(recording: &Recording) -> Finding {
 }
 
 fn writes_needed(recording: &Recording, window: &Window) -> usize {
-    // If a kill makes the quorum depend on a slow disk, each write takes seconds.
+    // One write is enough if a disk is slow throughout the window. A kill can then make the quorum depend on that disk,
+    // and each write takes seconds.
     let is_slowed = happened(recording).any(|it| {
         matches!(
             it.fault,
@@ -169,7 +170,8 @@ fn writes_needed(recording: &Recording, window: &Window) -> usize {
         ) && it.began < window.began
             && window.ended < it.ended
     });
-    // An overlapping fault from another nemesis or another trap can leave no majority for most of the window.
+    // One write is also enough if another nemesis or another trap overlaps this fault, because there may be no majority
+    // for most of the window.
     let is_shared = others_struck(recording, window)
         .any(|it| it.nemesis != window.nemesis || it.nemesis == nemesis::AT_MARKS);
     if is_slowed || is_shared {

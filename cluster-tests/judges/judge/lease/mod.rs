@@ -165,8 +165,8 @@ fn lifetimes(
     vec![early, late, again]
 }
 
-/// Reports the first renewal that was denied while the lease still had time left. A client gives up its lock after a
-/// denial.
+/// Reports the first renewal that was denied while the lease still had time left. That is harmful even if the key
+/// stays, because a client gives up its lock after a denial.
 fn early_denial(case: &Case<'_>, lease: &Lease<'_>) -> Option<Violation> {
     lease.denied.iter().find_map(|&(asked, answered, number)| {
         let earlier = lease.renewed.iter().filter(|it| it.1 <= asked);
@@ -224,7 +224,8 @@ struct Extensions {
     stalls: Vec<(u64, u64)>,
     /// Disk faults that hit a leader: (start, end, delay that the fault causes).
     slow_leaders: Vec<(u64, u64, u64)>,
-    /// The recorded election timeout, or more if the TTLs imply it. etcd's minimum TTL is 1.5 election timeouts.
+    /// The recorded election timeout, or two thirds of the shortest granted TTL if that is longer. A long TTL can
+    /// reveal a long timeout, because etcd never grants less than 1.5 election timeouts.
     election_timeout: u64,
 }
 

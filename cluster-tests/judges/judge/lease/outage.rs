@@ -72,8 +72,8 @@ fn kills_majority(window: &Window) -> bool {
         && matches!(who, Who::Followers | Who::Majority | Who::All)
 }
 
-/// The period in which this fault kept the cluster from serving, if it was long enough for a leader to notice. At most
-/// `notice` of the recovery time is included.
+/// The period in which this fault kept the cluster from serving, if it was long enough for a leader to notice. If the
+/// stall outlasts the fault, the period ends at most `notice` after the fault does.
 fn outage(window: &Window, extensions: &Extensions, notice: u64) -> Option<(u64, u64)> {
     let mut stalls = extensions.stalls.iter().map(|(began, ended)| {
         (

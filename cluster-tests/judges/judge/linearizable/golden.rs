@@ -5,7 +5,8 @@ use super::search::{Calls, Outcome, Span, search};
 use std::collections::HashMap;
 use std::process::Command;
 
-/// Parses a history. Each line is a call or its response, separated by tabs: `INFO  jepsen.util - 4 :ok :cas [1 2]`.
+/// Parses a history. Each line is a call or a response, with tabs between its fields:
+/// `INFO  jepsen.util - 4 :ok :cas [1 2]`.
 fn read<'a>(text: &'a str, values: &mut Values<'a>) -> (Vec<Step>, Vec<Span>) {
     let mut steps: Vec<Step> = Vec::new();
     let mut spans: Vec<Span> = Vec::new();

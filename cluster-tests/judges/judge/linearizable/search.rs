@@ -40,9 +40,9 @@ pub enum Outcome {
 #[derive(Clone, Copy)]
 pub struct Calls<'a> {
     pub spans: &'a [Span],
-    /// For each call without a response, the previous identical call. Can be empty.
+    /// For each call without a response, the previous identical call. An empty slice turns off this pruning rule.
     pub twins: &'a [Option<usize>],
-    /// For each call, whether its result is the same in every state. Can be empty.
+    /// For each call, whether it overwrites the state without observing it. An empty slice turns off this pruning rule.
     pub hides: &'a [bool],
     pub initial: State,
     /// The state after a call, or `None` if the call can't run in the given state.
@@ -105,7 +105,8 @@ fn run(
     let mut at = list.first();
     while left > 0 {
         let Some(node) = at else {
-            // Unreachable: the return of a completed call is still in the list.
+            // This can't happen. While `left` is above 0, the list holds a return, and the scan stops there before it
+            // reaches the end.
             return Verdict::Stuck(Vec::new());
         };
         if let Node::Call(call) = list.node(node) {

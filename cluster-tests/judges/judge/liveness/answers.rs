@@ -1,6 +1,7 @@
 //! Checks that a member doesn't keep a client waiting for an answer that it could give.
 //!
-//! The client has one endpoint and no retries, so members hold its calls instead of rejecting them. Only simulations record it.
+//! The client has one endpoint and never retries. So a member that can't serve it *holds* the call: it keeps the call
+//! waiting instead of rejecting it. Only simulations have this client.
 
 use super::{happened, seconds};
 use crate::judge::case::Case;
@@ -14,14 +15,15 @@ use crate::workload::PROBE;
 
 const JUDGE: &str = "liveness-answers";
 const PROMISE: &str = "A call doesn't wait on a member that has applied it, or that serves again.";
-/// How long a member can take to notice that it can answer a held call, in microseconds.
+/// How long a member can take to notice that it can now answer a call that it has kept waiting, in microseconds.
 const NOTICE: u64 = 1_000_000;
 /// How late a kill by a trap can be recorded. The runner records it on its next turn, a little after the kill has ended
 /// the member's calls.
 const RECORDING_DELAY: u64 = 25_000;
-/// A put that fails later than this counts as a timeout. A member stops holding a call 150 ms before the client's
-/// deadline of 5 s. So a later rejection comes from a peer that the put was relayed to, and leaves no time for another
-/// attempt.
+/// A put that fails later than this counts as a timeout, even if its error is a rejection.
+///
+/// The member's own rejections come earlier, because it stops holding a call 150 ms before the client's deadline of 5
+/// s. A later one comes from a peer that the put was relayed to, and leaves no time for another attempt.
 const HOLD_MAX: u64 = 4_940_000;
 
 pub fn answers(case: &Case<'_>) -> Finding {
@@ -92,8 +94,8 @@ fn revision_of(case: &Case<'_>, put: &Request) -> Option<i64> {
     Some(version.revision)
 }
 
-/// Whether the put timed out, or its member was replaced. A replaced member gets killed, which ends its calls before
-/// they time out.
+/// Whether the put timed out. A put also counts if its member was replaced meanwhile, because killing that member ends
+/// its calls before they can time out.
 fn got_no_answer(put: &Request, node: usize) -> bool {
     put.is_timeout() || put.completed - put.invoked > HOLD_MAX || !put.members.contains(&node)
 }
@@ -125,8 +127,10 @@ fn may_be_lost(recording: &Recording, put: &Request) -> bool {
         || recording.lives.iter().any(|it| recent.contains(&it.at))
 }
 
-/// Whether the member had applied `revision` by the time `by`, without installing a snapshot since `from`. A member
-/// that gets an entry in a snapshot doesn't learn the entry's outcome.
+/// Whether the member had applied `revision` by the time `by`.
+///
+/// False if it installed a snapshot after `from`. The put's entry may have been in that snapshot, and then the member
+/// doesn't know the put's outcome and can't answer.
 fn has_applied(recording: &Recording, node: usize, revision: i64, from: u64, by: u64) -> bool {
     let own = || recording.samples.iter().filter(|it| it.node == node);
     let (before, then) = (
@@ -138,7 +142,8 @@ fn has_applied(recording: &Recording, node: usize, revision: i64, from: u64, by:
     })
 }
 
-/// Whether the member had acknowledged a probe by `from`, and every later one until `to`.
+/// Whether the member was serving from `from` to `to`: it acknowledged a probe's write shortly before `from`, and no
+/// probe's write in that period failed.
 fn serves(recording: &Recording, node: usize, from: u64, to: u64) -> bool {
     let operations = recording.operations.iter();
     let mut probes =

@@ -18,8 +18,11 @@ pub struct LostCopies {
     pub needed_index: u64,
 }
 
-/// Returns the loss if a majority's states are damaged and unrepaired, and every other member is behind all of their logs.
-/// A log that was never purged is a copy too, because it can be applied to an empty state.
+/// Detects that a majority's states are damaged, and that no copy is left to repair them from.
+///
+/// A repair takes an intact state and applies the damaged member's log to it. That is impossible if every intact member
+/// ends before every damaged member's log begins. A log that was never purged needs no copy, because it can be applied
+/// to an empty state.
 pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
     let damage = happened(recording).find(|it| {
         matches!(
@@ -38,7 +41,7 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .map(|it| it.node)
         .max()
         .unwrap_or(0);
-    // The samples also include members that were removed, and whose machines are gone.
+    // A member that was removed still has samples, but can't supply a copy, because its machine is gone.
     let has_left = |node: &usize| {
         let members = recording.requests.last().map(|it| &it.members);
         members.is_some_and(|it| !it.contains(node))
@@ -49,7 +52,8 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .partition(|it| damage.struck.contains(&it.node) && !is_repaired(it));
     let newest_intact = intact.iter().map(|it| it.last_log.max(it.applied)).max();
     let repaired = damage.struck.len() - damaged.len();
-    // Count only the members that the fault hit, because the samples also include members that joined and left.
+    // Decide from the members that the fault hit. The number of sampled members isn't the cluster's size, because
+    // members may have joined and left.
     let is_majority = match damage.fault {
         Fault::Damage { who: Who::All, .. } => damaged.len() > repaired,
         _ => !damaged.is_empty() && repaired == 0,
@@ -61,9 +65,11 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
     })
 }
 
-/// The period in which a connected majority may have no intact state. If all states were damaged and no log was
-/// complete, it lasts until a majority is repaired. A repair from the archive can end it, but has no time limit,
-/// because the bucket has outages.
+/// The period in which a connected majority may have no intact state.
+///
+/// If all states were damaged, it lasts until a majority has a state again. A member whose log was never purged counts
+/// at once, and any other member counts from its repair. That repair can come from the archive, but it has no time
+/// limit, because the bucket has outages.
 pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
     if let Some(lost) = lost_copies(recording) {
         return Some(lost.since..u64::MAX);
@@ -92,9 +98,10 @@ pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
     Some(damage.began..*repaired.get(repaired.len() / 2)?).filter(|it| !it.is_empty())
 }
 
-/// Whether the majority that `window` spares includes a member that needs a snapshot, but no member that can send one.
-/// That is the case if every up-to-date member's state was damaged by an earlier fault, and isn't repaired during the
-/// window.
+/// Whether a member outside this fault needs a snapshot for a majority to form, and no other such member can send one.
+///
+/// That happens if an earlier fault damaged the state of every up-to-date member outside the fault, and none of them is
+/// repaired during `window`.
 pub(super) fn spares_no_copy(recording: &Recording, window: &Window) -> bool {
     let samples = recording.samples.iter().filter(|it| {
         (window.began..window.ended).contains(&it.at) && !window.struck.contains(&it.node)
@@ -115,8 +122,8 @@ pub(super) fn spares_no_copy(recording: &Recording, window: &Window) -> bool {
         && current.iter().all(stays_damaged)
 }
 
-/// Whether the member has completed a repair, and knows of no more damage. `repairs` alone isn't enough, because it
-/// also counts a rebuilt snapshot.
+/// Whether the member has completed a repair, and knows of no more damage. `repairs` also rises when a member rebuilds
+/// only its snapshot, so it doesn't prove that the state is intact.
 fn is_repaired(sample: &Sample) -> bool {
     sample.repairs > 0 && !sample.knows_damage
 }

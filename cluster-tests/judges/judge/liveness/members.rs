@@ -35,12 +35,13 @@ pub fn members(recording: &Recording) -> Finding {
         .with_margin(format!("slowest member {}", seconds(slowest.unwrap_or(0))))
 }
 
-/// The time limit for a duty. It allows for members to start, and to wait for syncs and name lookups that began during
-/// a fault.
+/// The time limit for one check of a roll call. It includes the time for members to start, and for slow syncs and name
+/// lookups to finish after their fault has ended.
 fn limit(recording: &Recording) -> u64 {
     let aftermath = happened(recording).map(|it| {
         let aftermath = it.fault.aftermath_ms() * 1000;
-        // The last act can prolong a fault up to the second roll call.
+        // A fault adds time only if its slow syncs or lookups can overlap a roll call. That includes the second roll
+        // call, because the last act can keep a fault active until then.
         let mut calls = recording.roll_calls.iter();
         aftermath * u64::from(calls.any(|call| call.asked <= it.ended + aftermath))
     });
@@ -73,7 +74,7 @@ fn is_excused(recording: &Recording, answer: &RollCallAnswer) -> bool {
         && lacks_link_to_leader(recording, answer)
 }
 
-/// The leader at the end of the time limit, unless it is in the core.
+/// The node that leads when the time limit runs out. `None` if it is part of the healed majority (`answer.core`).
 fn outside_leader(recording: &Recording, answer: &RollCallAnswer) -> Option<usize> {
     let at = answer.asked + limit(recording);
     let samples = recording.samples.iter().filter(|it| it.at <= at);

@@ -120,8 +120,10 @@ fn alone_until(recording: &Recording, window: &Window) -> Option<u64> {
         .filter(|began| window.began < *began)
 }
 
-/// The first time that a member which `window` spares stops to repair damage. The damage must be from an earlier fault,
-/// and unnoticed when the window began. Such a stop counts as a second fault, even if the earlier fault has long ended.
+/// When a member outside this fault first stops to repair damage that an earlier fault left. The stop counts as a
+/// second fault during `window`, even if the earlier fault has long ended.
+///
+/// Damage that the member already knew of when `window` began doesn't count.
 fn stop_for_repair(recording: &Recording, window: &Window) -> Option<u64> {
     let damages = happened(recording).filter(|it| it.fault.damages().is_some());
     let damaged = damages
@@ -300,7 +302,8 @@ pub fn recovered(recording: &Recording, writes: &[Write], window: &Window) -> Op
         return None;
     }
     let took = first_acknowledged(writes, window.ended);
-    // Interrupted clients send nothing more, although they still wait for their responses.
+    // Date an interruption by the last request that was sent. The clients stop later, because they still wait for their
+    // responses, but they send nothing that could show a recovery.
     let calls = recording.operations.iter().map(|it| it.invoked);
     let interruption = (recording.about.interrupted).then(|| calls.fold(window.ended, u64::max));
     let next = others().map(|other| other.began).chain(interruption);
@@ -391,7 +394,8 @@ pub fn deposed(recording: &Recording) -> Finding {
         else {
             continue;
         };
-        // The last act leaves slow links in place, so the leader may wait one stretched election timeout for its disk.
+        // The leader waits one election timeout for its disk, and slow links that have only just healed can still
+        // stretch that timeout. This happens in the last act, which keeps slow links from earlier faults.
         let bound = bound + stretch_left(recording, window) / 2;
         if !hangs || window.ended - window.began < bound {
             continue;

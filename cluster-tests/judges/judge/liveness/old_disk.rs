@@ -11,9 +11,10 @@ use std::ops::Range;
 pub const FORGOTTEN: &str =
     "a disk was rolled back while the other copies of its entries were out of reach";
 
-/// Whether the majority that `window` spares needs a member that has lost entries to a rollback or a damaged log, and
-/// hasn't got them back. That member must not vote. This excuse applies only within the time allowed for recovery from
-/// the loss.
+/// Whether the members outside this fault have a majority only with a member that must not vote.
+///
+/// That member has lost entries to an earlier rollback or log damage, and hasn't got them back. This excuses `window`
+/// only if it begins within the time allowed for recovery from that earlier fault.
 pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
     let nodes = recording.about.nodes;
     let log_end = |node: usize, during: Range<u64>| {
@@ -88,8 +89,8 @@ fn forked(recording: &Recording, loss: &Window, node: usize) -> bool {
             .all(|other| was_out_of_reach(recording, *other, node, &(loss.ended..fork.at)))
 }
 
-/// Whether `node` was unreachable for `from` at some moment in `time`, so early that `from` had no chance to contact it
-/// first.
+/// Whether `from` was unable to reach `node` at some moment in the first `START` microseconds of `time`. That is too
+/// early to expect that `from` had restarted and contacted it.
 fn was_out_of_reach(recording: &Recording, node: usize, from: usize, time: &Range<u64>) -> bool {
     let is_away = |at: &u64| {
         let links = recording.links.iter().rfind(|it| it.at <= *at);
@@ -112,7 +113,8 @@ mod tests {
     use crate::schedule::fault::{Corruption, Who};
     use quorate_fault_injection::links::link_state::{Cut, LinkState};
 
-    /// n1 has 100 entries and forgets them between 10 and 20. n3 has them too, and reports a fork at 40.
+    /// n1 has 100 entries, and loses them in a rollback from time 10 to 20. n3 has the same entries, is cut off from n1
+    /// during `cut_off`, and reports a fork at time 40.
     fn rollback(log_of_n2: u64, cut_off: Range<u64>) -> Recording {
         let sample = |at, node, last_log| Sample {
             at,

@@ -48,7 +48,8 @@ mod tests {
     use crate::record::recording::Recording;
     use crate::record::watch::ResponseBody;
 
-    /// The run writes revisions 101, 111 and 121, and reads between the first two. Returns that read's number too.
+    /// A recording in which the run writes revisions 101, 111 and 121, and reads at revision 105. Also returns the
+    /// read's operation number.
     fn shared() -> (Recording, usize) {
         let mut store = ModelStore::new();
         store.recording.watches[0].request.start_revision = 100;

@@ -121,7 +121,8 @@ fn full(event: &Event) -> String {
     )
 }
 
-/// Checks `prev_kv`. It can be missing after a compaction, because etcd reads it when it sends the event.
+/// Checks `prev_kv`. It can be missing, because etcd looks up the previous value only when it sends the event, and a
+/// compaction may have removed that value by then.
 fn previous(
     case: &Case<'_>,
     stream: Stream<'_>,
@@ -300,8 +301,8 @@ fn missing(
             if delivered.is_some_and(|delivered| delivered.contains(&name)) {
                 continue;
             }
-            // If a progress notification skipped the event, report it under the progress check, even if it is a
-            // deletion at a compaction revision. That deletion might still have arrived later.
+            // A missing deletion at a compaction revision normally fails the edge check. But if a progress notification
+            // overtook it, the deletion might still have arrived later, so it fails the progress check instead.
             let check = match check {
                 Check::Progress => Check::Progress,
                 _ if edge => Check::Edge,

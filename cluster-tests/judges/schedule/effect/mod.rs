@@ -43,8 +43,10 @@ impl Skew {
     }
 }
 
-/// Keeps members down while their files are damaged. If a majority is damaged, it later runs with the intact members
-/// down, so that they can't supply the data that it has lost.
+/// Keeps members down while their files are damaged.
+///
+/// If a majority is damaged, the sides swap once `is_later` is set: the damaged members run, and the intact ones are
+/// down. So the damaged members can't get their lost data from the intact ones.
 fn down_for_damage(who: Who, roles: &Roles, is_later: bool, world: &mut World) {
     let (damaged, is_on_its_own) = (roles.who(who), who == Who::Majority && is_later);
     for node in roles.who(Who::All) {
