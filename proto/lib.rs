@@ -58,7 +58,8 @@ pub mod adoption {
 pub mod quorate {
     pub use v1::*;
 
-    /// Nested as deeply as its package, because it refers to messages of another package.
+    /// Two modules deep, like the package `quorate.v1`, because the generated code refers to another package's messages
+    /// through `super::super`.
     mod v1 {
         tonic::include_proto!("quorate.v1");
     }

@@ -1,5 +1,5 @@
-//! Simulates an operator whose mistakes create second histories, two or three times in a row, between partitions and
-//! power cuts.
+//! Simulates an operator whose mistakes, such as cloning or rolling back a disk, fork the cluster's history. Two or
+//! three such accidents happen in a row, between partitions and power cuts.
 //!
 //! Such accidents lose acknowledged writes, so the usual judges don't apply. Two rules remain. A member must not exit,
 //! unless it is a duplicate or was replaced. And a member that serves must have every key that was ever seen on its
@@ -371,7 +371,8 @@ impl Story {
         let read = self.world.run(async move {
             let (revision, pairs) = cluster.client(node, CALL_TIMEOUT)?.dump(0).await?;
             let own = cluster.observer(node)?.observe(false, CALL_TIMEOUT).await?;
-            // Wait for the member to save its commit mark, which it does a moment later.
+            // Wait for the member to save its committed log position in `member/committed`, which it does a moment
+            // later.
             sleep(Duration::from_millis(250)).await;
             anyhow::Ok((
                 own.revision >= revision,

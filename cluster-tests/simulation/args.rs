@@ -82,8 +82,9 @@ impl RunArgs {
         Ok(Some(saved))
     }
 
-    /// The schedule and the settings. These arguments come first, then the file, and the seed draws the rest. So replaying a
-    /// drawn schedule from a file gives the same run.
+    /// The schedule and the settings. The command line's settings take precedence over a saved file's.
+    ///
+    /// Whatever neither one sets is drawn from the seed, so replaying a drawn schedule from a file gives the same run.
     pub fn draw(&self, seed: u64, seconds: u64) -> Result<(Schedule, Settings)> {
         let mut wishes = Overrides {
             nodes: self.nodes,

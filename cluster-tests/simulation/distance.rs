@@ -44,7 +44,8 @@ pub struct Distance {
 }
 
 impl Distance {
-    /// The observer stays close to every member, because its own timeouts are short.
+    /// Delays only the links between members. The test harness keeps fast links to them, because its own timeouts are
+    /// short.
     fn links(&self) -> LinkStates {
         let mut links = LinkStates::clear();
         let distant = LinkState {

@@ -13,7 +13,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The start of every simulation, in seconds since 1970: 2100-01-01. Timers on a real clock never reach it.
+/// The start of every simulation, in seconds since 1970: 2100-01-01. RocksDB's threads wait for their deadlines on the
+/// real clock, so a date this late keeps their timers from firing.
 pub const EPOCH_S: u64 = 4_102_444_800;
 
 /// A member's wall clock.

@@ -24,8 +24,11 @@ use tonic::transport::{Channel, Endpoint};
 
 /// The number of flooding clients. They all connect at once, so they must fit into the simulated listener's queue.
 const CALLERS: usize = 120;
-/// The calls per flooding client. In a simulation, the quiet client's page is as slow as a full list, but is charged
-/// far less. So the flood's lists get only about every eighth turn.
+/// The calls per flooding client. A few are enough for a long flood, because its lists get only about every eighth
+/// turn.
+///
+/// The quiet client gets the other turns. The member charges it far less for a page than for a full list, although both
+/// take equally long in a simulation.
 const CALLS_EACH: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(600);
 

@@ -102,8 +102,9 @@ impl Host {
 
     /// Runs all tasks that are ready, and counts their polls. tokio's own count is an unstable feature.
     ///
-    /// The runtime polls its main future after every task, so those polls count the tasks. The marker is last in the
-    /// global queue, so it runs only when no other task is ready.
+    /// The runtime polls the future in `block_on` after each poll of a task, so that future can do the counting. It
+    /// stops when the empty task `marker` has run. `marker` is last in the global queue, so it runs only when no other
+    /// task is ready.
     fn count_work(&mut self) {
         let Some(work) = &mut self.work else { return };
         let (marker, mut turns) = (self.runtime.spawn(async {}), 0);
@@ -144,7 +145,7 @@ impl Host {
         Ok(self.software.is_none())
     }
 
-    /// Skips a tick unless its timers would be more than `slack_ms` late. Returns whether it did.
+    /// Skips a tick unless that would make the host's timers more than `slack_ms` late. Returns whether it was skipped.
     pub fn doze(&mut self, slack_ms: u32) -> bool {
         // A host with a drifting clock never dozes, because the drift isn't applied to skipped ticks.
         let dozes = self.missed < slack_ms && self.rate_per_mille == 0;

@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 
 const NODES: [usize; 3] = [1, 2, 3];
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
-/// A new cluster first raises its feature level, publishes its members and counts its keys.
+/// The wait before counting starts, because a new cluster first raises its feature level, publishes its members and
+/// counts its keys.
 const SETTLING_SECONDS: u64 = 10;
 const SECONDS: u64 = 60;
 

@@ -31,7 +31,8 @@ pub fn setting(knob: Knob) -> Option<u32> {
         Knob::FeatureLevel => CURRENT.get().feature_level,
         Knob::SegmentBytes => CURRENT.get().segment_bytes,
         Knob::StepBytes => CURRENT.get().step_bytes,
-        // A flush is expensive, so only the steps just before a kill get one.
+        // Flush RocksDB after each step of a batch only while a trap is set to kill a member at that point, because a
+        // flush is expensive.
         Knob::FlushesStep => marks::has_trap("batch-step-staged").then_some(1),
     }
 }

@@ -90,7 +90,7 @@ fn spring(mut state: MutexGuard<'_, State>, node: usize, trap: Trap) {
     }
 }
 
-/// The traps that have sprung since the last call without killing their member.
+/// The traps that have sprung since the last call, except those that kill their member.
 pub(super) fn take_others() -> Vec<(usize, Trap)> {
     std::mem::take(&mut STATE.lock().others)
 }
@@ -119,7 +119,8 @@ pub(super) fn has_trap(mark: &str) -> bool {
     STATE.lock().traps.iter().any(|trap| trap.mark == mark)
 }
 
-/// Runs a member's `tick`. If it springs a trap, the function from `kill` is called at once, and the trap is returned.
+/// Runs a member's `tick`. `kill` builds a function that kills the member. If the tick springs a trap that kills, that
+/// function is called at once, and the trap is returned.
 pub(super) fn with_traps<T>(
     kill: impl FnOnce() -> Kill,
     tick: impl FnOnce() -> T,

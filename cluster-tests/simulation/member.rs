@@ -241,8 +241,8 @@ impl Member {
         self.boots += 1;
         let next = match self.process.as_ref().and_then(|it| it.left.lock().take()) {
             Some(left) => {
-                // A trap has already crashed the host, but the process may have listened or dialed in the rest of that
-                // tick.
+                // A trap has already crashed the host. Crash it again, because the process ran until the end of that
+                // tick, and may have listened or dialed.
                 fabric.crash_host(self.node, HostCrash::Process);
                 left
             }

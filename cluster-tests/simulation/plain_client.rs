@@ -1,5 +1,7 @@
-//! Models applications that know one endpoint and never retry, like most that use Python, Rust or the gateway. Members hold
-//! their calls during an outage. The [judge](lab_judges::judge::liveness::answers) checks that they release them.
+//! Models applications that know one endpoint and never retry, like most that use Python, Rust or the gateway.
+//!
+//! During an outage, members keep such calls waiting. The [judge](lab_judges::judge::liveness::answers) checks that the
+//! members release the calls again.
 //!
 //! The other judges treat these writes as those of an unknown client.
 

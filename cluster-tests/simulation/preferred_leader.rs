@@ -34,7 +34,8 @@ pub fn simulate(seed: u64, root: &Path, set_clock: fn(u64)) -> Result<()> {
     channels::connect_through(Arc::new(world.network()))?;
     world.run(comes_to_lead(PREFERRED, 5))??;
 
-    // Only the first of these failures should hit a leader, as in a cluster without priorities.
+    // The preferred member keeps failing, so it must not get the leadership back in between. Only its first failure
+    // then causes an election, as in a cluster without priorities.
     world.kill(PREFERRED, false)?;
     world.run(comes_to_lead(SECOND_CHOICE, 15))??;
     let term = world.run(inspect(SECOND_CHOICE))??.term;

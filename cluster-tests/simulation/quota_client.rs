@@ -1,4 +1,5 @@
-//! Sets, fills and removes quotas. The members' hashes cover the usage, so they differ if any member counts differently.
+//! Sets, fills and removes quotas on key prefixes. A member's hash includes how much of each quota is used, so the
+//! hashes differ if any member counts differently.
 //!
 //! Only this client's own prefixes can fill up. The other judges treat its writes as those of an unknown client.
 

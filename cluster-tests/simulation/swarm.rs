@@ -211,14 +211,15 @@ fn rarity(nemesis: &Nemesis) -> u32 {
         OVER_QUOTA => 40,
         // Drawn often, because it has sixteen variants that each reach different code.
         "damage-running" => 8,
-        // Drawn often, because it rarely has an effect. Only a few of a snapshot's files are its own, and another
-        // snapshot may replace it before the damage is found.
+        // Drawn often, because it rarely has an effect. A snapshot shares most of its files with the state, and the
+        // next snapshot may replace the damaged one before the damage is found.
         RUNNING_SNAPSHOT => 7,
-        // These two compete with the other kinds of damage for a run, and no other fault reaches their repair code.
+        // No other fault reaches the repair code of these two. They run less often than they are drawn, because a run
+        // keeps only one kind of damage.
         EVERY_STATE => 12,
         DIVERGE => 24,
-        // More frequent than other half-broken faults, because only this one makes members raise NOSPACE and clear it
-        // themselves.
+        // More frequent than the other long faults (`is_half_broken`), because only this one makes members raise
+        // NOSPACE and clear it themselves.
         "low-space-all" => 60,
         _ if nemesis.is_half_broken() => 150,
         _ if nemesis.lasts_ms.as_ref().is_some_and(|it| it.start >= 8000) => 40,

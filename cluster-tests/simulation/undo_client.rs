@@ -1,8 +1,8 @@
 //! A client that makes accidental writes and undoes them with the code of `quorate revert`, for the
 //! [undo judge](lab_judges::judge::undo).
 //!
-//! Each round has its own prefix, so a write whose outcome is unknown can't disturb a later one. The other judges treat these
-//! writes as those of an unknown client.
+//! Each round has its own prefix, so a write whose outcome is unknown can't disturb a later round. The other judges
+//! treat these writes as those of an unknown client.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;

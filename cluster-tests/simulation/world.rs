@@ -149,8 +149,8 @@ fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
 impl World {
     /// Creates the world, and starts the cluster's initial members.
     pub fn new(mut setup: Setup, set_clock: fn(u64)) -> Result<Self> {
-        // Don't let members wait for the bucket before they start. It fails from the first moment, and a run's faults
-        // are timed from the cluster's start.
+        // Don't let members check the bucket before they start. The bucket is unreliable from the first moment, so it
+        // could delay the cluster's start, from which a run's faults are timed.
         setup
             .flags
             .extend(setup.archive.map(|_| "--archive-start-empty".to_owned()));
@@ -370,8 +370,8 @@ impl World {
         }
     }
 
-    /// Fails if a member has ever panicked. A fault can excuse an exit and a restart can hide one, but neither applies
-    /// to a panic.
+    /// Fails if a member has ever panicked. Unlike other exits, a panic counts even if a fault caused it or the member
+    /// has restarted since.
     pub(super) fn check_panics(&self) -> Result<()> {
         match &self.panic {
             Some(panic) => bail!("{panic}"),
@@ -456,8 +456,10 @@ impl World {
         member.with_context(|| format!("there is no node {node}"))
     }
 
-    /// Makes the member's state diverge, unless another member's state is an unconfirmed copy. Such a copy has no vote
-    /// of its own, so the intact states might not form a majority, and the cluster would need an operator.
+    /// Makes the member's state diverge, unless another member's state is an unconfirmed copy.
+    ///
+    /// When members compare states, such a copy and its source count as one. So the intact states might not form a
+    /// majority, and the cluster would need an operator.
     fn diverge(&mut self, node: usize) -> Result<String> {
         let retired = self.roster.lock().retired.clone();
         let copy = self.members.iter().find(|(other, member)| {

@@ -1,4 +1,5 @@
-//! The laboratory's programs. They are built from the crates beside this directory, each of which uses only those above it.
+//! The laboratory's programs. They are built from the crates beside this directory. Each crate uses only those above it
+//! in this table.
 //!
 //! | crate | contents |
 //! |---|---|

@@ -4,9 +4,9 @@
 //! checkers can detect a real failure. `cluster-tests canaries` plants each bug in turn, and reports which checker
 //! caught it, when, and with which seed.
 //!
-//! **The shipped binary has none of them.** They require the cargo feature `canaries`, which is off by default. That
-//! binary is called `quorate-canaries`, and its `--version` names the bug that `QUORATE_CANARY` planted. In every other
-//! build, [`planted`] is a constant `false`, so the buggy code is compiled out. Only this file,
+//! **The shipped binary has none of them.** They require the cargo feature `canaries`, which is off by default. The
+//! binary with that feature is called `quorate-canaries`, and its `--version` names the bug that `QUORATE_CANARY`
+//! planted. In every other build, [`planted`] is a constant `false`, so the buggy code is compiled out. Only this file,
 //! [`mark`](crate::mark) and [`knob`](crate::knob) check the feature.
 
 /// The bugs. Each comment describes the mistake and when it becomes visible.
@@ -20,8 +20,8 @@ pub enum Canary {
     /// without the bound on clock drift; etcd's `ReadOnlyLeaseBased` after a pause). Seen when a leader is partitioned
     /// or paused while its clients can still reach it.
     LeaseReadWithoutBound,
-    /// The log reports a group as durable when it has only been written, as with `--unsafe-no-fsync` or a disk that
-    /// ignores flushes. Killing the process loses nothing. Seen after a power cut.
+    /// The log reports entries as durable when they have been written but not synced, as with `--unsafe-no-fsync` or a
+    /// disk that ignores flushes. Killing the process loses nothing. Seen after a power cut.
     AcknowledgeBeforeFsync,
     /// A vote is reported as saved but isn't written. A killed member then restarts in an old term, and can vote twice
     /// in one term (Raft thesis 3.8; etcd-io/raft's `MustSync`). Seen when all members are killed: terms go backward,
@@ -56,8 +56,8 @@ pub enum Canary {
     /// The lease clock keeps running while the leader has no quorum, so leases are revoked when the quorum returns. Seen
     /// when the followers are down for longer than a TTL, and the leader keeps its term.
     LeaseClockIgnoresOutage,
-    /// A member with no clients waiting for the replies swaps the first two commands of a batch. Seen under concurrent
-    /// writes, as members with different revisions.
+    /// A member swaps the first two commands of a batch, unless one of its own clients is waiting for either. Seen
+    /// under concurrent writes, as members with different revisions.
     ApplyOrderSwapped,
     /// A command that deletes several keys visits them in hash map order, which differs between members (etcd sorts a
     /// lease's keys in `lessor.Revoke` for this reason). Seen when a range of keys is deleted, as members with
@@ -69,8 +69,8 @@ pub enum Canary {
     /// A write is proposed again as soon as a later term has a leader, before any entry of that term is applied. Seen
     /// when the new leader commits the old one's last entries, as a write that is applied twice.
     ProposedAgainEarly,
-    /// A batch takes effect in a later term than its stamp allows. Seen when it is delayed until the same member leads
-    /// again, as a write that is applied twice.
+    /// A batch takes effect although it was proposed for an earlier term than its entry's. Seen when the batch is
+    /// delayed until the same member leads again, as a write that is applied twice.
     StaleBatchApplied,
     /// Permissions are checked by the member that accepts a command, but not again when it is applied. Seen when a
     /// member that has not applied a revocation yet accepts commands from the user who lost that permission.
@@ -104,13 +104,16 @@ pub enum Canary {
     /// A lagging member relays a call to the leader, and then serves an older state itself. Seen by a client that reads
     /// its own writes from a follower with a slow link.
     StaleAfterRelay,
-    /// A repair writes the new log without the vote, and the second copy is ignored. Seen as an older term afterward.
+    /// A repair writes the new log without the vote, and the vote's second copy is ignored. Seen as an older term
+    /// afterward.
     RepairForgetsVote,
-    /// A repair drops the entries that the state lacks. Seen when a majority is damaged, and elects a leader without them.
+    /// A repair drops the log entries that the member hasn't applied yet. Seen when a majority is damaged, and elects a
+    /// leader that lacks those entries.
     RepairEndsEarly,
     /// A diverged member takes its new state from outside the majority. Seen when two of five members diverge.
     RepairFromDiverged,
-    /// A repair that had to wait for a copy never checks for one again. Seen when the member with the copy returns.
+    /// A repair that found no intact copy of the damaged data never looks again. Seen when a member with a copy
+    /// returns.
     RepairNeverResumes,
     /// Members never detect that their histories differ. Seen when a disk was rolled back, or a clone returns.
     HistoriesMix,
@@ -127,8 +130,8 @@ pub enum Canary {
     /// A Lock or Campaign that gives up deletes its key, even if a retry has adopted it, as in etcd. Seen when the first
     /// attempt ends after the retry has begun.
     CleanupHitsRetry,
-    /// A candidate wins when no key is ahead of it, even if its own is gone, as in etcd. Seen when its lease ends while it
-    /// waits.
+    /// A Lock or Campaign succeeds when no key is ahead of it, even if its own key is gone, as in etcd. Seen when the
+    /// caller's lease ends during the wait.
     WinsWithoutKey,
 }
 

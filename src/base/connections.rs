@@ -42,7 +42,8 @@ struct State {
     /// The number of admitted connections from each host.
     hosts: BTreeMap<String, usize>,
     logged: Option<Instant>,
-    /// Listeners get room in turn, so that a flood on a client port can't shut out the probes on a metrics port.
+    /// Listeners take turns in `wait_for_room`, so that a flood on a client port can't shut out the probes on a metrics
+    /// port.
     turns: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -147,8 +148,10 @@ impl Connections {
         }
     }
 
-    /// Adapts the limit to the process's open `files`, of which `clients` are these connections. If hardly any
-    /// descriptors are left, this closes connections, because a member that can't create a data file has to stop.
+    /// Adapts the limit to the process's open `files`, of which `clients` are client connections.
+    ///
+    /// If hardly any descriptors are left, this closes connections, because a member that can't create a data file has
+    /// to stop.
     pub fn note_files(&self, files: usize, clients: usize, files_max: usize) {
         let mut state = self.0.lock();
         let reserved = files.saturating_sub(clients) + state.waiting_max() + FREE_FILES;

@@ -3,28 +3,33 @@
 
 use crate::env::disk::free_bytes_min;
 
-/// A full member that the quorum needs can use its reserve to catch up, but leaves this much free.
+/// If the quorum needs a member whose disk is full, that member can use its reserved space to catch up, but leaves this
+/// much free.
 pub const CATCH_UP_MARGIN_BYTES: u64 = 8 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
-    /// A stopped member copies the state machine's files from a peer or from the archive. It can use its reserve, because
-    /// it takes no writes, and removes the damaged files afterward.
+    /// A stopped member copies the state machine's files from a peer or from the archive.
+    ///
+    /// It can use its reserved disk space, because it takes no writes meanwhile and removes the damaged files
+    /// afterward.
     Repair,
     /// A running member copies those files. This must leave more space free than `Repair`, because the member keeps
     /// writing during the copy.
     BackgroundRepair,
     /// A member receives the leader's snapshot.
     Snapshot,
-    /// A full member receives it, because the quorum needs that member. Without it, the whole cluster could be down.
+    /// A member whose disk is full receives the leader's snapshot, because the quorum needs that member. Otherwise the
+    /// whole cluster could be down.
     SnapshotForQuorum,
-    /// RocksDB rewrites files. A row moves down one level at a time, so two new copies of it can exist at once.
+    /// RocksDB rewrites files. This needs twice their size, because a row moves down RocksDB's levels one at a time,
+    /// and so two new copies of it can exist at once.
     Rewrite,
-    /// The log prepares a full-size segment. This requires plenty of free space, so that the last space on a disk goes
-    /// to the state machine. The log can use small segments instead.
+    /// The log prepares a full-size segment. It does so only if there is plenty of free space, and otherwise uses small
+    /// segments. That leaves the last space on a disk to the state machine.
     LogSegment,
-    /// An old snapshot is deleted slowly. The next snapshot must fit on the disk before the deletion finishes.
-    /// `capacity` is the size of the disk.
+    /// An old snapshot is deleted gradually, so it keeps its space for a while. That requires room for the next
+    /// snapshot in the meantime. `capacity` is the size of the disk.
     SlowDeletion { capacity: u64 },
 }
 

@@ -34,8 +34,8 @@ const NODES: usize = 3;
 const SUCCESSION: [Program; 3] = [Program::Etcd, Program::Quorate, Program::Etcd];
 /// How many revisions are written to each cluster between moves.
 const REVISIONS: i64 = 500;
-/// The number of keys that the operator writes, and then deletes while the new cluster is replicating. This is more
-/// than one transaction can list individually.
+/// The number of keys that the operator writes, and then deletes while the new cluster is replicating. They are too
+/// many for a single transaction that deletes them one by one.
 const BULK: usize = 3000;
 const BULK_STEP: usize = 100;
 /// The number of the client that holds a lock for the whole run. It is above the workload's client numbers.
@@ -136,7 +136,7 @@ async fn moved(plan: &Plan) -> Result<Recording> {
     let stopped = load.stop_clients(&mut errors).await;
     let before = here.first;
     let target = here.into_target()?;
-    // The watchers are still numbered after the first cluster's members, although they now watch the last cluster.
+    // The watchers keep the node numbers of the first cluster's members, although they now watch the last cluster.
     let watchers: Vec<usize> = (1..=NODES).collect();
     load.caught_up(target.revision().await?, &watchers).await?;
     load.stop_watchers(&mut errors).await;
@@ -321,7 +321,7 @@ async fn wait_for_output(process: &mut Process, words: &str) -> Result<()> {
     said.map_err(|said| anyhow::anyhow!("`quorate adopt` has ended, and said: {said}"))
 }
 
-/// Restores each new member from a snapshot of the old cluster, because the data can't be imported into etcd through
+/// Restores each new etcd member from a snapshot of the old cluster. Unlike Quorate, etcd can't import the data through
 /// its Raft log.
 async fn restore(old: &Stage, new: &Stage) -> Result<()> {
     let dir = &new.spec.dir;

@@ -82,8 +82,10 @@ pub struct Plan {
     pub again: Option<String>,
 }
 
-/// The default workloads: all of them. `users` enables auth, and the other workloads then run as root. So real runs
-/// test every property with auth enabled, and most simulation seeds run with auth disabled.
+/// The default workloads: all of them.
+///
+/// `users` enables auth, and the other workloads then run as root. So runs with real processes test every property with
+/// auth enabled. The simulation covers the other case, because most of its seeds don't draw `users`.
 ///
 /// Auth stays off during an upgrade, because the older binary may not support it. An external cluster gets only the
 /// workloads that leave its users and its history alone.

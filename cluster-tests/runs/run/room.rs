@@ -11,8 +11,8 @@ use tokio::time::sleep;
 const MARGIN_BYTES: i64 = 16 << 20;
 const PERIOD: Duration = Duration::from_millis(250);
 
-/// Returns the reason if this member has too little room for the laboratory to write. etcd reports its quota from
-/// version 3.6 on.
+/// Returns the reason if this member has too little room for the laboratory to write. Before version 3.6, etcd doesn't
+/// report its quota, so only its alarm is checked.
 pub(super) fn shortage(status: &StatusResponse) -> Option<String> {
     if status.errors.iter().any(|it| it.contains("alarm:NOSPACE")) {
         return Some("has a NOSPACE alarm; make room, and run `alarm disarm`".to_owned());

@@ -135,8 +135,8 @@ async fn fill(cluster: &Cluster) -> Result<i64> {
     Ok(last)
 }
 
-/// Watches one directory from `then`, the revision at which all keys exist. A watch that starts at a future revision
-/// would get no progress notifications.
+/// Watches one directory from `then`, the revision at which all keys exist. The watch doesn't start at `then + 1`,
+/// because a watch at a future revision would get no progress notifications.
 fn watch_of(number: usize, then: i64) -> Watch {
     Watch {
         name: format!("undo.{number}"),
@@ -224,8 +224,8 @@ fn in_words(finding: &Finding) -> String {
     format!("{}: {}", finding.judge, violations.join("; "))
 }
 
-/// Applies each watcher's events to its directory's old values, and checks that the result is those values again.
-/// Returns the total number of events.
+/// Replays each watcher's events on the `old` values of the keys that it watches. The revert undoes the deletion, so
+/// the result must equal those `old` values. Returns the total number of events.
 fn check_final_values(recording: &Recording, old: &BTreeMap<String, String>) -> Result<usize> {
     let mut streams: BTreeMap<&str, Vec<&WatchStream>> = BTreeMap::new();
     for stream in recording

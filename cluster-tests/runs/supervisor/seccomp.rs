@@ -73,7 +73,8 @@ impl Listener {
             // SAFETY: the kernel copies the program, which outlives the call.
             checked(unsafe { libc::syscall(libc::SYS_seccomp, mode, flags, &raw const program) })
         };
-        // Before Linux 5.19, a signal interrupts a waiting call, which we then see twice.
+        // This flag keeps signals from interrupting a waiting call. It needs Linux 5.19, so on older kernels we see an
+        // interrupted call twice.
         let descriptor =
             install(libc::SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV).or_else(|_| install(0))?;
         let descriptor = c_int::try_from(descriptor).map_err(io::Error::other)?;

@@ -1,5 +1,7 @@
-//! Transfers between accounts in transactions, and reads of all accounts: current, historical and serializable. The
-//! oracle checks them, because a read that sees half a transfer matches no revision.
+//! Transfers between accounts in transactions, and reads of all accounts: current, historical and serializable.
+//!
+//! The `oracle` judge checks each read against the state at its revision. That catches a read that sees half a
+//! transfer, because it matches no revision.
 
 use super::client::Client;
 use lab_judges::record::call::{Act, Call, Compare, Pair, Range, Relation, Target, Txn};

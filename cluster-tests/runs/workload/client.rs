@@ -266,7 +266,7 @@ impl Client {
             Err(status) => failure(&status),
         };
         let unanswered = matches!(outcome, Outcome::Unknown(_));
-        // A refused connection comes from a dead member, and isn't a response from the cluster.
+        // Also switch members after a refused connection, which means a dead member, not a rejection by the cluster.
         let elsewhere =
             unanswered || matches!(&outcome, Outcome::Refused(why) if why.starts_with(UNREACHED));
         let completed = self.context.recorder.now();

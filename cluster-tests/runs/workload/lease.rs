@@ -16,8 +16,8 @@ pub const HELD: &str = "lease/held";
 /// The TTL of the lease that is renewed through every fault. It is longer than a leader needs to notice a lost quorum,
 /// and shorter than the `kill-followers` fault.
 const RENEWED_TTL: i64 = 6;
-/// The number of clients that [`abandon`] leases. This many are enough to catch a store that is slow and fails to
-/// expire only some leases.
+/// The number of clients that [`abandon`] leases. This many are enough to catch a store that misses only some expiries,
+/// even if that store is slow.
 pub const ABANDONING_CLIENTS: usize = 10;
 /// The interval between renewals.
 const RENEWAL: Duration = Duration::from_millis(600);

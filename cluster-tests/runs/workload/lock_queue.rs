@@ -63,7 +63,7 @@ async fn acquire(client: &mut Client, other: &mut Client, lease: i64) -> bool {
         };
         let delay = first / 4;
         if loses_lease {
-            // Wait as long as possible, so that the contender's turn comes while this call is still waiting.
+            // Give the `Acquire` call the longest timeout, so that it is still waiting when the contender's turn comes.
             first = DEADLINE;
         }
         let meanwhile = async {

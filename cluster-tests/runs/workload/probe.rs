@@ -24,8 +24,8 @@ use tokio::time::Instant;
 const PERIOD: Duration = Duration::from_millis(40);
 /// Below this many operations per second, probes come half as often, so that they don't dominate a simulation's cost.
 const LIGHT_RATE: u32 = 150;
-/// A lull slows the probes only in clusters of up to this many members, because the `liveness-answers` judge needs a
-/// probe on each member every second.
+/// A lull slows the probes only in clusters of up to this many members. Probes visit the members in turn, and the
+/// `liveness-answers` judge needs one on each member every second.
 const STRETCHED_MEMBERS_MAX: usize = 5;
 
 #[derive(Clone)]

@@ -42,8 +42,8 @@ pub async fn work(mut client: Client) {
     }
 }
 
-/// Sets the value if it is `expected`, and otherwise reads it. If a failed swap revealed nothing, the judge would have
-/// to try every write with an unknown outcome.
+/// Sets the value if it is `expected`, and otherwise reads it. Without that read, the judge would have to try every
+/// write with an unknown outcome as the reason why the swap failed.
 fn swap(key: &str, expected: &str, value: &str) -> Txn {
     Txn {
         compares: vec![Compare {

@@ -24,8 +24,8 @@ impl Tempo {
         self.has_lulls.load(Ordering::Relaxed) && self.is_lull.load(Ordering::Relaxed)
     }
 
-    /// The factor by which a client that measures liveness lengthens its interval. It is only 2 in a lull, because the
-    /// judges need that client's calls.
+    /// The factor by which a client that measures liveness lengthens its interval. It is 2 in a lull, and otherwise 1.
+    /// It is no higher because the judges need that client's calls.
     pub fn stretch(&self) -> u32 {
         1 + u32::from(self.is_lull())
     }

@@ -133,8 +133,8 @@ impl SimBucket {
         }
     }
 
-    /// How many of a listing's items arrive. A cut listing keeps at least one item, because without the HTTP response a
-    /// client couldn't tell it from an empty listing.
+    /// How many of a listing's items arrive. A cut listing keeps at least one item. The client sees only the items, not
+    /// the HTTP response, so it couldn't tell a listing cut to nothing from an empty one.
     fn listed_of(&self, items: usize) -> usize {
         let random = &mut self.state.lock().quirks_random;
         match self.settings.quirks.cuts_listings && items > 1 && random.random_ratio(1, 3) {

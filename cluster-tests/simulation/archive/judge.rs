@@ -27,11 +27,13 @@ const TIMES: usize = 2;
 const BEFORE_END_MS: u64 = 100;
 /// The tolerance for comparing times, because the recording's clock and the members' clocks differ by a few ticks.
 const TICKS_MS: u64 = 5;
-/// The maximum age of a member's last recorded revision. Members record it once a second, and this adds a margin.
+/// A restore by time can be this much too old. Members record their current revision with the time once a second, and
+/// this adds a margin.
 const NOTE_MS: u64 = 1200;
 /// A running member is sampled at least this often, so a longer gap means that it was paused.
 const AWAKE_MS: usize = 250;
-/// With a snapshot count below this, the log can be purged before a new timeline has been announced.
+/// With a snapshot count below this, a run can have extra timelines, because the log can be purged before a new
+/// timeline has been announced.
 const ROOMY_SNAPSHOT_COUNT: u64 = 100;
 
 struct Audit<'a> {
@@ -217,8 +219,8 @@ impl Audit<'_> {
         self.compare(point.revision.min(last), &pairs, read_at > last)
     }
 
-    /// Compares the restored pairs with the log at `revision`. If they `are_later` than the recording, keys with a
-    /// lease may be missing, because leases have expired since.
+    /// Compares the restored pairs with the log at `revision`. If they were read at a revision after the recording's
+    /// last (`are_later`), keys with a lease may be missing, because leases have expired since.
     fn compare(&mut self, revision: i64, pairs: &[Pair], are_later: bool) -> Result<()> {
         let log = &self.case.log;
         let known = (0..log.keys.len()).map(|key| log.keys.name(key));
@@ -253,9 +255,10 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// Checks that the restored state includes the revision that the leader had about a second before `time`. This
-    /// applies only if one member led from before `time` until the bucket covered `time`. A later leader that was down
-    /// or partitioned has no record of that time.
+    /// Checks that the restored state includes the revision that the leader had about a second before `time`.
+    ///
+    /// The check is skipped unless one member led from before `time` until the bucket covered `time`. A new leader may
+    /// have been down or partitioned at `time`, and then it doesn't know which revision was current.
     fn is_not_too_old(&mut self, time: u64, point: Point) -> Result<()> {
         let stored = self.bucket.written().into_iter().find(|(_, path)| {
             let name = path.filename().and_then(|it| LogName::parse(point, it));
@@ -274,7 +277,8 @@ impl Audit<'_> {
             return Ok(());
         }
         let same = leaders.filter(|it| it.term == before.term);
-        // A paused leader records nothing either. Gaps in its samples reveal the pause.
+        // Also skip the check if gaps in the leader's samples show that it was paused, because it then couldn't record
+        // which revision was current.
         let mut periods = (at(before)..time).step_by(AWAKE_MS);
         let has_sample = |from: u64| {
             let period = from..from + AWAKE_MS as u64;

@@ -21,8 +21,8 @@ const SILENT_INTERVALS: u64 = 12;
 /// The archive's state at the end of the run, while the members are still running.
 #[derive(Debug)]
 pub(crate) struct Ending {
-    /// The hash and length of the trace when the recording ended. Later events are excluded, because the metrics that
-    /// are read then include real memory sizes, which vary between runs.
+    /// The hash and length of the trace when the recording ended. Later events are excluded, because `wait` reads the
+    /// members' metrics, which include real memory sizes that vary between runs.
     pub(crate) trace: (u64, u64),
     pub(super) caught_up: Result<()>,
 }

@@ -1,5 +1,5 @@
-//! Checks that if no member has an intact state, the members stay damaged only if the archive has no usable copy
-//! either.
+//! Judges a run in which every member's state stayed damaged. That is acceptable only if the archive had no usable copy
+//! to repair them from.
 
 use super::restore::Restorer;
 use crate::world::World;

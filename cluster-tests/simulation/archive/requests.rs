@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Asks once, in about half of the runs. The bucket can fail, and then the request may or may not have arrived.
+/// Requests one new base, in about half of the runs. An error from the bucket is ignored, so the request may or may not
+/// have arrived.
 pub(crate) async fn ask_for_base(mut context: ClientContext, bucket: SimBucket) {
     let mut random = context.random("base-request");
     let wait = Duration::from_millis(random.random_range(1000..20_000));

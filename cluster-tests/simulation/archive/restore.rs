@@ -48,9 +48,10 @@ impl Restorer {
         Ok(self.wait(Box::pin(choose))?)
     }
 
-    /// Restores the state, and returns all its key-value pairs and the revision at which they were read. That revision
-    /// is at most `revision_max`, because leases keep expiring after the recording has ended. If `revision_max` is
-    /// compacted, it is the oldest revision that is left.
+    /// Restores the state, and returns all its key-value pairs and the revision at which they were read.
+    ///
+    /// Leases keep expiring after the recording has ended, so the pairs are read no later than `revision_max`. If that
+    /// revision is compacted, they are read at the oldest one that is left.
     pub(super) fn read(
         &self,
         line: ArchiveLine,

@@ -28,7 +28,8 @@ const FORMS: u64 = 0x666f_726d;
 pub(super) struct BadSector {
     /// Identifies the table, which keeps its inode across boots.
     pub(super) inode: u64,
-    /// Reads fail if they start below this offset, because the page cache reads whole folios.
+    /// Reads fail if they start below this offset. It can be past the end of the sector, because the page cache reads a
+    /// whole folio (several pages) at once.
     pub(super) end: i64,
     pub(super) errno: i32,
 }

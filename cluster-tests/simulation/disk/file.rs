@@ -25,7 +25,9 @@ pub(super) struct SimFile {
     disk: SimDisk,
     side: Side,
     /// Whether the file belongs to a state. Its contents must stay out of the trace, because RocksDB's files contain
-    /// IDs that no seed controls. This matters for a diverged state, which is kept on the memory side.
+    /// IDs that no seed controls.
+    ///
+    /// States are normally real files, but a diverged one is kept in memory, where writes are otherwise traced in full.
     is_of_state: bool,
 }
 

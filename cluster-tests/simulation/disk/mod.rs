@@ -158,7 +158,8 @@ impl SimDisk {
         &self.inner.faults
     }
 
-    /// Allows `bytes` of further writes in memory, and as many again on the real file system. `None` removes the limit.
+    /// Allows `bytes` of further writes to the in-memory files, and another `bytes` to RocksDB's real files. `None`
+    /// removes the limit.
     pub fn set_free_space(&self, bytes: Option<u64>) {
         let memory = &self.inner.memory;
         memory.set_capacity(bytes.map(|bytes| memory.used().saturating_add(bytes)));
@@ -358,7 +359,7 @@ impl Disk for SimDisk {
         self.admit(Operation::Write)?;
         match (self.place(from)?, self.place(to)?) {
             _ if self.inner.faults.lacks_hard_links() => Err(io::ErrorKind::Unsupported.into()),
-            // A copy is enough, because members link a file on the memory side only to test whether hard links work.
+            // A copy is enough, because members link an in-memory file only to test whether hard links work.
             (Place::Memory(from), Place::Memory(to)) => {
                 let memory = &self.inner.memory;
                 let bytes = memory.bytes(&from)?;

@@ -18,7 +18,8 @@ use std::path::{Path, PathBuf};
 pub(super) struct Rehearsed([Option<BTreeSet<PathBuf>>; 2]);
 
 impl SimDisk {
-    /// Whether the worst power cut would keep the promise. `None` if it wasn't checked.
+    /// Whether the entry, vote or state that the member considers durable (`promise`) would survive a power cut that
+    /// loses all unsynced data. `None` if the check was skipped.
     pub fn keeps(&self, promise: Promise) -> Option<bool> {
         self.alive().ok()?;
         let memory = &self.inner.memory;
@@ -38,8 +39,8 @@ impl SimDisk {
         (!is_broken).then_some(is_kept)
     }
 
-    /// Makes sure that the next promise is checked. Call this when the log changes in a way that its files' names don't
-    /// show.
+    /// Makes sure that the next promise is checked. A check is normally skipped while the log's unsynced paths stay the
+    /// same, so call this after a change that they don't show, such as a truncation.
     pub fn rehearse_next_promise(&self) {
         *self.inner.rehearsed.lock() = Rehearsed::default();
     }
@@ -68,7 +69,8 @@ fn log_keeps(disk: &MemoryDisk, promise: Promise) -> bool {
     };
     let term = state.vote.map_or(0, |it| it.term);
     match promise {
-        // A later leader may have replaced the entry in the same write.
+        // Accept a missing entry if the term is later, because the write that stored the entry may also have replaced
+        // it on behalf of a later leader.
         Promise::Entry(entry) => {
             state.last.is_some_and(|it| it.index >= entry.index) || term > entry.term
         }

@@ -1,5 +1,5 @@
-//! Models an application that uses etcd's Go client with all endpoints. [The rule](lab_judges::judge::clients) limits the
-//! failures that such an application may see.
+//! Models an application that uses etcd's Go client with all endpoints. The [clients judge](lab_judges::judge::clients)
+//! limits the failures that such an application may see.
 //!
 //! It puts and gets one key, and keeps as many leases and watches as there are members, spread over them.
 //! The other judges treat its writes as those of an unknown client.

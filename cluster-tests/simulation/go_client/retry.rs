@@ -26,7 +26,8 @@ pub(super) fn repeats_write(status: &Status) -> bool {
     is_refused || is_stale_token(status.message()) || was_never_processed(status)
 }
 
-/// gRPC for Go reports a broken connection as `Unavailable`. In tonic, only such errors have a source.
+/// Whether a read is retried. An error with a source counts as `Unavailable`: in tonic, only broken connections have a
+/// source, and gRPC for Go reports those as `Unavailable`.
 pub(super) fn repeats_read(status: &Status) -> bool {
     status.code() == Code::Unavailable || status.source().is_some() || repeats_write(status)
 }

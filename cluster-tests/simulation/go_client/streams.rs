@@ -85,8 +85,8 @@ impl Lease<'_> {
     async fn keep_alive(&mut self) -> &'static str {
         const TOO_LATE: &str = "no renewal was answered within the TTL";
         let mut is_repeat = false;
-        // Stop at the TTL. A member that is picked later can't renew the lease in time, so it must not be recorded as
-        // asked.
+        // Stop at the TTL. A member that is picked after that can't renew the lease in time, so it must not appear in
+        // `attempts`.
         while self.renewed.elapsed() < TTL {
             let picking = tokio::time::timeout_at(self.renewed + TTL, self.client.balancer.pick());
             let Ok((node, channel)) = picking.await else {

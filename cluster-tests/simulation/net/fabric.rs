@@ -178,7 +178,7 @@ impl Fabric {
         self.lock().reached.remove(&host)
     }
 
-    /// The times at which a link with a size limit first lost a packet.
+    /// For each link that was given a size limit, the time at which it first dropped an oversized packet.
     pub fn first_losses(&self) -> Vec<u64> {
         self.lock().first_losses.clone()
     }

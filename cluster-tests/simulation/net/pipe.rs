@@ -113,8 +113,9 @@ impl Pipe {
     }
 
     /// Moves as much data onto the link as it accepts now. The link carries `rate` bytes a second, and is busy with the
-    /// packets of all its connections until `link_free_at`. This connection can add a packet only if its previous one
-    /// leaves the queue within the queue's time limit.
+    /// packets of all its connections until `link_free_at`.
+    ///
+    /// This connection can add a packet only if its previous one leaves the link's queue within `QUEUE_US` from now.
     pub(super) fn transmit(&mut self, now: u64, rate: Option<u64>, link_free_at: &mut u64) {
         while rate.is_none() || self.free_at <= now + QUEUE_US {
             let Some((delay, mut payload)) = self.unsent.pop_front() else {

@@ -113,7 +113,7 @@ impl Listener for Listening {
 pub struct HostNetwork {
     fabric: Fabric,
     host: usize,
-    /// The product's own code for name lookups, so that it decides what a member dials while the name server is slow.
+    /// Name lookups use the product's own code, so that members react to a slow name server as they do in production.
     lookups: Arc<OnceLock<SharedLookups>>,
 }
 

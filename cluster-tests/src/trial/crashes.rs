@@ -19,7 +19,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, interval, sleep, timeout};
 
-/// An operation is over when there has been no step for this long. etcd commits every 100 ms.
+/// An operation is over when the store has made no file system call for this long. This must exceed the 100 ms between
+/// etcd's backend commits.
 const QUIET: Duration = Duration::from_millis(300);
 /// The maximum wait for disk activity to stop after an operation, because some stores never stop writing.
 const AFTERMATH_MAX: Duration = Duration::from_secs(3);

@@ -17,8 +17,10 @@ use super::{
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Our default timers are shorter than etcd's (a 100 ms heartbeat and a 1000 ms election timeout), because heartbeats
-/// never wait for a disk. If the user sets only one of the two, the other is scaled to match.
+/// etcd defaults to a 100 ms heartbeat and a 1000 ms election timeout. Our defaults are shorter, because our heartbeats
+/// never wait for a disk.
+///
+/// If the user sets only one of the two timers, the other is scaled to match.
 const HEARTBEAT_MS: u64 = 50;
 const ETCD_HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 300;
@@ -358,7 +360,8 @@ fn memory_limit(given: &Given) -> Result<MemoryLimit, ConfigError> {
     }
 }
 
-/// An explicit 0 turns off a retention that an earlier leader has set.
+/// The leader sets this retention for the whole cluster. So 0 differs from an unset flag: it turns off a retention that
+/// an earlier leader has set.
 fn undo_retention(given: &Given) -> Result<Option<Duration>, ConfigError> {
     let flag = "undo-retention";
     match given.duration(flag)? {

@@ -17,8 +17,8 @@ pub fn serve_command() -> Command {
 }
 
 fn described(flag: &'static Flag) -> Arg {
-    // If the client has a global flag with the same name, clap keeps this one only if their IDs match. The ID must be
-    // `'static`, and leaking it is fine because the process exits soon.
+    // If the client commands have a global flag with the same name, clap keeps `serve`'s flag only if the two IDs
+    // match. The ID must be `'static`, and leaking it is fine because the process exits soon.
     let id: &'static str = flag.name.replace('-', "_").leak();
     let described = Arg::new(id).long(flag.name).help(flag.help);
     let value = match flag.form {

@@ -1,9 +1,9 @@
 //! Settings from environment variables.
 //!
-//! Every flag `--a-b` can also be set as `ETCD_A_B`. A value that is invalid as a flag is also invalid as a variable,
-//! because a member that started without its certificates or password would be open to all clients. An empty variable
-//! counts as unset. Unknown names are ignored, because containers have many: Kubernetes sets `ETCD_PORT` and more if a
-//! service is called `etcd`. Their values can be secrets and are never logged.
+//! Every flag `--a-b` can also be set as `ETCD_A_B`. An invalid value is an error, as it is for the flag. It isn't
+//! skipped, because a member that started without its certificates or password would be open to all clients. An empty
+//! variable counts as unset. Unknown names are ignored, because containers have many: Kubernetes sets `ETCD_PORT` and
+//! more if a service is called `etcd`. Their values can be secrets and are never logged.
 
 use super::error::ConfigError;
 use super::flag_table::{self, FLAGS, Flag};

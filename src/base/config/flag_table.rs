@@ -8,8 +8,8 @@ use super::go_number::parse_integer;
 use super::parse_duration;
 use super::units::Unit;
 
-/// The type of a flag's value. Go parses all values first, so a malformed one is rejected even if the flag has no
-/// effect.
+/// The type of a flag's value. As in etcd, every value is parsed first, so a malformed one is rejected even if its flag
+/// has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
     Text,

@@ -92,7 +92,8 @@ impl Given {
         Ok(())
     }
 
-    /// Drops etcd's flags because `file` replaces them, and warns about them and the ignored `variables`.
+    /// Drops etcd's flags, because `file` replaces them. Adds a warning that lists the dropped flags and the ignored
+    /// `variables`.
     pub(super) fn keep_own(mut self, file: &str, variables: &[Fallback]) -> Self {
         let is_own = |name: &&str| flag_table::find(name).is_some_and(Flag::is_own);
         let (own, others): (BTreeSet<_>, BTreeSet<_>) = self.named.into_iter().partition(is_own);

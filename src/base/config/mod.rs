@@ -161,13 +161,15 @@ pub struct Config {
     /// that the flag isn't set.
     pub undo_retention: Option<Duration>,
     pub archive: Archive,
-    /// The file with the age keys that encrypt the archive. `None` means that this member has no key.
+    /// The file with the keys that encrypt the archive, in the format of the `age` tool. `None` means that this member
+    /// has no key.
     pub archive_key_file: Option<PathBuf>,
     /// Whether the members restore the archive on their own if all of them start without data.
     pub archive_auto_restore: bool,
     /// Whether an empty cluster is founded without checking that the archive is empty and writable.
     pub archive_start_empty: bool,
-    /// The codes of the newer data that the operator has chosen to give up. A waiting member prints them.
+    /// A member that finds newer data elsewhere waits, and prints a code that identifies that data. These are the codes
+    /// of the data that the operator has chosen to give up.
     pub keep_own_data: Vec<String>,
     /// Whether membership changes that would lose the quorum are rejected.
     pub strict_reconfig_check: bool,

@@ -44,7 +44,7 @@ pub(super) struct Ignored {
     /// The error to report if the setting isn't also given in a way that works. It omits the value, which may be a
     /// secret.
     sentence: String,
-    /// Whether the check also fails if the setting is given, but has its default value.
+    /// Whether `sentence` is reported even if the setting is given in a way that works, but with its default value.
     needs_change: bool,
 }
 

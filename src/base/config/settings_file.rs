@@ -31,7 +31,7 @@ use std::path::Path;
 /// `discovery-fallback` to a value that the flag would reject.
 const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
 
-/// Adds the file's settings for etcd's flags, and returns those for Quorate's own.
+/// Adds the file's values for etcd's flags to `given`. Its values for Quorate's own flags are returned instead.
 pub(super) fn add_to(given: &mut Given, file: &str) -> Result<Vec<Fallback>, ConfigError> {
     let Fields { fields, warnings } = read_file(file)?;
     // Reject a file without settings. A failed template or a full disk leaves such a file, and the defaults would start
@@ -284,7 +284,7 @@ impl<'de> DeserializeSeed<'de> for Value {
             Form::Duration if !self.0.is_own() => nanoseconds(text),
             Form::Switch => yaml_switch(text),
             Form::Count | Form::Integer if parse_integer(&text).is_none() => decimal(text),
-            // This is the only text setting whose value is often a number.
+            // Convert a number such as `1e+06` here too. This is the only text setting whose value is often a number.
             _ if self.0.name == "auto-compaction-retention" && text.parse::<u64>().is_err() => {
                 decimal(text)
             }

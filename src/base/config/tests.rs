@@ -848,7 +848,8 @@ peer-transport-security: {trusted-ca-file: /ca.pem, skip-client-san-verification
     assert_eq!(config.client_tls.allowed, Allowed::CommonNames(names));
     assert_eq!(config.peer_tls.trusted_ca_file, Some("/ca.pem".into()));
     assert!(config.peer_tls.skips_address_check);
-    // The password is a setting of the container, not of etcd, so the file doesn't override it.
+    // The password variable is rejected even with a file. It is a setting of the container, not of etcd, so the file
+    // doesn't override it.
     write("name: m1\n");
     let password = [("ETCD_ROOT_PASSWORD", "s3cret")];
     assert!(with(&[&flag], &password).is_err());

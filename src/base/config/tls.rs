@@ -150,8 +150,8 @@ fn side(given: &Given, side: &str, protocol: &TlsProtocol) -> Result<TlsSettings
 }
 
 impl TlsSettings {
-    /// Rejects restrictions that would have no effect. In etcd, generated certificates silently disable the port's
-    /// other protections.
+    /// Rejects restrictions that would have no effect, such as `--client-cert-auth` with `--auto-tls`. etcd accepts
+    /// that combination, and silently disables the restriction.
     fn check_own(&self, side: &str) -> Result<(), ConfigError> {
         let asks = self.client_cert_auth || self.trusted_ca_file.is_some();
         if self.makes_own && asks {
@@ -180,8 +180,8 @@ impl TlsSettings {
         chooses.then(|| format!("--{role}cert-allowed-cn or --{role}cert-allowed-hostname"))
     }
 
-    /// A flag that restricts who can connect, if one is set. The peer CA file doesn't count, because this member also
-    /// uses it for outgoing connections.
+    /// A flag that restricts who can connect, if one is set. The peer CA file doesn't count, because it may be set only
+    /// for this member's outgoing connections.
     fn guard(&self, side: &str) -> Option<String> {
         let guards = [
             (self.client_cert_auth, "client-cert-auth"),
@@ -251,7 +251,8 @@ impl Listening<'_> {
                 without_security(&address).unwrap_or(&address)
             )));
         }
-        // The peer certificate is also presented on outgoing connections, to peers that might already use TLS.
+        // A certificate without an https URL isn't an error, because the peer certificate is also presented on outgoing
+        // connections, to peers that might already use TLS.
         let ports = [
             (
                 client,

@@ -8,8 +8,8 @@ use std::path::{Component, Path, PathBuf};
 
 /// Version 1 reports a number near 2^63 if there is no limit.
 const UNLIMITED: u64 = 1 << 62;
-/// A limit that is shared with other cgroups is divided into this many steps. Their usage is rounded down to whole
-/// steps.
+/// A limit that is shared with other cgroups is divided into this many steps. The other cgroups' usage is rounded down
+/// to whole steps.
 const STEPS: u64 = 16;
 /// Other cgroups' usage never reduces the limit below this, or below two steps, because the member must still be able
 /// to work.
@@ -27,9 +27,10 @@ const HELD: [&str; 7] = [
     "sock",
 ];
 
-/// The lowest limit of this process's cgroup and its ancestors, in bytes. An ancestor's limit is reduced by the memory
-/// that its other groups hold, unless a lower level has a smaller limit. Version 2 doesn't report ancestors
-/// outside a container.
+/// The lowest limit of this process's cgroup and its ancestors, in bytes.
+///
+/// An ancestor's limit is reduced by the memory that its other groups hold. The ancestor is skipped if a group closer
+/// to this process has a smaller limit. Inside a container, cgroup v2 doesn't report the ancestors outside it.
 pub fn memory_limit() -> Option<u64> {
     memory_limit_after(None)
 }
@@ -95,7 +96,8 @@ fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u
                     None => low = 0,
                 }
             }
-            // A group without the memory controller has no files, and is charged to the nearest ancestor that does.
+            // A group without the memory controller has no limit files. Its memory is charged to the nearest ancestor
+            // that has the controller.
             let Some(limit) = limits.into_iter().min() else {
                 continue;
             };
@@ -210,7 +212,8 @@ mod tests {
         assert_eq!(limit("0::/\n", V2, &[("/cg/memory.max", "9\n")]), Some(9));
     }
 
-    /// Takes and returns MiB. These files aren't recorded: they follow the format in the kernel's `cgroup-v2.rst`.
+    /// Takes and returns MiB. Unlike the files of `sample`, these weren't copied from a real machine. They follow the
+    /// format in the kernel's `cgroup-v2.rst`.
     fn shared(own: Option<u64>, parent: u64, others: u64) -> RangeInclusive<u64> {
         let stat = |anon: u64, file: u64| {
             format!("anon {anon}\nfile {file}\nsock 0\nactive_anon {anon}\ninactive_file {file}\n")

@@ -10,8 +10,9 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The fixed part of the disk reserve: an eighth of the space that a member can use, between 32 and 256 MiB. It is for
-/// the writes that arrive before the alarm takes effect, and for deletes after that.
+/// The least disk space that a member keeps in reserve: an eighth of the space that it can use, between 32 and 256 MiB.
+///
+/// It is for the writes that arrive before the NOSPACE alarm takes effect, and for deletes after that.
 pub fn free_bytes_min(usable_bytes: u64) -> u64 {
     (usable_bytes / 8).clamp(32 << 20, 256 << 20)
 }
@@ -58,13 +59,14 @@ pub trait Disk: Send + Sync + 'static {
     fn bytes_freed_with(&self, path: &Path) -> io::Result<u64> {
         self.file_bytes(path)
     }
-    /// The device and inode of a file or directory, or `None` on a disk that only its member can change.
+    /// The device and inode of a file or directory, for noticing that another program has replaced it. `None` on a disk
+    /// that no other program can change.
     fn file_id(&self, _path: &Path) -> io::Result<Option<(u64, u64)>> {
         Ok(None)
     }
     /// Bytes free for an ordinary process on the file system that holds `path`, or `u64::MAX` if it doesn't say.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// Called while space is short. A disk that has to measure its free space does so again.
+    /// Called while space is short. A disk that learns its free space by measuring, as under a quota, measures again.
     fn look_for_more_room(&self) {}
     /// On a simulated disk, the size to assume for RocksDB's memtables. Their real size differs between runs with the
     /// same seed.

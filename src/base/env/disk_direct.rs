@@ -40,7 +40,7 @@ pub(super) fn read(file: &File, bytes: usize, offset: u64) -> io::Result<Option<
     let mut space = vec![0; whole + BLOCK];
     let start = space.as_ptr().align_offset(BLOCK).min(BLOCK);
     let mut done = 0;
-    // A read can end just before a bad block, and leave the error for the next one.
+    // Keep reading, because a read can stop just before a bad block, and only the next read returns the error.
     while done < before + bytes {
         let from = offset - before as u64 + done as u64;
         match direct.read_at(&mut space[start + done..start + whole], from) {

@@ -3,7 +3,8 @@
 use rustix::io::Errno;
 use std::io;
 
-/// The data that was asked for is bad. Direct reads pass on the block layer's own codes (`block/blk-core.c`).
+/// The codes with which a read reports bad data. `EIO` isn't the only one, because direct reads pass on the block
+/// layer's own codes (`block/blk-core.c`).
 const DAMAGE: [Errno; 5] = [
     Errno::IO,
     // A medium error.
@@ -16,7 +17,8 @@ const DAMAGE: [Errno; 5] = [
 ];
 const FULL: [Errno; 2] = [Errno::NOSPC, Errno::DQUOT];
 
-/// Whether a read failed because of the file's contents: a bad sector, or a checksum of the file system.
+/// Whether a read failed because of the file's contents: a bad sector, or a checksum mismatch that the file system
+/// detected.
 pub fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     Errno::from_io_error(error).is_some_and(|it| DAMAGE.contains(&it))

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 
 pub const MARK: &str = "over-quota";
 const STEP_BYTES: u64 = 4 << 20;
-/// This much free space covers the largest reserve and the ballast file. With this much, the quota is ignored until a
-/// write exceeds it again.
+/// If a measurement finds this much free space, the quota is ignored until a write exceeds it again. It is enough for
+/// all that a member sets aside: the largest disk reserve and the ballast file.
 const AMPLE_BYTES: u64 = 2 << 30;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// The deepest files are `snapshot/ID/data/FILE`.
@@ -32,7 +32,8 @@ pub fn mark(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
-/// If `dir` has the mark, returns a disk whose free space respects the quota. Call this before anything writes there.
+/// If `dir` has the `MARK` file, returns a disk whose free space respects the quota. Call this before anything writes
+/// there.
 pub fn respecting(disk: &Arc<dyn Disk>, dir: &Path) -> Option<Arc<dyn Disk>> {
     let limited = QuotaDisk {
         disk: disk.clone(),
@@ -46,7 +47,8 @@ pub fn respecting(disk: &Arc<dyn Disk>, dir: &Path) -> Option<Arc<dyn Disk>> {
 struct QuotaDisk {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// `None` once the quota is forgotten. Locked during a measurement, so that the mark's size never counts as used.
+    /// `None` once a measurement has found no limit to respect. A measurement grows the `MARK` file, so it holds this
+    /// lock to keep that size from counting as used.
     limit: Mutex<Option<Limit>>,
 }
 

@@ -56,7 +56,8 @@ impl Disk for RealDisk {
         Ok(Box::new(RealFile::from(File::open(path)?)))
     }
 
-    /// The kernel merges concurrent syncs into one commit of its journal, and one flush of the disk's cache.
+    /// Syncs each file on its own thread, because the kernel merges concurrent syncs into one commit of its journal and
+    /// one flush of the disk's cache.
     fn sync_together(&self, files: &[Box<dyn DiskFile>]) -> io::Result<()> {
         thread::scope(|scope| {
             let begun = files.iter().map(|file| {

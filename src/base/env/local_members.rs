@@ -46,8 +46,8 @@ fn bound() -> Vec<PathBuf> {
     paths.filter(|path| path.ends_with(ADMIN_SOCKET)).collect()
 }
 
-/// Returns the admin socket's path in each data directory whose `member/LOCK` a wanted process has open. Needs permission to
-/// see that process's open files.
+/// Returns the admin socket's path in each data directory whose `member/LOCK` is open in a process. `is_wanted` selects
+/// the processes by ID. Needs permission to see their open files.
 fn beside_locks(is_wanted: impl Fn(u32) -> bool) -> Vec<PathBuf> {
     // Not `/proc/locks`, which skips entries if other processes release locks while it is read.
     let entries = fs::read_dir("/proc").into_iter().flatten();

@@ -25,8 +25,10 @@ pub fn write(disk: &dyn Disk, path: &Path, value: &impl Serialize) -> io::Result
     write_file_durably(disk, &copy_of(path), text.as_bytes())
 }
 
-/// Returns an intact copy. If there is none, returns the main file's contents, so that the caller can say what is wrong
-/// with them. Fails instead if those contents have a checksum, which must then be wrong.
+/// Returns the contents of the main file or of its copy, whichever is intact.
+///
+/// If neither is, this fails if the main file has a checksum. If it has none, its contents are returned, so that the
+/// caller can say what is wrong with them.
 pub fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     for path in [path, &copy_of(path)] {
         if let Some(bytes) = read_intact::<T>(disk, path)? {

@@ -211,8 +211,10 @@ impl Stream {
         self
     }
 
-    /// Makes writes wait for the network, so that they show an upload's progress. Otherwise the kernel accepts megabytes
-    /// at once. This doesn't limit the bytes in flight, and does nothing if the kernel lacks the option.
+    /// Makes writes wait for the network, so that the number of bytes written shows an upload's progress. Otherwise the
+    /// kernel accepts megabytes at once.
+    ///
+    /// This doesn't limit the bytes in flight, and does nothing if the kernel lacks the option.
     pub fn limit_unsent_bytes(&self) {
         if let Carrier::Socket(socket) = &self.carrier {
             let socket = socket2::SockRef::from(socket);

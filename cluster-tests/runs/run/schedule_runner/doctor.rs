@@ -21,8 +21,10 @@ const SPARE: &str = "You can lose";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ScheduleRunner {
-    /// Kills a member of `core` if `doctor` says that one can be lost. `core` is the healthy majority of the last act,
-    /// so the kill makes the cluster depend on the members outside it.
+    /// Kills a member of `core` if `doctor` says that one can be lost.
+    ///
+    /// `core` is the majority that was healed for the schedule's last act. After the kill, a quorum needs a member
+    /// outside `core`, where faults can still be active.
     pub(super) async fn trust_doctor(&mut self, mut core: Vec<usize>, number: usize) -> Result<()> {
         core.shuffle(&mut self.random);
         // Skip the test if any member was damaged, because `doctor` can't know of damage that hasn't been read yet.

@@ -45,8 +45,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 const TICK: Duration = Duration::from_millis(20);
 /// How long a fault waits for a leader to target.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A roll call keeps trying for this long beyond `RECOVERS_WITHIN` election timeouts. That covers any extra time that
-/// its judge can allow.
+/// A roll call keeps trying for this long beyond `RECOVERS_WITHIN` election timeouts. That is enough even if the judge
+/// of roll calls allows extra time.
 const ROLL_CALL_GRACE: Duration = Duration::from_secs(19);
 
 /// A step in progress.
@@ -132,7 +132,8 @@ pub struct ScheduleRunner {
     damaged: BTreeMap<usize, (usize, String)>,
     /// The damaged members that have read all their data without an error.
     verified: BTreeSet<usize>,
-    /// The unit of the liveness bounds. Without it, the runner waits for no recovery and makes no roll call.
+    /// The election timeout in which the liveness bounds are counted. If `None`, the runner doesn't wait for
+    /// recoveries, and makes no roll calls.
     time_unit_ms: Option<u64>,
     /// The roll call in progress.
     roll_call: JoinSet<()>,
@@ -235,8 +236,8 @@ impl ScheduleRunner {
                 self.begin(number, step, LEADER_TIMEOUT).await;
                 let next = steps.peek().map(|it| it.1);
                 may_begin = !next.is_some_and(|it| it.awaits_recovery || self.must_wait(it));
-                // Also exclude the time spent waiting for a leader. Otherwise faults would overlap, and killed members
-                // would get no time to restart between consecutive kills.
+                // Don't count the time that `begin` waited for a leader on the schedule's clock. Otherwise faults would
+                // overlap, and killed members would get no time to restart between consecutive kills.
                 clock.elapsed(true);
             }
             if let Some((_, waiting)) = steps.peek() {
@@ -322,7 +323,8 @@ impl ScheduleRunner {
             || (next.nemesis == AT_NEWCOMER && is_changing && self.api_faults.newcomer().is_none())
     }
 
-    /// A membership change that runs late delays the steps after it, because an operator would wait for it.
+    /// Whether `next` must wait for a membership change that is running late, as an operator would. A step that targets
+    /// the new member doesn't wait.
     fn is_held_up(&self, next: Option<&Step>) -> bool {
         self.active.iter().any(Active::is_late) && next.is_none_or(|it| it.nemesis != AT_NEWCOMER)
     }
@@ -335,8 +337,8 @@ impl ScheduleRunner {
         })
     }
 
-    /// Starts a roll call if a member hasn't caught up in the time allowed, at most once per run. Without it, the next
-    /// election or restart would hide that the member is stuck.
+    /// Starts a roll call if a member hasn't caught up in the time allowed, at most once per run. Otherwise the next
+    /// election or restart would hide that the member was stuck.
     async fn check_stragglers(&mut self) {
         if self.has_called_stragglers || !self.active.is_empty() {
             return;
@@ -505,8 +507,8 @@ impl ScheduleRunner {
         let Some((window, world, roles)) = own else {
             return;
         };
-        // Apply the last act's fault now. If no other fault had to end, it isn't in force yet, and the roll call could
-        // start before it.
+        // Apply the last act's fault before the roll call starts. `end` has done so only if there was another fault to
+        // end.
         self.enforce().await;
         let began = self.context.recorder.now();
         if let Some(window) = self.context.recorder.notes().windows.get_mut(window) {

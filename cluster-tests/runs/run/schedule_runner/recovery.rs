@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 
 /// How long the clients get to make progress before the first fault, in microseconds.
 const CALM_MAX: u64 = 5_000_000;
-/// A follower counts as behind if its log is more than this many entries shorter. Samples of healthy members differ by
-/// less.
+/// A follower counts as behind if its log is more than this many entries shorter than another follower's. The sampled
+/// logs of healthy members differ by less.
 const BEHIND_MIN: u64 = 12;
 
 /// Whether each of `members` has caught up and acknowledged a write since the last fault, or has had all the time that the judges allow.
@@ -46,7 +46,8 @@ pub(super) fn has_straggler(notes: &Notes, members: &[usize]) -> bool {
     })
 }
 
-/// The follower that the quorum needs most: the one with the longest log, if another is far behind or silent.
+/// The follower that the quorum needs most: the one with the longest log. Returns `None` unless another follower is far
+/// behind or silent.
 pub(super) fn needed_follower(notes: &Notes, followers: &[usize]) -> Option<usize> {
     let logs = followers.iter().map(|node| {
         let latest = notes.samples.iter().rfind(|it| it.node == *node);

@@ -45,8 +45,8 @@ impl ScheduleRunner {
                 window.struck = struck(&world, &roles);
                 self.strike(number, &step, roles.clone(), window);
             }
-            // Apply the fault now. The last act can end it immediately, and a member is restarted only if it is known
-            // to be down.
+            // Apply the fault now, because the last act can end it immediately. If it ended without being applied, the
+            // runner wouldn't know that the member is down, and wouldn't restart it.
             self.enforce().await;
         }
     }

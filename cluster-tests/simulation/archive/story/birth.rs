@@ -120,8 +120,8 @@ impl Story {
         self.start(3..=3)
     }
 
-    /// Checks that members wait if a restore without options is refused. They must neither restore automatically nor
-    /// start empty.
+    /// Call this if a manual restore without options was refused. Checks that members with `--archive-auto-restore`
+    /// then wait, instead of restoring or starting empty.
     fn wait_in_doubt(&mut self) -> Result<()> {
         self.tell("the members start with --archive-auto-restore, and must wait");
         self.bucket.heal_after(0);

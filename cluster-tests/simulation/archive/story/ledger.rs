@@ -14,7 +14,8 @@ pub(super) fn state_of(pairs: impl IntoIterator<Item = Pair>) -> State {
     pairs.into_iter().map(entry).collect()
 }
 
-/// A state, and the true times of the write that produced it.
+/// A state, and when the write that produced it was sent and acknowledged. The times come from the simulation's clock,
+/// because the members' clocks can be wrong.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Moment {
     pub(super) revision: i64,
@@ -35,7 +36,7 @@ pub(super) struct Life {
     pub(super) ended_ms: u64,
     /// The timelines for which it wrote anything. If there are none, the bucket cannot know of this life.
     pub(super) timelines: Vec<ArchiveLine>,
-    /// The highest revision in the names of its objects, with or without a base.
+    /// The highest revision in the names of the objects that this life uploaded, even in a timeline that has no base.
     pub(super) uploaded: i64,
     /// The highest revision that the archive could ever restore.
     pub(super) restorable: Option<i64>,
@@ -66,7 +67,8 @@ impl Life {
         !self.timelines.is_empty()
     }
 
-    /// Its newest timeline that has a base, with the first base and the end.
+    /// The life's newest timeline that has a base. Also returns the points of that timeline's first base and of its
+    /// end.
     pub(super) fn backup(&self, contents: &Contents) -> Option<(ArchiveLine, Point, Point)> {
         let with_base = self.timelines.iter().filter_map(|line| {
             let stored = contents.get(line)?;
@@ -104,7 +106,8 @@ impl Ledger {
                 .is_none_or(|(parent, _)| self.is_blank(&self.lives[parent]))
     }
 
-    /// The last life that the bucket knows of, and that isn't blank. It supersedes all earlier ones.
+    /// The last life that the bucket knows of, not counting lives without any archived data (`is_blank`). It supersedes
+    /// all earlier ones.
     pub(super) fn head(&self) -> Option<&Life> {
         let mut lives = self.lives.iter();
         lives.rfind(|it| it.is_visible() && !self.is_blank(it))

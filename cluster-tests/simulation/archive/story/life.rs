@@ -108,7 +108,7 @@ impl Story {
         Ok(())
     }
 
-    /// Puts a key, or deletes all keys from one on. Returns a description.
+    /// Puts a key, or deletes a key and all that sort after it. Returns a description.
     fn write_one(&mut self) -> Result<String> {
         let key = format!("k{}", self.random.random_range(0..KEYS));
         let node = self.random.random_range(1..=self.nodes);
@@ -194,7 +194,8 @@ impl Story {
         self.world.check_exits()
     }
 
-    /// Stops the cluster for a while. After a long pause, it uploads a base and applies its retention.
+    /// Stops the cluster for a while. If the pause is long, the restarted cluster uploads a base and deletes expired
+    /// objects.
     fn park(&mut self) -> Result<()> {
         self.stop()?;
         self.pause()?;
@@ -246,7 +247,7 @@ impl Story {
         if !self.has_clock_steps || self.random.random_bool(0.6) {
             return Ok(());
         }
-        // Give the step a millisecond of its own, so that the ledger knows what came before and after it.
+        // Give the clocks' jump a millisecond of its own, so that the ledger knows what came before and after it.
         self.idle(1)?;
         let offset_ms = pick(&OFFSETS_MS, &mut self.random);
         self.tell(format!("the members' clocks are now off by {offset_ms} ms"));

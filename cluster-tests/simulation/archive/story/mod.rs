@@ -97,7 +97,8 @@ impl Story {
             ..Setup::default()
         };
         let mut world = World::new(setup, set_clock)?;
-        // A member that waits to restore itself names its data directory in errors, and that path differs between runs.
+        // Keep the contents of responses out of the trace. A member that waits to restore itself returns errors that
+        // name its data directory, and that path differs between runs.
         world.fabric().trace_only_times_of_responses();
         // The first tick switches libc's clocks to the simulated time, which the restorer's runtime needs too.
         world.tick()?;

@@ -65,7 +65,8 @@ impl Rules<'_> {
             Goal::Newest => ensure!(revision >= end, "the timeline reaches revision {end}"),
             Goal::Revision(wanted) => ensure!(revision == wanted, "that is another revision"),
             Goal::Time(time) => {
-                // A bad bucket can delay a write until after a restart, and the write then has a later time.
+                // `time` must come before the next write, unless the bucket was bad. A bad bucket can delay that
+                // write's upload until after a restart, and the archive then has a later time for it.
                 let next = life.at(revision + 1);
                 let next = next.filter(|_| revision < end && !life.had_bad_bucket);
                 let until = next.map_or(u64::MAX, |next| next.acknowledged_ms + NOTE_MS);
@@ -98,8 +99,8 @@ impl Rules<'_> {
     fn check_newest(&self, head: &Life, answer: &Answer) -> Result<()> {
         let number = head.number;
         if answer.life != number {
-            // Another life's timeline is right too, if the head uploaded no writes and that timeline ends in the head's
-            // first state.
+            // Another life's timeline is right too if it has the same data: the newest life (`head`) uploaded no
+            // writes, and started with the state in which that timeline ends.
             let first = head.first();
             ensure!(
                 head.uploaded == first.revision && first.state == answer.state,
@@ -126,8 +127,10 @@ impl Rules<'_> {
         Ok(())
     }
 
-    /// If several lives have different states at the revision, the answer must come from the head's own history. If the
-    /// head started empty, no answer is right, because no operator chose the head over the other lives.
+    /// If several lives have different states at the revision, the answer must come from the newest life (`head`) or
+    /// its ancestors.
+    ///
+    /// If `head` started empty, no answer is right, because no operator chose it over the other lives.
     fn check_revision(&self, head: &Life, answer: &Answer) -> Result<()> {
         let revision = answer.revision;
         let differs = |life: &&Life| {
@@ -156,8 +159,8 @@ impl Rules<'_> {
         let Some(life) = self.life_at(time) else {
             return Ok(());
         };
-        // A life that started empty supersedes nothing, so it counts only while its own data for that time is in the
-        // bucket.
+        // The answer must come from the life that was running at `time`. But a life that started empty supersedes no
+        // earlier life, so it is required only while the bucket has its data for `time`.
         let has_time =
             (life.backup(self.contents)).is_some_and(|(_, from, _)| from.unix_ms <= time);
         let counts = !self.ledger.is_blank(life) && (life.parent.is_some() || has_time);
@@ -211,8 +214,8 @@ impl Rules<'_> {
                 holders.count() == 1 && lineage.any(|it| it.0 == life.number && revision <= it.1)
             }
             Goal::Time(time) => {
-                // Only the head's times are unambiguous, because restoring an earlier moment supersedes the later times
-                // of the parent life.
+                // Only times in the newest life (`head`) are unambiguous. If a life is restored from its parent's state
+                // at 10:00, it supersedes what the parent wrote after 10:00.
                 let is_head = head.is_some_and(|head| head.number == life.number);
                 is_head
                     && self

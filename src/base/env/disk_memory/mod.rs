@@ -84,8 +84,8 @@ impl MemoryDisk {
         self.state().quota = bytes;
     }
 
-    /// Makes the block that holds byte `at` unreadable until it is written again. The part that isn't rewritten then
-    /// reads as zeros.
+    /// Makes the block that holds byte `at` unreadable until it is written again. If a write covers only part of the
+    /// block, the rest reads as zeros.
     pub fn spoil_block(&self, path: &Path, at: u64) -> io::Result<()> {
         self.state().file_mut(path)?.spoil(at);
         Ok(())
@@ -406,7 +406,8 @@ impl Handle {
         if is_cut { Err(no_power()) } else { Ok(()) }
     }
 
-    /// The kernel reads whole `unit`s, and fails with `error` if one of them has a bad block.
+    /// Like the kernel, extends the read to whole `unit`s (folios or blocks), and fails with `error` if one of them has
+    /// a bad block.
     fn read(&self, buffer: &mut [u8], offset: u64, unit: u64, error: Errno) -> io::Result<()> {
         let mut state = self.disk.state();
         let file = state.opened(self.number)?;

@@ -53,7 +53,7 @@ impl State {
         if is_cut { Err(no_power()) } else { Ok(()) }
     }
 
-    /// Drops the files that have no open handle and no name, including names that a power cut could restore.
+    /// Drops the files that have no open handle and no name. A file is kept if a power cut could restore its name.
     pub(super) fn forget_files(&mut self) {
         let names = self.names.values().chain(self.durable_names.values());
         let pending = self.pending_names.iter().map(NameChange::node);
