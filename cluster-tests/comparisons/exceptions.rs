@@ -1,5 +1,4 @@
-//! Known differences between Quorate and the reference etcd, as listed in `docs/compatibility.md`. Numbers refer to
-//! sections of `etcd-semantics`.
+//! Known differences between Quorate and the reference etcd, as listed in `docs/compatibility.md`.
 //!
 //! When the reference is upgraded, update [`ETCD`] and recheck every entry.
 
@@ -66,7 +65,7 @@ const KNOWN_DIFFERENCES: &[(&str, Differs)] = &[
 /// Steps that are not compared, each with Quorate's behavior.
 const LEFT_OUT: &[(&str, IsLeftOut)] = &[
     (
-        "a watch from the very revision of a compaction, if that holds a key twice (7): Quorate sends both events",
+        "a watch from the very revision of a compaction, if that holds a key twice: Quorate sends both events",
         |step, stores| {
             let start = creates(step).map(|create| create.start_revision);
             stores.compaction_lost && start == Some(stores.compacted)
@@ -89,7 +88,7 @@ const LEFT_OUT: &[(&str, IsLeftOut)] = &[
         },
     ),
     (
-        "a nested transaction with an alarm raised (12): Quorate refuses its puts",
+        "a nested transaction with an alarm raised: Quorate refuses its puts",
         |step, stores| {
             let is_nested = |request: &&Request| matches!(request, Request::RequestTxn(_));
             !stores.alarms.is_empty() && operations(step).iter().any(is_nested)
@@ -119,7 +118,7 @@ const LEFT_OUT: &[(&str, IsLeftOut)] = &[
 
 /// The reason why `Pair::progress` skips a request.
 pub(super) const PROGRESS: &str = "progress while a watcher waits for a revision to come, still reads the \
-    past, or is not there (8.4): Quorate does not answer";
+    past, or is not there: Quorate does not answer";
 
 /// Returns the known exception that explains two different responses, if any.
 pub(super) fn excuse(

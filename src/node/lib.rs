@@ -34,8 +34,8 @@
 //!
 //! * Read barriers and lease queries are safe to repeat ([`rounds`]). All waiting requests go out as one round, which
 //!   is resent to the next leader if there is no response.
-//! * Commands are not safe to repeat ([`propose`]). A batch with an unknown outcome fails and is never resent. Several
-//!   batches can be in flight, and the leader merges the batches of all members.
+//! * Commands are not safe to repeat ([`propose`]). A batch is sent again only if this member's log proves that it was
+//!   lost. Several batches can be in flight, and the leader merges the batches of all members.
 //! * A membership change is sent on its own, and can itself transfer leadership ([`membership`]).
 //!
 //! All three wait for the next leader with [`rounds::next_leader`].

@@ -27,8 +27,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
-/// Flags that aren't read from the file, because etcd reads them elsewhere. etcd's sample file sets
-/// `discovery-fallback` to a value that the flag would reject.
+/// Flags that aren't read from the file, because etcd reads them elsewhere.
 const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
 
 /// Adds the file's values for etcd's flags to `given`. Its values for Quorate's own flags are returned instead.

@@ -9,8 +9,8 @@ use tokio::time::Instant;
 /// The longest wait for a successor, however long an election may take.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// If this member leads, asks the most up-to-date voter to take over once it has caught up, and waits at most two
-/// election timeouts. The request is repeated, because openraft's transfer can fail silently.
+/// If this member leads, asks the most up-to-date voter to take over once it has caught up, and waits at most as long
+/// as two elections take. The request is repeated, because openraft's transfer can fail silently.
 pub(crate) async fn hand_over(consensus: &Consensus) {
     hand_over_among(consensus, |_| true).await;
 }

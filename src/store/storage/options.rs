@@ -57,7 +57,7 @@ const DELETED_ROWS_MAX: usize = 1024;
 const FLUSHED_FILES: i32 = 12;
 const FLUSHED_BYTES: u64 = 256 << 20;
 
-/// The settings that an operator or a test can change. With the defaults, a million small keys take 300 MB.
+/// The settings that an operator or a test can change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EngineOptions {
     /// The size of the cache for data blocks, filters and indexes.

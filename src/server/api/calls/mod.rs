@@ -10,7 +10,7 @@
 //! | [`unary`] | calls with one request and one response |
 //! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
 //! | [`route`] | decides whether a call is served, relayed, held or refused |
-//! | [`relay`], [`relayed_stream`] | calls that the leader answers, because this member's disk is full |
+//! | [`relay`], [`relayed_stream`] | calls passed on by a member that lags, is full or can't reach the leader |
 //! | [`relayed_write`] | answers a relayed write from this member's own log |
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`login`] | keeps a failed login from ending the stream that needs it |
