@@ -9,8 +9,8 @@ use quorate_store::storage::Headroom;
 
 /// A value is written three times: to the log, under its key, and as an event.
 const COPIES: u64 = 3;
-/// The size of a log segment. For each byte that is logged, two bytes of the next segment are zero-filled, up to this
-/// size.
+/// The size of a log segment. Logging takes up to this much extra space, because the log prepares its next segment
+/// ahead of time: it zero-fills two bytes there for each byte that it logs.
 const SEGMENT_BYTES: u64 = 16 << 20;
 /// A flush or a snapshot leaves this much for the log and RocksDB's small files.
 const FLUSH_MARGIN_BYTES: u64 = 2 << 20;

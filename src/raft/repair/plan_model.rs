@@ -20,9 +20,9 @@ const START: Position = Position { term: 0, index: 0 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// Fixed by 159fa315.
+    /// A leader that has restarted still counts as the leader of its term.
     RestartedLeaderIsCurrent,
-    /// Fixed by 3cc1ad23.
+    /// A member that has dropped a torn write votes without asking how far the other logs reach.
     TornWriteAsksNobody,
 }
 

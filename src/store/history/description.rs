@@ -18,8 +18,8 @@ pub struct History {
     pub cluster: ClusterId,
     /// The restore that the cluster began with.
     pub restoration: Option<Restoration>,
-    /// Tells apart several attempts at that restore: the random ID of the one that this cluster's members joined. Set
-    /// only for a manual restore.
+    /// The random ID of the attempt that created this cluster, because an operator can run the same restore several
+    /// times. Set only for a manual restore.
     pub attempt: u64,
     pub lineage: Arc<Lineage>,
     /// The last entry. `None` for a member that has received nothing yet.

@@ -39,7 +39,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 const UPTIME_S: i64 = 1_000_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// The allocation sizes that are served from the arena. A column family has 3088 bytes.
+/// The allocation sizes that are served from the arena. They include the 3088 bytes of RocksDB's object for a column
+/// family.
 const ARENA_SIZES: RangeInclusive<size_t> = 3 << 10..=SLOT_BYTES;
 const SLOT_BYTES: usize = 4 << 10;
 /// The arena's size, which is more than any run needs. Slots are never reused, and only touched pages use memory.
