@@ -140,7 +140,7 @@ async fn member_with_a_full_disk_rejects_a_user_deleted_after_the_disk_filled() 
     backup(&cluster, unrelayable).await.unwrap_err();
 
     cluster.cuts.cut_off(0);
-    // Partitioned from the other members, this member leaves standby, because a quorum would need it.
+    // To this member, the others now seem to be down. It assumes that a quorum needs it, and leaves standby.
     eventually("the member to leave standby", async || {
         let status = cluster
             .maintenance(0)

@@ -32,7 +32,7 @@ pub(super) struct Requests {
     poll_pause: Duration,
     /// At most one listing. It has its own task, so that a slow one delays no upload.
     poll: TaskSet<Result<BTreeSet<String>, BucketError>>,
-    /// The listed requests for which this leader has already started a base.
+    /// The requests in the bucket for which this leader has already started a base snapshot.
     answered: BTreeSet<String>,
     /// When a failed `archive verify` last triggered a base, and the pause before another failure can.
     last_proof: Option<(Instant, Duration)>,

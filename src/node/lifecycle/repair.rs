@@ -91,8 +91,8 @@ impl Repair<'_> {
         let (mut mender, found) = self.survey(port, worker).await?;
         let damage = found.as_deref().unwrap_or(&cause);
         self.back_off(port, damage).await;
-        // A crash or a failed copy can leave a diverged state in place. This run then only tidies up the files, and
-        // afterward the member compares its state with its peers' again.
+        // A crash or a failed copy can leave a diverged state in place. In that case `is_repair` is false: the member
+        // only tidies up its files, and afterward compares its state with its peers' again.
         let is_repair = cause != divergence::DAMAGE || self.replace_diverged(&mut mender).await;
         let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
         let mut about_archive = String::new();

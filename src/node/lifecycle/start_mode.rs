@@ -78,10 +78,10 @@ impl StartMode {
         }
     }
 
-    /// The cluster whose first log entry this member writes itself.
+    /// What to put into the first log entry, if this member writes that entry itself.
     ///
-    /// `None` for a member that joins a restored cluster late and without the backup. If it wrote that entry, it would
-    /// seem to have the restored data already.
+    /// `None` for a member that joins a restored cluster late and without the backup. The first entry stands for
+    /// the restored data, so by writing it, the member would claim to have that data.
     pub(super) fn first_entry(&self, pins: &Pins) -> Option<&NewCluster> {
         match self {
             Self::Bootstrap(_) if pins.attempt().is_some() && pins.origin() == 0 => None,

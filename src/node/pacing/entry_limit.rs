@@ -67,7 +67,7 @@ impl EntryLimit {
         TARGET_MIN.max(self.fixed[0].min(self.fixed[1]) * TARGET_PER_FIXED_TIME)
     }
 
-    /// How long the flood must wait after an entry, so that the followers and the disks can catch up.
+    /// How long flooding writers must wait after an entry, so that the followers and the disks can catch up.
     ///
     /// The size limit alone isn't enough, because it adapts slowly and can't split a large write.
     pub(super) fn rest_after(&self, cost: usize, took: Duration) -> Duration {

@@ -135,7 +135,8 @@ fn route(me: NodeId, state: Option<Position>, target: Position, copies: &Copies)
 
 /// For each term, the last index that is proven to be in the log that ends at `target`.
 ///
-/// A log with an entry has all earlier entries of that term. And two logs that share an entry are equal up to it.
+/// If a log contains an entry, it contains all earlier entries of the same term. And by Raft's Log Matching property,
+/// two logs that share an entry are equal up to that entry.
 fn lineage(target: Position, copies: &Copies) -> BTreeMap<u64, u64> {
     let mut proven = BTreeMap::from([(target.term, target.index)]);
     loop {

@@ -441,7 +441,7 @@ async fn total_loss(variables: &[(&'static str, &str)]) -> bool {
     }
     caught_up(&members[0]).await;
     members.clear();
-    // The search below cannot see into compressed log objects.
+    // Log objects are compressed, so a search can't find values in them. Check for the encryption header instead.
     for object in archive.logs() {
         let text = String::from_utf8_lossy(&fs::read(object).unwrap()).into_owned();
         assert_eq!(text.contains("age-encryption.org"), !variables.is_empty());

@@ -302,8 +302,8 @@ pub fn recovered(recording: &Recording, writes: &[Write], window: &Window) -> Op
         return None;
     }
     let took = first_acknowledged(writes, window.ended);
-    // Date an interruption by the last request that was sent. The clients stop later, because they still wait for their
-    // responses, but they send nothing that could show a recovery.
+    // If the run was interrupted, it counts as ended at its last request. After that, the clients only wait for their
+    // responses, and send nothing that could show a recovery.
     let calls = recording.operations.iter().map(|it| it.invoked);
     let interruption = (recording.about.interrupted).then(|| calls.fold(window.ended, u64::max));
     let next = others().map(|other| other.began).chain(interruption);

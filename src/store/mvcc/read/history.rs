@@ -30,8 +30,8 @@ pub(in crate::mvcc) const CHAINED_BYTES_MAX: u64 = SMALL_VALUE_BYTES_MAX;
 
 /// Whether a superseded version can be reached through the key's chain of events, and so needs no history row.
 ///
-/// `next` is the key's next readable version. The put that wrote `next` must point to the superseded version. The event
-/// that wrote the superseded version must be the first of its revision, and must outlive every read that needs it.
+/// `next` is the key's next readable version. The result is true only if `next` directly follows the superseded
+/// version, and the superseded version's own event is the first of its revision and outlives every read that needs it.
 pub(in crate::mvcc) fn is_led_to(ended: &Superseded, next: Option<&Meta>) -> bool {
     let old = &ended.meta;
     matches!(ended.stored, Stored::InEvent)

@@ -22,7 +22,7 @@ use std::path::Path;
 
 pub struct Salvaged {
     pub machine: StateMachine,
-    /// `None` if no row is lost. If any row is lost, the salvaged state also has none of the original history.
+    /// Set if rows were lost. The salvaged state then also lacks the keys' older versions and events.
     pub losses: Option<Losses>,
     /// Whether authentication may have been enabled by a later write that is missing from this state.
     pub has_later_auth: bool,
