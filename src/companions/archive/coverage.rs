@@ -23,6 +23,12 @@ pub fn runs(mut names: Vec<LogName>) -> Vec<LogName> {
     names
 }
 
+/// Whether the objects hold every entry from `first` to `last`.
+pub fn holds(names: Vec<LogName>, first: u64, last: u64) -> bool {
+    let holds_all = |run: &LogName| run.first <= first && last <= run.end.index;
+    runs(names).iter().any(holds_all)
+}
+
 /// Returns the restorable ranges. `bases` must be in log order.
 pub fn stretches(bases: &[Point], names: Vec<LogName>) -> Vec<Stretch> {
     let runs = runs(names);

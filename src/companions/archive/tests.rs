@@ -1,5 +1,5 @@
 use super::bucket::explained;
-use super::coverage::stretches;
+use super::coverage::{holds, stretches};
 use super::object::{self, LogObject, ObjectError};
 use super::retention::delete_old;
 use super::transport::Transport;
@@ -345,6 +345,17 @@ proptest! {
         let found = stretches(&Vec::from_iter(bases.iter().copied().map(point)), objects.iter().map(name).collect());
         let covered: Vec<_> = found.iter().flat_map(|it| it.from.index..=it.to.index).collect();
         prop_assert_eq!(covered, Vec::from_iter(BTreeSet::from_iter(reachable)));
+    }
+
+    #[test]
+    fn objects_hold_a_range_only_if_they_have_each_of_its_entries(
+        (from, count) in (1..30_u64, 0..12_u64),
+        objects in prop::collection::vec((1..40_u64, 0..8_u64), 0..12),
+    ) {
+        let present: BTreeSet<_> = objects.iter().flat_map(|&(first, more)| first..=first + more).collect();
+        let name = |&(first, more): &(u64, u64)| LogName { first, end: point(first + more), chapter: point(0) };
+        let expected = (from..=from + count).all(|index| present.contains(&index));
+        prop_assert_eq!(holds(objects.iter().map(name).collect(), from, from + count), expected);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 //! | [`entries`] [`base`] | uploading log entries; uploading a backup |
 //! | [`origin`] | recording where a new timeline comes from |
 //! | [`requests`] | bases for the operator and for failed proofs |
+//! | [`gaps`] | noticing uploaded entries that aren't in the bucket |
 //! | [`encryption`] [`key_file`] | never falling back to plaintext; rotating keys |
 //! | [`stop`] [`unannounced`] | the last uploads of a member that stops; recognizing a timeline that it started |
 
@@ -16,6 +17,7 @@ mod archiver;
 mod base;
 mod encryption;
 mod entries;
+mod gaps;
 mod key_file;
 mod origin;
 mod requests;

@@ -3,6 +3,7 @@
 
 use super::archiver::{Archiver, DAY, Held, announce};
 use super::base::{self, Upload};
+use super::gaps::GapSearch;
 use super::requests::{Requests, Wanted};
 use super::takeover::{self, Continuation};
 use super::{entries, origin};
@@ -53,6 +54,7 @@ pub(super) struct Sender {
     /// Whether the next base is urgent: it is the first one, was requested, or is needed for new keys.
     is_base_urgent: bool,
     requests: Requests,
+    gaps: GapSearch,
     retention: TaskSet<()>,
 }
 
@@ -104,6 +106,7 @@ impl Sender {
             base_keys: found.map_or_else(|| archiver.keys(), |it| it.keys.clone()),
             is_base_urgent: found.is_none(),
             requests: Requests::new(archiver.settings.interval),
+            gaps: GapSearch::new(sent.index),
             retention: TaskSet::new(),
             archiver,
         }
@@ -131,6 +134,7 @@ impl Sender {
             tokio::select! {
                 biased;
                 Some(uploaded) = upload.ended() => self.base_ended(uploaded).await,
+                Some(chapter) = self.gaps.found() => self.bridge_gap(chapter),
                 wanted = self.requests.next(&self.archiver, line), if can_poll => match wanted {
                     Some(Wanted::Base(reason)) => self.want_base(reason),
                     Some(Wanted::Entry) => self.send_new_entry().await?,
@@ -154,6 +158,14 @@ impl Sender {
         (self.base.due, self.is_base_urgent) = (Instant::now(), true);
     }
 
+    /// Starts a base after a gap in `chapter`, unless a later chapter has begun meanwhile.
+    fn bridge_gap(&mut self, chapter: Point) {
+        if self.archived.is_some_and(|it| it.chapter == chapter) {
+            tracing::warn!("some entries that were uploaded are not in the archive");
+            self.want_base(takeover::MISSING);
+        }
+    }
+
     async fn begin_chapter_if_due(&mut self, upload: &mut Upload) -> anyhow::Result<()> {
         let keys = self.archiver.keys();
         if keys != self.base_keys {
@@ -170,7 +182,7 @@ impl Sender {
 
     /// Checks that the current chapter's base still exists, and is the newest one. The bucket may have been emptied, or
     /// a stopping member may have added a base. In both cases entries would still upload, but a restore wouldn't find
-    /// them.
+    /// them. Also starts a search for gaps.
     async fn check_base(&mut self) -> anyhow::Result<()> {
         let is_due = self.base.check.is_some_and(|due| Instant::now() >= due);
         if let Some(Archived { line, chapter, .. }) = self.archived.filter(|_| is_due) {
@@ -180,6 +192,8 @@ impl Sender {
             let chapters = self.archiver.bucket.chapters(line).await;
             let is_ahead = chapters.is_ok_and(|all| all.last() > Some(&chapter));
             ensure!(!is_ahead, takeover::AHEAD);
+            self.gaps
+                .start(&self.archiver, (line, chapter), self.sent.index);
         }
         Ok(())
     }

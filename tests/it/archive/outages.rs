@@ -11,6 +11,7 @@ use crate::harness::process::{Place, Server, failure, on_small_disk, serve};
 use quorate::client::Client;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::PutRequest;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
@@ -191,6 +192,82 @@ async fn leader_without_the_archive_flag_reports_lag_until_the_archive_is_disabl
     member.wait_for_log("archive ended");
     member.becomes_ready();
     assert_eq!(metric(&member, BEHIND), None);
+}
+
+/// Waits until even the announcement of the last upload is uploaded, so that no write to the archive is under way.
+async fn at_rest(archive: &Archive, member: &Server) {
+    caught_up(member).await;
+    eventually("the last entry's object", async || {
+        let status = member.text(&["endpoint", "status", "-w", "json"]);
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        let last = format!("{:020}", status[0]["Status"]["raftIndex"].as_u64().unwrap());
+        archive
+            .objects(|name| name.starts_with(&last) && !name.contains('#'))
+            .pop()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn missing_directory_is_an_outage_and_leaves_no_gap() {
+    let archive = Archive::in_directory();
+    let member = Server::start(archive.member(), &[QUICK]);
+    at_rest(&archive, &member).await;
+    let away = archive.files.with_extension("away");
+    std::fs::rename(&archive.files, &away).unwrap();
+    member.text(&["put", "k", "v"]);
+    member.wait_for_log("create or mount it");
+    assert!(!archive.files.exists());
+    std::fs::rename(&away, &archive.files).unwrap();
+    caught_up(&member).await;
+    archive.assert_matches(&member);
+    let list = archive.list();
+    assert!(
+        list.matches("line ").count() == 1 && !list.contains("GAP"),
+        "{list}"
+    );
+}
+
+#[tokio::test]
+async fn entries_that_went_to_a_bare_mount_point_are_replaced_by_a_new_base() {
+    let (archive, bare) = (Archive::in_directory(), tempfile::tempdir().unwrap());
+    let swap = || renameat_with(CWD, &archive.files, CWD, bare.path(), RenameFlags::EXCHANGE);
+    let member = Server::start(archive.member(), &["--archive-interval=10ms"]);
+    at_rest(&archive, &member).await;
+    swap().unwrap();
+    member.text(&["put", "k", "v"]);
+    at_rest(&archive, &member).await;
+    swap().unwrap();
+    // The cluster is idle, so no later object shows the gap.
+    eventually("a second base", async || {
+        (archive.objects(|name| name == "base").len() > 1).then_some(())
+    })
+    .await;
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.starts_with("restored revision 2 "), "{report}");
+}
+
+#[tokio::test]
+async fn new_leader_notices_a_gap_in_the_uploads_of_the_previous_one() {
+    let archive = Archive::in_directory();
+    let mut member = Server::start(archive.member(), &[QUICK]);
+    for _ in 0..3 {
+        caught_up(&member).await;
+        member.text(&["put", "k", "v"]);
+    }
+    caught_up(&member).await;
+    member.kill();
+    for object in archive.objects(|name| name.starts_with("000") && name.contains("-r3-")) {
+        std::fs::remove_file(object).unwrap();
+    }
+    assert!(failure(&archive.try_restore(&[])).0.contains("missing"));
+    member.spawn_again(archive.member(), &["--archive-interval=10ms"]);
+    eventually("a second base", async || {
+        (archive.objects(|name| name == "base").len() > 1).then_some(())
+    })
+    .await;
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.starts_with("restored revision 4 "), "{report}");
 }
 
 #[tokio::test]

@@ -74,7 +74,13 @@ impl Client {
         directory::prepare(root.as_deref(), object).await
     }
 
-    pub(super) fn store(&self) -> Result<Store> {
+    /// The store for one attempt at a request.
+    async fn store(&self) -> Result<Store> {
+        if let Some(root) = self.recipe.as_ref().and_then(Recipe::directory)
+            && !directory::exists(&root).await
+        {
+            return Err(Kind::Refused.error(directory::unavailable(&root)));
+        }
         let mut store = self.store.lock();
         if let (None, Some(recipe)) = (&*store, &self.recipe) {
             let built = recipe
@@ -124,7 +130,7 @@ impl Client {
         let (began, mut pause) = (Instant::now(), PAUSE_MIN);
         let (mut failing_since, mut refused_since) = (None, None);
         loop {
-            let outcome = match self.store() {
+            let outcome = match self.store().await {
                 Ok(store) => attempt(store).await,
                 Err(error) => Err(error),
             };

@@ -1,5 +1,5 @@
-//! Sets the permissions and the owner of a `file://` archive, so that it stays private and its owner can use it.
-//! object_store only applies the umask.
+//! What object_store doesn't do for a `file://` archive: checks that the directory is there, and sets permissions and
+//! owners, so that the archive stays private and its owner can use it.
 
 use quorate_base::env::Disk;
 use quorate_base::env::disk_real::RealDisk;
@@ -7,15 +7,32 @@ use quorate_base::env::private::{self, Handover};
 use quorate_store::mvcc::ArchiveLine;
 use std::path::{Path, PathBuf};
 
+/// The error for a directory that is missing. That usually means that a network share isn't mounted.
+pub(crate) fn unavailable(root: &Path) -> String {
+    format!(
+        "cannot open the directory {}: create or mount it",
+        root.display()
+    )
+}
+
+/// Whether the directory is there. If it isn't, object_store would list it as empty, and create it for a write.
+pub(crate) async fn exists(root: &Path) -> bool {
+    let root = root.to_owned();
+    blocking(move || root.is_dir()).await == Some(true)
+}
+
 /// Prepares the write of `object`. Drop the result once the object is complete.
 pub(crate) async fn prepare(root: Option<&Path>, object: &str) -> Option<Handover> {
     let (root, object) = (root?.to_owned(), object.to_owned());
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "a share can hang, and object_store uses the same threads"
-    )]
-    let prepared = tokio::task::spawn_blocking(move || prepare_blocking(&root, &object));
-    prepared.await.ok().flatten()
+    blocking(move || prepare_blocking(&root, &object)).await?
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a share can hang, and object_store uses the same threads"
+)]
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    tokio::task::spawn_blocking(work).await.ok()
 }
 
 fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {

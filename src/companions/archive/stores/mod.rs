@@ -125,12 +125,9 @@ impl Recipe {
                 self.under_prefix(store)?
             }
             BucketKind::Directory => {
-                // Don't create the directory, because a missing one usually means that a network share isn't mounted.
-                let directory = format!("/{}", self.url.prefix);
-                let store = LocalFileSystem::new_with_prefix(&directory);
-                let store = store.ok().with_context(|| {
-                    format!("cannot open the directory {directory}: create or mount it")
-                })?;
+                let root = PathBuf::from(format!("/{}", self.url.prefix));
+                let store = LocalFileSystem::new_with_prefix(&root).ok();
+                let store = store.with_context(|| directory::unavailable(&root))?;
                 Store {
                     objects: Arc::new(store.with_fsync(true).with_automatic_cleanup(true)),
                     parts: None,
