@@ -40,7 +40,8 @@ test_service() {
 }
 
 test_careless() {
-    test_program careless --fault 'silence-leader at 1s for 8s' -- "$1"
+    # The hint no-keep-alive needs 11.5 s of silence. The fault alone must provide them, because the program can start late.
+    test_program careless --fault 'silence-leader at 2s for 15s' -- "$1"
     has_line careless 'careless is watching'
     has_line careless '^Passed: .* ran until it was stopped'
     has_line careless '^  1 lease expired'
