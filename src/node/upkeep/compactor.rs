@@ -81,7 +81,9 @@ impl Compactor {
                 if defragments || compacted != before {
                     disk_budget.make_room();
                 }
-                now.remove_compacted()
+                // A compaction may have been applied since `compacted` was read, and a flush that fails on a full disk
+                // stops the member.
+                now.remove_compacted_with(|| disk_budget.make_room())
             };
             match self.worker.run(remove).await {
                 Ok(Ok(Step::Idle | Step::Waiting)) => {}

@@ -44,6 +44,12 @@ impl Store {
     /// Removes the compacted data that is safe to remove now. Blocks on a flush, and on a rewrite of the history if
     /// that frees enough space, so never call it on the apply thread.
     pub fn remove_compacted(&self) -> Result<Step, Error> {
+        self.remove_compacted_with(|| {})
+    }
+
+    /// Like [`Self::remove_compacted`], but calls `before_flush` if it has to flush. The caller can't predict that,
+    /// because a compaction can be applied at any moment.
+    pub fn remove_compacted_with(&self, before_flush: impl FnOnce()) -> Result<Step, Error> {
         // Holding this lock also ensures that only one removal step runs at a time.
         let mut cleaned = self.cleaned.lock();
         let head = self.published().head.clone();
@@ -57,6 +63,7 @@ impl Store {
         }
         let durable = self.durable_head()?;
         if durable.oldest() < head.oldest() || durable.events_floor < head.events_floor {
+            before_flush();
             self.flush()?;
         }
         let durable = self.durable_head()?;
@@ -188,6 +195,24 @@ mod tests {
         txn.compact(revision).unwrap();
         txn.finish_command();
         txn.commit().unwrap();
+    }
+
+    #[test]
+    fn caller_can_make_room_before_the_flush_that_a_compaction_needs() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(dir.path());
+        let store = writer.store().clone();
+        let durable = || store.durable_head().unwrap().oldest();
+        let unneeded = || panic!("there is nothing to flush");
+        puts(&mut writer, 5);
+        store.remove_compacted_with(unneeded).unwrap();
+        compact(&mut writer, 4);
+        let mut seen = None;
+        store
+            .remove_compacted_with(|| seen = Some(durable()))
+            .unwrap();
+        assert_eq!((seen, durable()), (Some(-1), 4));
+        store.remove_compacted_with(unneeded).unwrap();
     }
 
     #[test]
