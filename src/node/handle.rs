@@ -100,6 +100,7 @@ impl Node {
             reads: reads.clone(),
             hasher: env.threads.worker("hasher")?,
         };
+        let disk_budget = running.compactor.disk_budget.clone();
         let inspector = Arc::new(Inspector::new(running, &availability, &leases));
         peers.set_inspect_source(Arc::new(Arc::downgrade(&inspector)));
         Ok(Arc::new(Self {
@@ -113,7 +114,7 @@ impl Node {
                 links,
                 reconfigurer: running.reconfigurer.clone(),
             },
-            backups: Backups::new(&hashes, running.snapshots.clone()),
+            backups: Backups::new(&hashes, running.snapshots.clone(), disk_budget),
             quotas: PrefixQuotas {
                 writes: writes.clone(),
                 hashes: hashes.clone(),

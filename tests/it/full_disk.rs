@@ -284,6 +284,23 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
 
 #[tokio::test]
 #[ignore = "needs user namespaces"]
+async fn backup_of_a_disk_without_a_free_byte_succeeds_and_does_not_stop_the_member() {
+    let (disk, server) = SmallDisk::with_member("400m");
+    // These writes stay in the memtables, so the backup has to flush them.
+    assert_eq!(load(&server, 1).await, [""; 0]);
+    has_ballast(&server, 32 << 20).await;
+    let mut other = std::fs::File::create(disk.path.join("other")).unwrap();
+    std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
+    server.wait_for_log("alarm NOSPACE raised");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup");
+    server.run(&["snapshot", "save", file.to_str().unwrap()]);
+    assert!(file.metadata().unwrap().len() > 1 << 20);
+    assert_eq!(server.text(&["del", "k/", "--prefix"]), "12\n");
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
 async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     let (disks, places) = SmallDisk::three("900m");
     let (mut members, flags) = Server::three_at(places, patient);

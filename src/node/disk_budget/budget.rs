@@ -42,7 +42,7 @@ impl DiskBudget {
     }
 
     /// Releases the ballast if the disk is full. Call this before work that must succeed even on a full disk: starting
-    /// up, compacting, or rewriting files that another program has deleted.
+    /// up, compacting, backing up, or rewriting files that another program has deleted.
     pub(crate) fn make_room(&self) {
         self.ballast.release_if(Ballast::looks_full);
     }

@@ -3,6 +3,7 @@
 use super::hashing::Hashes;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
+use crate::disk_budget::DiskBudget;
 use crate::replica::Replica;
 use quorate_base::env::Worker;
 use quorate_base::types::Revision;
@@ -78,16 +79,18 @@ pub struct Backups {
     availability: Arc<AvailabilityWatch>,
     hasher: Worker,
     snapshots: Snapshots,
+    disk_budget: Arc<DiskBudget>,
     permits: Arc<Semaphore>,
 }
 
 impl Backups {
-    pub(crate) fn new(hashes: &Hashes, snapshots: Snapshots) -> Self {
+    pub(crate) fn new(hashes: &Hashes, snapshots: Snapshots, disk_budget: Arc<DiskBudget>) -> Self {
         Self {
             replica: hashes.reads.replica.clone(),
             availability: hashes.reads.availability.clone(),
             hasher: hashes.hasher.clone(),
             snapshots,
+            disk_budget,
             permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
         }
     }
@@ -127,7 +130,10 @@ impl Backups {
 
     async fn own(&self) -> Result<(BackupWriter, StateCopy), BackupFailure> {
         let store = self.replica.consensus.store().clone();
-        let copy = self.snapshots.copy(store).await?;
+        // The copy begins with a flush, and a flush that fails on a full disk stops the member.
+        let disk_budget = self.disk_budget.clone();
+        let make_room = move || disk_budget.make_room();
+        let copy = self.snapshots.copy_with(store, make_room).await?;
         let files = copy.files().iter().map(|file| FileEntry {
             name: file.name.clone(),
             bytes: file.bytes,

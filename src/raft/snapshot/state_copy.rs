@@ -54,10 +54,21 @@ impl StateCopy {
 impl Snapshots {
     /// Copies whichever state is current when the worker runs the job.
     pub async fn copy(&self, store: SharedStore) -> io::Result<StateCopy> {
+        self.copy_with(store, || {}).await
+    }
+
+    /// Like [`Self::copy`], but the worker calls `before_flush` just before it flushes the state.
+    pub async fn copy_with(
+        &self,
+        store: SharedStore,
+        before_flush: impl FnOnce() + Send + 'static,
+    ) -> io::Result<StateCopy> {
         let this = self.clone();
-        self.worker()
-            .run(move || this.copy_blocking(&store.load_full()))
-            .await?
+        let copy = move || {
+            before_flush();
+            this.copy_blocking(&store.load_full())
+        };
+        self.worker().run(copy).await?
     }
 
     fn copy_blocking(&self, store: &Store) -> io::Result<StateCopy> {
