@@ -5,7 +5,7 @@ type: application
 # From 12.1.0 on, so that a parent that asks for `etcd 12.x.x` changes only where it looks for it.
 version: 12.1.0
 # Written by scripts/release.
-appVersion: "0.1.0"
+appVersion: "0.3.0"
 kubeVersion: ">=1.23.0-0"
 keywords: [etcd, quorate, raft, database, key-value]
 maintainers:

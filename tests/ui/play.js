@@ -233,7 +233,7 @@ export class Play {
         without: this.margin(this.of[i]),
         controls: this.dev ? { cut: this.near(this.of[i]).length === 0 && this.cuts.size > 0 } : undefined,
         disk: silent ? null : disk,
-        ...{ slow: disk > 25, full: false, stalled: 0, free: 212e9, size: this.size, version: "0.1.0", started: 0 },
+        ...{ slow: disk > 25, full: false, stalled: 0, free: 212e9, size: this.size, version: "0.3.0", started: 0 },
       })),
       reads: this.load * 1.25,
       p50: this.serves ? 0.7 + slow : null,

@@ -50,7 +50,7 @@ pub struct About {
     pub format_version: u32,
     /// The kind of cluster, such as `quorate`, `etcd`, `endpoints:...` or `simulation`.
     pub cluster: String,
-    /// The server's name and reported version: "quorate 0.1.0", "etcd 3.4.23".
+    /// The server's name and reported version: "quorate 0.3.0", "etcd 3.4.23".
     pub server: String,
     /// The version of this test suite, with the commit if known.
     pub laboratory: String,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub struct Summary {
     /// The kind of cluster, such as `quorate`, `etcd`, `endpoints:...` or `simulation`.
     pub cluster: String,
-    /// The server's name and version, such as "quorate 0.1.0".
+    /// The server's name and version, such as "quorate 0.3.0".
     pub server: String,
     pub nodes: usize,
     pub seed: u64,

@@ -145,7 +145,7 @@ impl TargetCluster {
         .await
     }
 
-    /// The program's name and reported version: "quorate 0.1.0".
+    /// The program's name and reported version: "quorate 0.3.0".
     pub async fn server(&self) -> String {
         let program = match self {
             Self::Ours(cluster) => cluster.lock().await.program(),

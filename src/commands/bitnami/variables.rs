@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn bitnami_mode_needs_our_image_and_an_auth_variable() {
-        let image = ("QUORATE_IMAGE", "0.1.0");
+        let image = ("QUORATE_IMAGE", "0.3.0");
         for (environment, expected) in [
             (vec![image, ("ALLOW_NONE_AUTHENTICATION", "yes")], true),
             (vec![image, ("ETCD_ROOT_PASSWORD_FILE", "/run/p")], true),

@@ -152,7 +152,7 @@ mod tests {
         };
         Recording {
             about: About {
-                server: "quorate 0.1.0".to_owned(),
+                server: "quorate 0.3.0".to_owned(),
                 election_timeout_ms: 300,
                 ..About::default()
             },
