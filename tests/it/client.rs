@@ -463,6 +463,18 @@ fn the_columns_of_3_7_are_opt_in() {
 }
 
 #[test]
+fn status_fields_show_the_term_once() {
+    let server = Server::started(&[]);
+    for version in ["3.4", "3.7"] {
+        let mut client = server.client();
+        client.env("QUORATE_ETCDCTL_VERSION", version);
+        client.args(["endpoint", "status", "-w", "fields"]);
+        let text = String::from_utf8(client.output().unwrap().stdout).unwrap();
+        assert_eq!(text.matches("\"RaftTerm\" : ").count(), 1, "{text}");
+    }
+}
+
+#[test]
 #[ignore = "needs etcd"]
 fn the_columns_of_3_7_match_etcdctl() {
     let server = Server::start(command(&etcd()), &["--name=old"]);

@@ -245,7 +245,7 @@ impl Fields {
         self.field("Leader", status.leader);
         self.field("IsLearner", status.is_learner);
         self.field("RaftIndex", status.raft_index);
-        self.field("RaftTerm", status.raft_term);
+        // The term was already printed with the header.
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", format!("[{}]", status.errors.join(" ")));
         self.text("Endpoint", &of.endpoint);
