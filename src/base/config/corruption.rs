@@ -27,6 +27,7 @@ fn gate(name: &str) -> Option<Gate> {
         | "FastLeaseKeepAlive"
         | "LeaseCheckpoint"
         | "LeaseCheckpointPersist"
+        | "NonBlockingDefrag"
         | "PriorityRequest"
         | "StopGRPCServiceOnDefrag"
         | "TxnModeWriteWithSharedBuffer" => Gate::Internal,

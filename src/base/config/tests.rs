@@ -471,6 +471,19 @@ fn corruption_checks_accept_flag_names_from_all_etcd_versions() {
     assert!(refused("InitialCorruptCheck").contains("missing bool value"));
 }
 
+/// etcd 3.8 adds this gate. Quorate's defragmentation never blocks requests, so neither value needs a warning.
+#[test]
+fn non_blocking_defrag_gate_is_accepted() {
+    for line in [
+        "--feature-gates=NonBlockingDefrag=true",
+        "--feature-gates=NonBlockingDefrag=false",
+    ] {
+        let read = read_with(&[line], &[]).unwrap();
+        assert_eq!(read.start, Start::Serve(Box::default()), "{line}");
+        assert!(read.warnings.is_empty(), "{line}: {:?}", read.warnings);
+    }
+}
+
 #[test]
 fn browser_flags_are_parsed() {
     let (open, closed) = (
