@@ -60,6 +60,19 @@ const KNOWN_DIFFERENCES: &[(&str, Differs)] = &[
             }
         },
     ),
+    (
+        "Defragment and MoveLeader: Quorate's responses have a header",
+        |call, ours, theirs| match (call, ours, theirs) {
+            (_, Answer::Defragment(_), Answer::Defragment(theirs)) => theirs.header.is_none(),
+            (_, Answer::MoveLeader(_), Answer::MoveLeader(theirs)) => theirs.header.is_none(),
+            (Call::Http(request), Answer::Http(ours), Answer::Http(theirs)) => {
+                request.path == "/v3/maintenance/defragment"
+                    && ours.starts_with(r#"200 {"header":{"#)
+                    && theirs.trim_end() == "200 {}"
+            }
+            _ => false,
+        },
+    ),
 ];
 
 /// Steps that are not compared, each with Quorate's behavior.

@@ -563,7 +563,8 @@ async fn move_leader_transfers_leadership_to_the_target() {
     assert_eq!(answer, bad);
     let itself = cluster.member_id(leader).await;
     let answer = move_leader(&cluster, leader, itself).await;
-    assert_eq!(answer.unwrap().into_inner().header, None);
+    let header = answer.unwrap().into_inner().header.unwrap();
+    assert_eq!(header.member_id, itself);
     assert_eq!(cluster.leader().await, leader);
 
     move_leader(&cluster, leader, target).await.unwrap();
@@ -595,9 +596,12 @@ async fn defragment_returns_immediately_without_blocking_writes() {
         cluster.put(0, &format!("key-{number}"), "value").await;
     }
     let mut maintenance = cluster.maintenance(0);
+    let id = cluster.member_id(0).await;
     for number in 0..20 {
         let answer = maintenance.defragment(DefragmentRequest {}).await.unwrap();
-        assert_eq!(answer.into_inner().header, None);
+        let header = answer.into_inner().header.unwrap();
+        assert_eq!(header.member_id, id);
+        assert!(header.revision >= 100 + number, "{header:?}");
         cluster.put(0, &format!("key-{number}"), "more").await;
     }
     let hash = cluster.converged().await;

@@ -68,6 +68,7 @@ impl Source {
 pub struct Backup {
     /// `None` while the worker is reading a piece, and after the end.
     source: Option<Source>,
+    revision: Revision,
     worker: Worker,
     pace: RateLimit,
     /// The slot under the limit on concurrent backups. `None` for the archive's backups, which are exempt.
@@ -108,15 +109,16 @@ impl Backups {
             self.replica.meters.rejected.increment();
             NodeError::TooManyRequests
         })?;
-        let (source, worker) = if format == BackupFormat::Etcd {
-            (self.etcd_export().await?, self.hasher.clone())
+        let (source, revision, worker) = if format == BackupFormat::Etcd {
+            let (source, revision) = self.etcd_export().await?;
+            (source, revision, self.hasher.clone())
         } else {
             let (writer, copy) = self.own().await?;
-            log_start(copy.head.revision, writer.remaining());
-            let worker = copy.worker().clone();
-            (Source::Own(Box::new((writer, copy))), worker)
+            let (revision, worker) = (copy.head.revision, copy.worker().clone());
+            log_start(revision, writer.remaining());
+            (Source::Own(Box::new((writer, copy))), revision, worker)
         };
-        Ok(Backup::new(source, worker, Some(under_way)))
+        Ok(Backup::new(source, revision, worker, Some(under_way)))
     }
 
     /// Starts a base backup for the archive, and returns the head of its state. It is exempt from the limit on clients'
@@ -125,7 +127,7 @@ impl Backups {
         let (writer, copy) = self.own().await?;
         let (worker, head) = (copy.worker().clone(), copy.head.clone());
         let source = Source::Own(Box::new((writer, copy)));
-        Ok((Backup::new(source, worker, None), head))
+        Ok((Backup::new(source, head.revision, worker, None), head))
     }
 
     async fn own(&self) -> Result<(BackupWriter, StateCopy), BackupFailure> {
@@ -150,7 +152,7 @@ impl Backups {
     }
 
     /// Runs on the hashing thread, because an export also reads the whole state.
-    async fn etcd_export(&self) -> Result<Source, BackupFailure> {
+    async fn etcd_export(&self) -> Result<(Source, Revision), BackupFailure> {
         let waiting = Waiting::default();
         let abandoned = waiting.abandoned();
         let snapshots = &self.snapshots;
@@ -166,7 +168,7 @@ impl Backups {
         drop(waiting);
         let (revision, export) = begun.ok_or(NodeError::Stopped)?;
         log_start(revision, export.remaining());
-        Ok(Source::Etcd(Box::new(export)))
+        Ok((Source::Etcd(Box::new(export)), revision))
     }
 }
 
@@ -175,13 +177,24 @@ fn log_start(revision: Revision, bytes: u64) {
 }
 
 impl Backup {
-    fn new(source: Source, worker: Worker, permit: Option<OwnedSemaphorePermit>) -> Self {
+    fn new(
+        source: Source,
+        revision: Revision,
+        worker: Worker,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> Self {
         Self {
             source: Some(source),
+            revision,
             worker,
             pace: RateLimit::new(BYTES_PER_SECOND, Instant::now()),
             permit,
         }
+    }
+
+    /// The newest revision in the backup.
+    pub fn revision(&self) -> Revision {
+        self.revision
     }
 
     /// Returns the next piece, or `None` at the end, after an error, or after a canceled call.

@@ -75,6 +75,25 @@ pub fn restored(cluster: &Cluster, number: usize, backup: &Path) -> Restored {
     .unwrap()
 }
 
+#[tokio::test]
+async fn every_piece_has_the_revision_of_the_backup() {
+    let cluster = Cluster::started(1);
+    cluster.put(0, "before", "1").await;
+    let before = hash_kv(&cluster, 0, 0).await.header.unwrap();
+    let mut maintenance = cluster.maintenance(0);
+    let stream = maintenance.snapshot(SnapshotRequest {}).await;
+    let mut stream = stream.unwrap().into_inner();
+    let mut pieces = 0;
+    while let Some(piece) = stream.message().await.unwrap() {
+        let header = piece.header.unwrap();
+        assert_eq!(header.member_id, before.member_id);
+        assert_eq!(header.revision, before.revision);
+        cluster.put(0, "after", "1").await;
+        pieces += 1;
+    }
+    assert!(pieces > 1, "the checksum is a piece of its own");
+}
+
 #[test]
 fn failed_restore_removes_only_what_it_made() {
     for is_shared in [false, true] {

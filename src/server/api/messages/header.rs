@@ -16,6 +16,11 @@ pub(in crate::api) fn at(node: &Node, revision: Revision) -> ResponseHeader {
     }
 }
 
+/// The header of a response that doesn't depend on a revision. It has the newest one that this member has applied.
+pub(in crate::api) fn current(node: &Node) -> ResponseHeader {
+    at(node, node.replica.revision())
+}
+
 /// The header of an operation inside a transaction, which has only a revision.
 pub(in crate::api) fn of_operation(revision: Revision) -> ResponseHeader {
     ResponseHeader {

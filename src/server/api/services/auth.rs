@@ -37,7 +37,7 @@ const LOGIN_QUEUE_TIMEOUT: Duration = Duration::from_secs(60);
 async fn auth(call: &Call) -> Result<(Arc<AuthStore>, Option<ResponseHeader>), Status> {
     let auth = call.node().auth.current_auth(call.deadline.at).await;
     let auth = auth.map_err(|error| refusals::failed(error, call.deadline))?;
-    let header = header::at(call.node(), call.node().replica.revision());
+    let header = header::current(call.node());
     Ok((auth, Some(header)))
 }
 
@@ -93,7 +93,7 @@ pub(in crate::api) async fn authenticate(
     };
     let token = given.map_err(|error| refusals::failed(error, call.deadline))?;
     Ok(AuthenticateResponse {
-        header: Some(header::at(node, node.replica.revision())),
+        header: Some(header::current(node)),
         token,
     })
 }

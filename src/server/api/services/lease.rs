@@ -274,7 +274,7 @@ async fn renew_here(
         note_holder(call, id, ttl);
     }
     Ok(LeaseKeepAliveResponse {
-        header: Some(header::at(call.node(), call.node().replica.revision())),
+        header: Some(header::current(call.node())),
         id,
         // A TTL of 0 means that the lease doesn't exist. The stream continues.
         ttl: ttl.unwrap_or(0),

@@ -40,7 +40,7 @@ pub(in crate::api) fn status(
     let wire_bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let db_size = wire_bytes(status.database_bytes());
     std::future::ready(Ok(StatusResponse {
-        header: Some(header::at(node, node.replica.revision())),
+        header: Some(header::current(node)),
         version: ETCD_VERSION.to_owned(),
         db_size,
         leader: status.leader,
@@ -57,7 +57,7 @@ pub(in crate::api) fn status(
 }
 
 /// Defragments, and waits for up to half of the call's time. After that, the defragmentation continues in the
-/// background, because it blocks no request. As in etcd, the response has no header.
+/// background, because it blocks no request.
 pub(in crate::api) async fn defragment(
     call: Call,
     _request: DefragmentRequest,
@@ -78,11 +78,13 @@ pub(in crate::api) async fn defragment(
     // Report unfinished work only on request, because etcd's tools treat any error as a sign of an unhealthy member.
     match unfinished.filter(|_| call.info.reports_partial) {
         Some(why) => Err(Status::aborted(why)),
-        None => Ok(DefragmentResponse { header: None }),
+        None => Ok(DefragmentResponse {
+            header: Some(header::current(call.node())),
+        }),
     }
 }
 
-/// Transfers leadership from this member, which must be the leader. As in etcd, the response has no header.
+/// Transfers leadership from this member, which must be the leader.
 pub(in crate::api) async fn move_leader(
     call: Call,
     request: MoveLeaderRequest,
@@ -90,7 +92,9 @@ pub(in crate::api) async fn move_leader(
     let membership = &call.node().membership;
     let moved = membership.move_leader(request.target_id, call.deadline.at);
     moved.await.map_err(refusals::not_moved)?;
-    Ok(MoveLeaderResponse { header: None })
+    Ok(MoveLeaderResponse {
+        header: Some(header::current(call.node())),
+    })
 }
 
 /// Lists, raises and clears alarms. As in etcd, the list is filtered only by kind, and is linearizable.

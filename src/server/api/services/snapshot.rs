@@ -3,7 +3,7 @@
 
 use crate::api::calls::Call;
 use crate::api::grpc::stream::Replies;
-use crate::api::messages::status as refusals;
+use crate::api::messages::{header, status as refusals};
 use quorate_base::config::ETCD_STORAGE_VERSION;
 use quorate_node::{BackupFailure, BackupFormat as Format};
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
@@ -37,7 +37,8 @@ pub(in crate::api) async fn snapshot(
         let piece = piece.map_err(|error| failed(BackupFailure::Disk(error)))?;
         let Some(piece) = piece else { return Ok(()) };
         let response = SnapshotResponse {
-            header: None,
+            // etcd's API defines this revision as the backup's point in time, so later writes must not raise it.
+            header: Some(header::at(call.node(), backup.revision())),
             remaining_bytes: piece.remaining,
             blob: piece.bytes,
             version: ETCD_STORAGE_VERSION.to_owned(),
