@@ -11,7 +11,9 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 PAGES = [HERE.parents[2] / name for name in ("README.md", "docs/performance.md")]
 TABLE = re.compile(r"^<!-- table: (\S+) -->\n(?:\|.*\n)*", re.MULTILINE)
-COLUMNS = {"etcd": "etcd 3.7.1", "quorate": "Quorate", "ratio": "Quorate ÷ etcd"}
+# The benchmark runs the etcd release that go.mod names.
+ETCD = re.findall(r"go\.etcd\.io/etcd/server/v3 v(\S+)", (HERE.parents[1] / "go.mod").read_text())[0]
+COLUMNS = {"etcd": f"etcd {ETCD}", "quorate": "Quorate", "ratio": "Quorate ÷ etcd"}
 
 type Figures = dict[str, dict[str, str]]
 
