@@ -17,7 +17,7 @@
 //! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] [`verify_newest`] | the archive in a bucket |
-//! | [`upgraded`] | finds a member that has a new call |
+//! | [`extension`] | explains the failure of a call that only Quorate has |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -50,6 +50,7 @@ mod doctor;
 mod elect;
 mod endpoint;
 mod exec;
+mod extension;
 mod hold;
 mod kv;
 mod lease;
@@ -72,7 +73,6 @@ mod teams;
 mod terminal;
 mod txn;
 mod upgrade;
-mod upgraded;
 mod users;
 mod verify;
 mod verify_newest;

@@ -1,14 +1,13 @@
 //! `quota set|list|remove`.
 
 use super::output::{check_format, prefix_json};
+use crate::extension::explain;
 use crate::options::QuotaCommand;
 use crate::outcome::{Done, Failure};
 use crate::print::Format;
 use crate::session::Session;
 use crate::terminal::{columns, word};
-use crate::upgraded::ask_upgraded;
 use bytes::Bytes;
-use quorate_client::Client;
 use quorate_diagnosis::text::bytes_text;
 use quorate_proto::quorate::{
     Quota, QuotaListRequest, QuotaRemoveRequest, QuotaSetRequest, QuotaSetResponse,
@@ -40,10 +39,9 @@ pub(crate) async fn run(session: &Session, command: &QuotaCommand) -> Result<Don
 }
 
 async fn list(session: &Session) -> Result<Vec<Quota>, Failure> {
-    let ask = async |it: &Client| it.quota_list(QuotaListRequest {}).await;
-    Ok(ask_upgraded(session, "quota", session.client().await?, ask)
-        .await?
-        .quotas)
+    let client = session.client().await?;
+    let listed = client.quota_list(QuotaListRequest {}).await;
+    Ok(listed.map_err(|it| explain(session, "quota", it))?.quotas)
 }
 
 pub(crate) fn percent(quota: &Quota) -> u128 {
@@ -85,8 +83,8 @@ async fn set(session: &Session, prefix: Bytes, limit_bytes: u64) -> Result<Done,
         prefix,
         limit_bytes,
     };
-    let ask = async |it: &Client| it.quota_set(request.clone()).await;
-    let response = ask_upgraded(session, "quota", &client, ask).await?;
+    let response = client.quota_set(request).await;
+    let response = response.map_err(|it| explain(session, "quota", it))?;
     let quota = response.quota.clone().unwrap_or_default();
     let mut done = Done::text(match session.format {
         Format::Json => format!("{}\n", as_json(&quota)),
@@ -129,11 +127,10 @@ fn warnings(quota: &Quota, response: &QuotaSetResponse) -> impl Iterator<Item = 
 async fn remove(session: &Session, prefix: Bytes) -> Result<Done, Failure> {
     let shown = word(&prefix);
     let request = QuotaRemoveRequest { prefix };
-    let ask = async |it: &Client| it.quota_remove(request.clone()).await;
-    if !ask_upgraded(session, "quota", session.client().await?, ask)
-        .await?
-        .existed
-    {
+    let client = session.client().await?;
+    let response = client.quota_remove(request.clone()).await;
+    let response = response.map_err(|it| explain(session, "quota", it))?;
+    if !response.existed {
         session.advise(format!(
             "`{}` shows the quotas.",
             session.global.command(["quota", "list"])

@@ -2,12 +2,12 @@
 
 use super::output::{check_format, prefix_json};
 use super::prefixes;
+use crate::extension::explain;
 use crate::options::Top;
 use crate::outcome::{Done, Failure, write_out, write_unescaped};
 use crate::print::{Format, counted};
 use crate::session::Session;
 use crate::terminal::{self, columns, one_line, word};
-use crate::upgraded::ask_upgraded;
 use bytes::Bytes;
 use quorate_diagnosis::text::bytes_text;
 use quorate_proto::quorate::{TopClient, TopRequest, WritersRequest};
@@ -91,10 +91,8 @@ pub(crate) fn rate_text(bytes: f64) -> String {
 
 async fn of_clients(session: &Session) -> Result<Screen, Failure> {
     let client = session.client().await?;
-    let top = ask_upgraded(session, "top", client, async |it| {
-        it.top(TopRequest {}).await
-    })
-    .await?;
+    let top = client.top(TopRequest {}).await;
+    let top = top.map_err(|it| explain(session, "top", it))?;
     let row = |it: &TopClient| {
         [
             name(it),
@@ -149,10 +147,8 @@ async fn of_clients(session: &Session) -> Result<Screen, Failure> {
 async fn of_prefixes(session: &Session, prefix: &[u8]) -> Result<Screen, Failure> {
     let client = session.client().await?;
     // Make this cheap call only to check for the root role, which the view of clients requires too.
-    ask_upgraded(session, "top", client, async |it| {
-        it.writers(WritersRequest {}).await
-    })
-    .await?;
+    let checked = client.writers(WritersRequest {}).await;
+    checked.map_err(|it| explain(session, "top", it))?;
     let sizes = prefixes::measure(client, Bytes::copy_from_slice(prefix), PREFIXES_MAX).await?;
     let rows = sizes.rows.iter();
     let table = rows
