@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
 /// How long to wait for a member's report. It is generous because a late report is still useful.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -332,6 +332,26 @@ impl Inspector {
         self.ask_all(ask, || self.bundle_part(), deadline).await
     }
 
+    /// The version and the commit of each member that responds. They are empty if the member is starting, and the commit
+    /// also if the member doesn't know it.
+    pub async fn builds(&self, deadline: Instant) -> BTreeMap<NodeId, (String, String)> {
+        let ask = |mut client: Client| async move {
+            let answer = client.inspect(InspectRequest::default()).await?;
+            let answer = answer.into_inner();
+            Ok((answer.member_id, (answer.version, answer.commit)))
+        };
+        let own = || {
+            let commit = commit::known().unwrap_or_default().to_owned();
+            let build = (QUORATE_VERSION.to_owned(), commit);
+            Some((self.replica.identity.member_id, build))
+        };
+        let answers = self.ask_all(ask, own, deadline).await.into_iter();
+        // `Inspect` verifies no identities, so check who answered.
+        answers
+            .filter_map(|(asked, answer)| answer.ok().filter(|it| it.0 == asked))
+            .collect()
+    }
+
     /// Each member's report on its clients and their certificates, or why the report is missing.
     pub async fn client_uses(
         &self,
@@ -359,9 +379,6 @@ impl Inspector {
                 let answer = async {
                     match timeout_at(deadline, asking?).await {
                         Ok(Ok(answer)) => Ok(answer),
-                        Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                            Err("it runs an older release".to_owned())
-                        }
                         Ok(Err(status)) => Err(status.message().to_owned()),
                         Err(_) => Err("it didn't respond in time".to_owned()),
                     }

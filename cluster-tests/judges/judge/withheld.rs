@@ -9,9 +9,6 @@ use crate::record::recording::About;
 /// another server.
 const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv", "lock-holder"])];
 
-/// Judges that are skipped in upgrade runs. Those runs start on the last release, which fails these checks.
-const NOT_IN_UPGRADES: &[&str] = &["lock-holder"];
-
 /// The features that a judge needs beyond those of its workload.
 fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
     match judge {
@@ -38,9 +35,6 @@ pub fn withhold(about: &About, findings: &mut [Finding]) {
             .iter()
             .any(|it| it.0 == about.server && it.1.contains(&judge));
         let exemption = is_exempt.then(|| "skipped for the control".to_owned());
-        let is_too_new = about.is_upgrade && NOT_IN_UPGRADES.contains(&judge);
-        let exemption =
-            exemption.or_else(|| is_too_new.then(|| "skipped for older versions".to_owned()));
         if let Some(why) =
             exemption.or_else(|| Feature::excuse(needs(judge, &about.lacks), &about.lacks))
         {

@@ -80,9 +80,6 @@ pub struct About {
     pub cannot: Vec<String>,
     /// The name of the deliberately injected bug, or empty if there is none.
     pub canary: String,
-    /// The members started on an older version.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_upgrade: bool,
     /// When each simulated link that drops large packets lost its first one. Until then, nobody can notice the fault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub first_losses: Vec<u64>,

@@ -209,7 +209,6 @@ fn recorded(
             command: plan.command(),
             started: plan.started.clone(),
             carrier: plan.carrier().to_owned(),
-            is_upgrade: plan.upgrade_from.is_some(),
             canary: plan.canary.clone().unwrap_or_default(),
             ..about
         },

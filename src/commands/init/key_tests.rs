@@ -195,8 +195,8 @@ fn each_step_of_a_ca_change_accepts_the_certificates_of_the_one_before() {
     assert_eq!(fs::read_dir(site.dir.join("ca")).unwrap().count(), 5);
 }
 
-/// Takes from the folder what the last release didn't write.
-fn as_in_last_release(dir: &Path) {
+/// Takes from the folder what release 0.1.0 didn't write.
+fn as_in_first_release(dir: &Path) {
     for (path, (_, text)) in tree(dir) {
         if path.ends_with("issued") || path.extension() == Some("crl".as_ref()) {
             fs::remove_file(path).unwrap();
@@ -211,11 +211,11 @@ fn as_in_last_release(dir: &Path) {
 }
 
 #[test]
-fn a_member_of_the_last_release_takes_new_keys_and_restarts_once_for_a_revocation() {
+fn a_folder_of_the_first_release_takes_new_keys_and_restarts_once_for_a_revocation() {
     let (site, machine) = (with_app(), tempfile::tempdir().unwrap());
     let machine = machine.path();
     fs::create_dir_all(machine.join("etc/default")).unwrap();
-    as_in_last_release(&site.dir);
+    as_in_first_release(&site.dir);
     let app = site.certificate(APP);
     site.init("--renew").unwrap();
     let restarts = || {

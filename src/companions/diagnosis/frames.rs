@@ -115,8 +115,7 @@ impl Frames {
         let state = fullest.cloned().unwrap_or_default();
         let rates = || self.known.values().map(|known| &known.rates);
         let writes = rates().fold(Vec::new(), |sum, rates| added(sum, &rates.writes));
-        // Report no latency without a leader. All writes fail then, and members built from commit 6fea425 also time
-        // failed writes.
+        // Report no latency without a leader, because the last samples would suggest that writes still succeed.
         let latency = |percent| percentile(&writes, percent).filter(|_| is_led).map(millis);
         let quotas = live_reports().map(|it| it.quota_bytes);
         Frame {
@@ -290,10 +289,7 @@ impl Tracked {
                 self.slow_disk.note(t, &log);
                 self.rates = Rates {
                     reads: a_second(report.reads, before.reads),
-                    // Members built from commit 6fea425 report only `turned_away`, the requests rejected under
-                    // overload.
-                    failed: a_second(report.failed_requests, before.failed_requests)
-                        .max(a_second(report.turned_away, before.turned_away)),
+                    failed: a_second(report.failed_requests, before.failed_requests),
                     writes: less(&report.write_latencies, &before.write_latencies),
                     // Without new log writes, keep the previous disk latency.
                     disk: disk.or(self.rates.disk),

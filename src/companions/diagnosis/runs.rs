@@ -30,8 +30,7 @@ const RESTARTS_MIN: u64 = 6;
 #[serde(default)]
 pub struct Run {
     pub started_ms: u64,
-    /// The highest feature level of the release that ran. Commit 6fea425d doesn't write this field, and also drops it
-    /// from the earlier runs.
+    /// The highest feature level of the release that ran. It is 0 in the records of release 0.1.0.
     pub level: u32,
     pub has_served: bool,
     /// `None` if the process is running, or was killed.

@@ -38,7 +38,7 @@ pub(super) fn draw(randomness: &dyn Randomness, number: u64) -> String {
 
 /// Generates a token that no other login gets, so that its client can log out without affecting others.
 ///
-/// A leading zero in the number marks the token as private. Release 0.1.0 (commit 6fea425) gives that zero no meaning.
+/// A leading zero in the number marks the token as private.
 pub(super) fn draw_private(randomness: &dyn Randomness, number: u64) -> String {
     draw(randomness, number).replace('.', ".0")
 }

@@ -30,7 +30,7 @@ pub struct UpgradeOverview {
     pub members: Vec<MemberBuild>,
 }
 
-/// The optional fields are `None` for a member that doesn't respond.
+/// The optional fields are `None` for a member that doesn't respond. So is the commit if the member doesn't know it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberBuild {

@@ -29,11 +29,11 @@ pub fn roster_request() -> RosterRequest {
 /// Rejects a joining member that doesn't support the cluster's feature level. It would otherwise become a voter, fail
 /// to apply the log, and stop for good.
 ///
-/// The check is on the roster request, because that is a joining member's first call. Even a member that runs the
-/// previous release prints the error that this call returns.
+/// The check is on the roster request, because that is a joining member's first call. The member prints the error
+/// that this call returns.
 pub(super) fn check_can_join(consensus: &Consensus, request: RosterRequest) -> Result<(), Status> {
     let level = consensus.store().load().level();
-    let supported = request.level.max(feature_level::FLOOR);
+    let supported = request.level;
     match level <= supported {
         true => Ok(()),
         false => Err(Status::failed_precondition(format!(

@@ -149,7 +149,7 @@ async fn drain(links: PeerLinks, _streams: TaskSet<()>) {
     }
 }
 
-/// Offers a stream of calls on each new connection, because the peer may have restarted with another release.
+/// Opens a stream of calls on each new connection.
 async fn keep_calling(links: PeerLinks, lane: Lane, opened: Arc<Notify>) {
     loop {
         opened.notified().await;

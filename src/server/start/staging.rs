@@ -222,8 +222,8 @@ fn origin<T>(filled: &Filled<T>, bump: Revision) -> u64 {
     let mut hash = Sha256::new();
     hash.update(&filled.contents);
     if filled.is_from_etcd {
-        // Include the feature level, because the previous release imports at a different level. It builds a different
-        // state from the same file, so its origin must differ too.
+        // Include the feature level, because a release that imports at another level builds a different state from the
+        // same file. Its origin must differ too.
         hash.update(&feature_level::FLOOR.to_be_bytes());
     }
     hash.update(&bump.to_be_bytes());

@@ -82,7 +82,7 @@ pub(super) async fn run(
     let shared_notes = Vec::from_iter(shared_notes);
     notes.extend(saturation::with_names(&saturation));
     if best.is_some() {
-        let failing = failing_endpoints(&sources, &report).filter(|_| has_endpoints);
+        let failing = failing_endpoints(&sources).filter(|_| has_endpoints);
         for finding in conflict.into_iter().chain(failing) {
             add_finding(&mut report.verdict, finding);
         }
@@ -196,17 +196,12 @@ fn best_informed(sources: &[Source]) -> Option<(&Source, &Report)> {
 
 /// A finding for the endpoints that this command couldn't use. The members can't report that themselves, because they
 /// see only each other's peer ports.
-fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
-    let has_learner = best.members.iter().any(|it| !it.votes);
+fn failing_endpoints(sources: &[Source]) -> Option<Finding> {
     let (mut endpoints, mut evidence) = (Vec::new(), Vec::new());
     for source in sources.iter().filter(|it| it.view.is_none()) {
         let Err(error) = &source.report else { continue };
-        let why = reason(error);
-        // Ignore this error, because a healthy learner of release 0.1.0 (commit 6fea425) rejects logins.
-        if !(has_learner && why.contains("not supported for learner")) {
-            endpoints.push(source.endpoint.as_str());
-            evidence.push(format!("{}: {why}.", source.endpoint));
-        }
+        endpoints.push(source.endpoint.as_str());
+        evidence.push(format!("{}: {}.", source.endpoint, reason(error)));
     }
     (!endpoints.is_empty()).then(|| Finding {
         kind: "endpoint-failing".to_owned(),

@@ -26,7 +26,7 @@ pub(super) struct Source {
     pub(super) endpoint: String,
     pub(super) client: Client,
     pub(super) report: Result<Report, ClientError>,
-    /// A member whose release predates `doctor` provides a view, but no report.
+    /// `None` if the member has returned no report.
     pub(super) view: Option<View>,
     pub(super) is_saturated: bool,
     pub(super) shows_clients: bool,

@@ -25,11 +25,6 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio::time::timeout;
-use tonic::metadata::MetadataValue;
-
-/// Asks a follower built from commit 6fea425 to merge its responses. Otherwise it sends one per request, and falls
-/// behind on a slow disk. Current builds ignore this header.
-const MERGE_ANSWERS: &str = "quorate-merge-answers";
 
 /// After this long without a report, a follower is assumed to have watchers.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(1);
@@ -140,8 +135,6 @@ impl PeerNetwork {
         let requests = NoticeFilter::new(stream::select_all([all]), is_unwatched)
             .map(move |request| wire::append_to_proto(&request, acknowledged.last(&request.vote)));
         let mut call = tonic::Request::new(requests);
-        let yes = MetadataValue::from_static("1");
-        call.metadata_mut().insert(MERGE_ANSWERS, yes);
         call.extensions_mut().insert(OpensEntries);
         let answers = timeout(CALL_TIMEOUT, client.append(call)).await;
         let answers = answers

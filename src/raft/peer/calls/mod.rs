@@ -5,7 +5,7 @@
 //! them, and they don't wait for each other. Every result carries its call's number. So a leader that confirms a read
 //! needs no clock to know that a response was sent after its request.
 //!
-//! While no stream is open, each call is a separate gRPC call. Peers that run the previous release always get those.
+//! While no stream is open, each call is a separate gRPC call.
 
 mod client;
 mod server;

@@ -5,8 +5,7 @@ use crate::api::messages::status;
 use quorate_base::types::HexId;
 use quorate_node::{MemberBuild, UpgradeError, UpgradeOverview};
 use quorate_proto::quorate::{UpgradeRequest, UpgradeResponse};
-use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
@@ -19,23 +18,17 @@ pub(in crate::api) async fn status(
     _request: UpgradeRequest,
 ) -> Result<UpgradeResponse, Status> {
     let node = call.node();
-    // Read each member's version and commit from its part of a bug report. The previous release reports its commit
-    // nowhere else.
-    let (levels, parts) = tokio::join!(
+    let (levels, builds) = tokio::join!(
         node.upgrade.supported_levels(),
-        node.inspector.bundle_parts(Instant::now() + BUILD_TIMEOUT)
-    );
-    let parts = parts.into_iter();
-    let parts = BTreeMap::from_iter(
-        parts.filter_map(|(id, part)| Some((id, part.ok()?.parse::<Value>().ok()?))),
+        node.inspector.builds(Instant::now() + BUILD_TIMEOUT)
     );
     let members = node.replica.members().into_iter().map(|member| {
-        let text = |field: &str| Some(parts.get(&member.id)?.get(field)?.as_str()?.to_owned());
+        let (version, commit) = builds.get(&member.id).cloned().unwrap_or_default();
         MemberBuild {
             name: member.label(),
             id: HexId(member.id).to_string(),
-            version: text("version"),
-            commit: text("commit"),
+            version: Some(version).filter(|it| !it.is_empty()),
+            commit: Some(commit).filter(|it| !it.is_empty()),
             supported_level: levels.get(&member.id).copied(),
         }
     });
