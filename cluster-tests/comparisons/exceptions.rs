@@ -13,7 +13,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse, WatchCr
 use tonic::Code;
 
 /// The etcd release that these exceptions apply to. It matches `cluster-tests/go.mod`.
-pub const ETCD: &str = "3.7.1";
+pub const ETCD: &str = "3.7.5";
 
 /// When the key "s" is put with a value of exactly this length, whether etcd returns `request is too large` depends on
 /// the request ID. The ID is a varint of nine or ten bytes, and the entry is within the limit only with nine. Quorate

@@ -39,7 +39,7 @@ fn client_output_matches_etcdctl() {
     let status = server.text(&["status"]);
     let fields: Vec<&str> = status.trim_end().split(", ").collect();
     assert_eq!(fields[0], server.place.endpoint);
-    assert_eq!(fields[2], "3.7.1");
+    assert_eq!(fields[2], "3.7.5");
     assert_eq!(fields[4], "true", "the only member leads: {status}");
     let members = server.text(&["member", "list"]);
     let expected = format!(
@@ -217,7 +217,7 @@ async fn binary_acts_as_etcd_or_etcdctl_when_linked_under_that_name() {
     let output = command(&etcd).arg("--version").output().unwrap();
     assert!(output.status.success());
     assert!(
-        output.stdout.starts_with(b"etcd Version: 3.7.1\n"),
+        output.stdout.starts_with(b"etcd Version: 3.7.5\n"),
         "{output:?}"
     );
 
@@ -252,7 +252,7 @@ fn the_version_is_printed_without_a_member() {
     assert!(output.status.success());
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(
-        text.starts_with("etcd Version: 3.7.1\nQuorate Version: "),
+        text.starts_with("etcd Version: 3.7.5\nQuorate Version: "),
         "{text}"
     );
 }

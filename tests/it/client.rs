@@ -492,7 +492,7 @@ fn the_columns_of_3_7_match_etcdctl() {
                 output.stdout
             };
             // The status can change between two calls while etcd starts.
-            let is_same = |_| run(Path::new(BINARY)) == run(&cached("etcd-3.7.1/etcdctl"));
+            let is_same = |_| run(Path::new(BINARY)) == run(&cached("etcd-3.7.5/etcdctl"));
             assert!((0..5).any(is_same), "{name} -w {format}");
         }
     }

@@ -42,7 +42,7 @@ async fn health_and_version_are_the_same_over_both_protocols() {
         assert_eq!(version.headers[CONTENT_TYPE], "application/json");
         assert_eq!(
             version.body,
-            r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#
+            r#"{"etcdserver":"3.7.5","etcdcluster":"3.7.0","storage":"3.7.0"}"#
         );
         let options = ask(Method::OPTIONS, "/anything").await;
         assert_eq!(

@@ -288,7 +288,7 @@ async fn metrics_reflect_requests() {
     assert_eq!(after.value("etcd_server_has_leader"), 1.0);
     assert_eq!(after.value("etcd_server_is_leader"), 1.0);
     assert_eq!(after.value("etcd_server_proposals_pending"), 0.0);
-    let version = [("server_version", "3.7.1")];
+    let version = [("server_version", "3.7.5")];
     assert_eq!(after.sum("etcd_server_version", &version), Some(1.0));
     let follower = (leader + 1) % 3;
     let follower = eventually("the follower to probe its peers and catch up", async || {

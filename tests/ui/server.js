@@ -135,7 +135,7 @@ export async function serve(scene, { program, mode = scene === "dev" ? "write" :
   };
   const members = () => [...play.members(), ...added];
   const hello = () => ({
-    ...{ version: "0.3.0", etcd: "3.7.1", mode, dev, auth: false, tick, frames, events: play.events.slice(-256) },
+    ...{ version: "0.3.0", etcd: "3.7.5", mode, dev, auth: false, tick, frames, events: play.events.slice(-256) },
     ...{ cluster: dev ? "quorate dev" : "prod-eu-1", me: dev ? "" : play.of[0].id, members: members() },
   });
 

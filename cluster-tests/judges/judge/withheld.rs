@@ -7,7 +7,7 @@ use crate::record::recording::About;
 
 /// The judges that each server is exempt from. The version must match exactly, so that an exemption never applies to
 /// another server.
-const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv", "lock-holder"])];
+const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.5", &["tokens", "watch-prev-kv", "lock-holder"])];
 
 /// The features that a judge needs beyond those of its workload.
 fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
@@ -62,8 +62,8 @@ mod tests {
             withhold(&about, &mut findings);
             findings.map(|finding| finding.verdict)
         };
-        assert_eq!(verdicts("etcd 3.7.1", &[]), [NotApplicable, Failed, Failed]);
-        assert_eq!(verdicts("quorate 3.7.1", &[]), [Failed; 3]);
+        assert_eq!(verdicts("etcd 3.7.5", &[]), [NotApplicable, Failed, Failed]);
+        assert_eq!(verdicts("quorate 3.7.5", &[]), [Failed; 3]);
         assert_eq!(
             verdicts("other", &[Feature::Versions]),
             [Failed, NotApplicable, Failed]

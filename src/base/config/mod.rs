@@ -79,7 +79,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 /// The etcd version that we report to clients, which use it to enable features.
-pub const ETCD_VERSION: &str = "3.7.1";
+pub const ETCD_VERSION: &str = "3.7.5";
 
 /// The API, cluster and storage versions that go with it.
 pub const ETCD_API_VERSION: &str = "3.7";

@@ -282,7 +282,7 @@ fn misleading_no_break_space_is_reported_with_its_line() {
     read_file("name: a\u{a0}b # note:\u{a0}c", &[], &[]).unwrap();
 }
 
-/// The flags in etcd 3.7.1's `--help`, with their default values.
+/// The flags in etcd 3.7.1's `--help`, with their default values. 3.7.5 has the same ones.
 const ETCD_FLAGS: &str = include_str!("../../../tests/data/etcd-3.7.1-flags.txt");
 
 #[test]

@@ -54,7 +54,7 @@ pub fn serve() -> Command {
 }
 
 pub fn etcd() -> PathBuf {
-    cached("etcd-3.7.1/etcd")
+    cached("etcd-3.7.5/etcd")
 }
 
 /// Debian's etcd 3.4.
