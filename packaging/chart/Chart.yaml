@@ -3,7 +3,7 @@ name: etcd
 description: Quorate, a replicated key-value store that speaks the etcd v3 protocol
 type: application
 # From 12.1.0 on, so that a parent that asks for `etcd 12.x.x` changes only where it looks for it.
-version: 12.1.0
+version: 12.2.0
 # Written by scripts/release.
 appVersion: "0.3.0"
 kubeVersion: ">=1.23.0-0"
