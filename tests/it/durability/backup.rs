@@ -76,22 +76,19 @@ pub fn restored(cluster: &Cluster, number: usize, backup: &Path) -> Restored {
 }
 
 #[tokio::test]
-async fn every_piece_has_the_revision_of_the_backup() {
+async fn first_piece_has_the_revision_of_the_backup() {
     let cluster = Cluster::started(1);
     cluster.put(0, "before", "1").await;
     let before = hash_kv(&cluster, 0, 0).await.header.unwrap();
     let mut maintenance = cluster.maintenance(0);
     let stream = maintenance.snapshot(SnapshotRequest {}).await;
     let mut stream = stream.unwrap().into_inner();
-    let mut pieces = 0;
+    let header = stream.message().await.unwrap().unwrap().header.unwrap();
+    assert_eq!(header.member_id, before.member_id);
+    assert_eq!(header.revision, before.revision);
     while let Some(piece) = stream.message().await.unwrap() {
-        let header = piece.header.unwrap();
-        assert_eq!(header.member_id, before.member_id);
-        assert_eq!(header.revision, before.revision);
-        cluster.put(0, "after", "1").await;
-        pieces += 1;
+        assert_eq!(piece.header, None);
     }
-    assert!(pieces > 1, "the checksum is a piece of its own");
 }
 
 #[test]

@@ -32,13 +32,14 @@ pub(in crate::api) async fn snapshot(
     call.check_not_filling()?;
     let mut backup = call.node().backups.begin(format).await.map_err(failed)?;
     call.check_not_filling()?;
+    // In etcd's API, the first header gives the backup's point in time. Later messages have none, as in etcd 3.7.
+    let mut first_header = Some(header::at(call.node(), backup.revision()));
     loop {
         let piece = backup.next_piece().await;
         let piece = piece.map_err(|error| failed(BackupFailure::Disk(error)))?;
         let Some(piece) = piece else { return Ok(()) };
         let response = SnapshotResponse {
-            // etcd's API defines this revision as the backup's point in time, so later writes must not raise it.
-            header: Some(header::at(call.node(), backup.revision())),
+            header: first_header.take(),
             remaining_bytes: piece.remaining,
             blob: piece.bytes,
             version: ETCD_STORAGE_VERSION.to_owned(),
