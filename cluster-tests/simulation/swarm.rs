@@ -21,7 +21,7 @@
 //! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
 //! | quotas | in one run in three, unless the workloads are given, a client sets, fills and removes them |
 //! | segments | in half of the runs, the Raft log's segments have only 16 to 256 KiB |
-//! | versions | in one run in six, about half of the members start with the feature level of the last release |
+//! | versions | in one run in six, about half of the members start with one of the last release's two feature levels |
 //! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
 //! | archive | one run in four has one; half of those keep only a few seconds |
 
@@ -38,7 +38,7 @@ use lab_judges::schedule::nemesis::{
 use lab_judges::schedule::traps;
 use lab_judges::workload::Workload;
 use lab_runs::workload::users::CHEAP_PASSWORDS;
-use quorate_store::mvcc::feature_level::FLOOR;
+use quorate_store::mvcc::feature_level::{FLOOR, PREVIOUS};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
@@ -181,8 +181,10 @@ fn old_levels(streams: Streams, nodes: usize) -> Vec<(usize, u32)> {
     let Some(mut random) = streams.one_in(6, "versions") else {
         return Vec::new();
     };
-    let old = (1..=nodes).filter(|_| random.random());
-    old.map(|node| (node, FLOOR)).collect()
+    let old = Vec::from_iter((1..=nodes).filter(|_| random.random()));
+    // A cluster of the last release can be at either level.
+    let level = if random.random() { FLOOR } else { PREVIOUS };
+    old.into_iter().map(|node| (node, level)).collect()
 }
 
 /// The flags for memory and quota limits that are low enough for the schedule's faults to reach.

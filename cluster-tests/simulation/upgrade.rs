@@ -1,5 +1,5 @@
 //! Stops three members at an old feature level with different log tails, and restarts them upgraded. They must reach
-//! the same state, stay at the last release's level (`FLOOR`) for a week, and then rise to the newest level.
+//! the same state, stay at the lowest level that serves writes (`FLOOR`) for a week, and then rise to the newest level.
 
 use super::channels;
 use super::world::{Setup, World, client_url, peer_url};

@@ -1,4 +1,4 @@
-//! Checks that feature levels below `FLOOR`, the level of the last release, appear only in the rules for old entries
+//! Checks that feature levels below `FLOOR`, the lowest that serves writes, appear only in the rules for old entries
 //! and in the decoders.
 
 use crate::source::{code, production, root};

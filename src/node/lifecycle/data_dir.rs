@@ -15,7 +15,7 @@
 //! <data-dir>/member/times           timestamps of revisions (node/times)
 //! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)
 //! <data-dir>/member/runs.json       how the last runs ended (companions/diagnosis/runs)
-//! <data-dir>/member/upgrade.json    when the week of an upgrade began, and a hold (node/upgrade)
+//! <data-dir>/member/upgrade*.json   when the week of an upgrade began, and a hold (node/upgrade)
 //! <data-dir>/member/admin.sock      a client port for operators, while the member runs
 //! <data-dir>/member/snap            a file that keeps etcd out
 //! <data-dir>/member.restoring/      a restore that is not finished

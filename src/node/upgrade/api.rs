@@ -11,16 +11,16 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::NodeId;
-use quorate_proto::peer::UpgradeReport;
+use quorate_proto::peer::{HelloRequest, UpgradeReport};
 use quorate_raft::{Links, MemberNode, supported_level};
 use quorate_store::mvcc::{FeatureLevel, feature_level};
 use quorate_store::state_machine::{Caller, Command};
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tonic::Code;
 
 /// The pause between two polls starts at `PAUSE_MIN` and doubles up to `PAUSE_MAX`. It starts short because a new
 /// cluster's clients wait for the result.
@@ -129,11 +129,7 @@ impl Upgrade {
     /// Keeps the level where it is, until [`Self::finish`].
     pub async fn hold(&self, deadline: Instant) -> Result<(), UpgradeError> {
         self.check_incomplete()?;
-        let held = Notes {
-            since_ms: None,
-            is_held: true,
-        };
-        let stored = timeout_at(deadline, self.notes.add(held)).await;
+        let stored = timeout_at(deadline, self.notes.add(Notes::HELD)).await;
         stored
             .map_err(NodeError::from)?
             .map_err(UpgradeError::Disk)?;
@@ -209,15 +205,35 @@ impl Upgrade {
 
     async fn ask(&self, id: NodeId, member: &MemberNode) -> Option<UpgradeReport> {
         let mut client = self.links.to(id, member).ok()?.control;
-        match client.upgrade(self.notes.report()).await {
-            Ok(report) => Some(report.into_inner()),
-            // Only the last release lacks this call.
-            Err(status) if status.code() == Code::Unimplemented => Some(UpgradeReport {
-                level: feature_level::FLOOR,
-                ..UpgradeReport::default()
-            }),
-            Err(_) => None,
+        let report = match client.upgrade(self.notes.report()).await {
+            Ok(report) => report.into_inner(),
+            // A founder that is still starting can't report yet. If it runs the previous release, the others must not go
+            // to a level that it doesn't support. Its greeting has its level.
+            Err(status) if status.source().is_none() && self.may_found() => {
+                let hello = client.hello(HelloRequest::default()).await.ok()?;
+                let level = hello.into_inner().level;
+                return (level < supported_level()).then(|| UpgradeReport {
+                    level,
+                    now_ms: self.replica.unix_ms(),
+                    ..UpgradeReport::default()
+                });
+            }
+            Err(_) => return None,
+        };
+        if !self.with_view(|it| it.lacks_hold(&report)) {
+            return Some(report);
         }
+        let hold = UpgradeReport {
+            level: report.level,
+            is_held: true,
+            ..UpgradeReport::default()
+        };
+        Some(client.upgrade(hold).await.ok()?.into_inner())
+    }
+
+    /// Whether this member may skip the week, as a founder of a new cluster.
+    fn may_found(&self) -> bool {
+        self.notes.is_founder && self.with_view(|it| it.may_be_new())
     }
 
     fn with_view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
@@ -232,6 +248,7 @@ impl Upgrade {
             level: self.replica.store().level(),
             top: supported_level(),
             notes: self.notes.get(),
+            was_held: self.notes.was_held,
             members: &Vec::from_iter(members),
         })
     }

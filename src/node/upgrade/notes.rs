@@ -1,8 +1,11 @@
-//! `member/upgrade.json`: the start of the week's wait before the feature level rises, and whether an operator has put
-//! the rise on hold.
+//! The start of the week's wait before the feature level rises, and whether an operator has put the rise on hold.
 //!
-//! These notes can't be in the log, because the previous release must be able to apply every entry. That release
-//! ignores this file. Members exchange their notes, and merging them can only delay the rise of the level.
+//! These notes can't be in the log, because the previous release must be able to apply every entry. Members exchange
+//! their notes, and merging them can only delay the rise of the level.
+//!
+//! Each release has its own [file](file_name) in `member/`, so neither an upgrade nor a return overwrites a hold. The
+//! previous release's week never counts for this one. Its hold does, unless the cluster has reached that release's level
+//! since: notes stay on disk after `upgrade finish`.
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -10,12 +13,19 @@ use quorate_base::env::{Clock, Disk, Env, Worker, mirrored_file};
 use quorate_proto::peer::UpgradeReport;
 use quorate_raft::{UpgradeHandler, supported_level};
 use quorate_store::mvcc::FeatureLevel;
+use quorate_store::mvcc::feature_level::PREVIOUS;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const FILE: &str = "upgrade.json";
+/// The file with the notes about the rise to `level`.
+fn file_name(level: FeatureLevel) -> String {
+    match level {
+        15 => "upgrade.json".to_owned(),
+        _ => format!("upgrade-{level}.json"),
+    }
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Notes {
@@ -33,6 +43,11 @@ struct Stored {
 }
 
 impl Notes {
+    pub(super) const HELD: Self = Self {
+        since_ms: None,
+        is_held: true,
+    };
+
     /// Another member's notes, if they are about the rise to `top`.
     pub(super) fn of(report: &UpgradeReport, top: FeatureLevel) -> Self {
         match report.level == top {
@@ -55,6 +70,8 @@ impl Notes {
 pub(crate) struct UpgradeNotes {
     /// Whether this directory began its cluster, under this release and without data from an older one.
     pub(super) is_founder: bool,
+    /// Whether the previous release has stored a hold here, on the rise to its own level.
+    pub(super) was_held: bool,
     /// The notes in effect. They apply even before they are stored, so that a full disk can't lift a hold.
     known: Mutex<Notes>,
     /// Locked while the file is written.
@@ -74,24 +91,28 @@ impl UpgradeNotes {
         env: &Env,
         worker: Worker,
     ) -> Self {
-        let path = member_dir.join(FILE);
-        let stored = read(env.disk.as_ref(), &path).unwrap_or_else(|error| {
-            // Start with empty notes, because the other members have copies. If no member has any, the week's wait
-            // before the level rises starts again.
-            tracing::warn!(%error, file = %path.display(), "cannot read the notes of the upgrade");
-            Notes::default()
-        });
+        let read_or_empty = |level| {
+            let path = member_dir.join(file_name(level));
+            read(env.disk.as_ref(), &path, level).unwrap_or_else(|error| {
+                // Start with empty notes, because the other members have copies. If no member has any, the week's wait
+                // before the level rises starts again.
+                tracing::warn!(%error, file = %path.display(), "cannot read the notes of the upgrade");
+                Notes::default()
+            })
+        };
+        let stored = read_or_empty(supported_level());
         let known = stored.merge(Notes {
             since_ms: upgraded_ms,
             is_held: false,
         });
         Self {
             is_founder,
+            was_held: read_or_empty(PREVIOUS).is_held,
             known: Mutex::new(known),
             stored: Arc::new(Mutex::new(stored)),
             disk: env.disk.clone(),
             clock: env.clock.clone(),
-            path,
+            path: member_dir.join(file_name(supported_level())),
             worker,
         }
     }
@@ -136,12 +157,12 @@ impl UpgradeNotes {
     }
 }
 
-fn read(disk: &dyn Disk, path: &Path) -> io::Result<Notes> {
+fn read(disk: &dyn Disk, path: &Path, level: FeatureLevel) -> io::Result<Notes> {
     let Some(bytes) = mirrored_file::read::<Stored>(disk, path)? else {
         return Ok(Notes::default());
     };
     let stored: Stored = serde_json::from_slice(&bytes)?;
-    Ok(match stored.level == supported_level() {
+    Ok(match stored.level == level {
         true => stored.notes,
         false => Notes::default(),
     })
@@ -165,14 +186,49 @@ mod tests {
         UpgradeNotes::open(dir, false, upgraded_ms, &Env::real(), Worker::inline())
     }
 
+    fn samples() -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/upgrade")
+    }
+
     #[test]
-    fn sample_is_read() {
-        let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/upgrade");
-        let expected = Notes {
-            since_ms: Some(1_799_129_400_000),
+    fn samples_are_read() {
+        for (level, since_ms) in [(15, 1_799_129_400_000), (16, 1_799_527_800_000)] {
+            let expected = Notes {
+                since_ms: Some(since_ms),
+                is_held: true,
+            };
+            let sample = samples().join(file_name(level));
+            assert_eq!(read(&RealDisk, &sample, level).unwrap(), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn previous_release_keeps_its_file_and_its_week_does_not_count() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!open(dir.path(), None).was_held);
+        let theirs = dir.path().join(file_name(PREVIOUS));
+        let written = std::fs::read(samples().join(file_name(PREVIOUS))).unwrap();
+        std::fs::write(&theirs, &written).unwrap();
+        let notes = open(dir.path(), None);
+        assert_eq!((notes.get(), notes.was_held), (Notes::default(), true));
+        notes.add(Notes::HELD).await.unwrap();
+        assert_eq!(std::fs::read(&theirs).unwrap(), written);
+        assert_eq!(open(dir.path(), None).get(), Notes::HELD);
+    }
+
+    #[tokio::test]
+    async fn request_from_the_previous_release_changes_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let notes = open(dir.path(), None);
+        let theirs = UpgradeReport {
+            level: PREVIOUS,
+            since_ms: Some(7),
             is_held: true,
+            ..UpgradeReport::default()
         };
-        assert_eq!(read(&RealDisk, &sample.join(FILE)).unwrap(), expected);
+        let ours = notes.exchange(theirs).await.unwrap();
+        assert_eq!(ours.level, supported_level());
+        assert_eq!(notes.get(), Notes::default());
     }
 
     #[tokio::test]
@@ -189,7 +245,8 @@ mod tests {
             level: supported_level() - 1,
             notes: held(Some(7)),
         };
-        mirrored_file::write(&RealDisk, &dir.path().join(FILE), &earlier).unwrap();
+        let path = dir.path().join(file_name(supported_level()));
+        mirrored_file::write(&RealDisk, &path, &earlier).unwrap();
         assert_eq!(open(dir.path(), None).get(), Notes::default());
     }
 }

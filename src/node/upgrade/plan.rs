@@ -25,6 +25,8 @@ pub(super) struct View<'a> {
     /// The highest level that this member supports.
     pub top: FeatureLevel,
     pub notes: Notes,
+    /// Whether the previous release has stored a hold in this member's directory.
+    pub was_held: bool,
     /// Includes this member.
     pub members: &'a [Polled],
 }
@@ -64,7 +66,7 @@ impl View<'_> {
     }
 
     /// Whether no member knows of an older release.
-    fn may_be_new(&self) -> bool {
+    pub(super) fn may_be_new(&self) -> bool {
         self.notes == Notes::default() && self.older().is_empty()
     }
 
@@ -74,11 +76,26 @@ impl View<'_> {
         self.may_be_new() && voters().filter(is_founder).count() > voters().count() / 2
     }
 
+    /// Whether the previous release, here or on another member, has a hold on a level that the cluster hasn't reached.
+    fn inherits_hold(&self) -> bool {
+        let mut holds = self.reports().filter(|it| it.is_held);
+        (self.was_held && self.level < feature_level::PREVIOUS)
+            || holds.any(|it| self.level < it.level && it.level < self.top)
+    }
+
+    /// Whether `report` is from a member that would raise the level in spite of this member's hold. The previous release
+    /// ignores a hold on this release's level, and raises a cluster at `FLOOR` to its own.
+    pub(super) fn lacks_hold(&self, report: &UpgradeReport) -> bool {
+        let may_raise = self.level < report.level && report.level < self.top;
+        self.notes.is_held && may_raise && !report.is_held
+    }
+
     /// The notes after this poll. A member that hasn't caught up may not know all members, so it doesn't start the
-    /// week's wait for the next level.
+    /// week's wait for the next level. It may not know the level either, so it can't tell whether an older hold has ended.
     pub(super) fn learned(mut self, now_ms: u64, has_caught_up: bool) -> Notes {
         let theirs = self.reports().map(|it| Notes::of(it, self.top));
         self.notes = theirs.fold(self.notes, Notes::merge);
+        self.notes.is_held |= has_caught_up && self.inherits_hold();
         if !self.older().is_empty() && self.notes.since_ms < Some(now_ms) {
             self.notes.since_ms = Some(now_ms + LEAD_MS);
         } else if has_caught_up && self.silent().is_empty() && !self.is_new() {
@@ -105,8 +122,8 @@ impl View<'_> {
 
     /// The level that this member should propose now.
     ///
-    /// Normally only the leader proposes, but every member proposes `FLOOR`. A leader that runs the previous release
-    /// wouldn't raise the level while a member is down.
+    /// Normally only the leader proposes, but every member proposes `FLOOR`, because its clients wait for that. Members
+    /// of the previous release raise the level to their own by the same rules, so this member never proposes that level.
     pub(super) fn proposal(&self, is_founder: bool, leads: bool) -> Option<FeatureLevel> {
         let floor = feature_level::FLOOR.min(self.top);
         match self.outlook() {
@@ -123,18 +140,23 @@ impl View<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use feature_level::{FLOOR, KNOWN};
+    use feature_level::{FLOOR, KNOWN, PREVIOUS};
 
     const NOW: u64 = 100 * WEEK_MS;
 
-    /// One letter for each voter: `f` founded the cluster, `n` runs this release, `o` the last one, and `-` is silent.
+    /// One letter for each voter: `f` founded the cluster, `n` runs this release, and `-` is silent. `o` runs the last
+    /// release, and `p` founded the cluster with it.
     fn members(letters: &str) -> Vec<Polled> {
         let member = |(number, letter)| Polled {
             name: format!("n{number}"),
             votes: true,
             report: (letter != '-').then_some(UpgradeReport {
-                level: if letter == 'o' { FLOOR } else { KNOWN },
-                is_founder: letter == 'f',
+                level: if matches!(letter, 'o' | 'p') {
+                    PREVIOUS
+                } else {
+                    KNOWN
+                },
+                is_founder: matches!(letter, 'f' | 'p'),
                 now_ms: NOW,
                 ..UpgradeReport::default()
             }),
@@ -151,6 +173,7 @@ mod tests {
             level,
             top: KNOWN,
             notes,
+            was_held: false,
             members,
         };
         view.notes = view.learned(NOW, true);
@@ -169,6 +192,10 @@ mod tests {
             ("nn-", 6, Some(FLOOR)),
             ("no-", 0, Some(FLOOR)),
             ("nnn", FLOOR, None),
+            ("nnn", PREVIOUS, None),
+            ("ffp", 0, Some(FLOOR)),
+            ("fpp", FLOOR, None),
+            ("npp", PREVIOUS, None),
         ] {
             let members = members(letters);
             let proposal = view(level, None, &members).proposal(letters.starts_with('f'), false);
@@ -184,7 +211,12 @@ mod tests {
 
     #[test]
     fn level_rises_a_week_after_the_last_older_member() {
-        let outlook = |letters, since_ms| view(FLOOR, since_ms, &members(letters)).outlook();
+        assert_rises_after_a_week(FLOOR);
+        assert_rises_after_a_week(PREVIOUS);
+    }
+
+    fn assert_rises_after_a_week(level: FeatureLevel) {
+        let outlook = |letters, since_ms| view(level, since_ms, &members(letters)).outlook();
         let (over, third) = (Some(NOW - WEEK_MS), vec!["n2".to_owned()]);
         assert_eq!(outlook("nnn", None), Outlook::Until(NOW + WEEK_MS));
         assert_eq!(outlook("nn-", None), Outlook::Silent(third.clone()));
@@ -195,10 +227,10 @@ mod tests {
         assert_eq!(outlook("nnn", over), Outlook::Due);
         assert_eq!(outlook("nn-", over), Outlook::Silent(third.clone()));
         assert_eq!(outlook("nno", over), Outlook::Older(third));
-        let restarted = view(FLOOR, over, &members("nno")).notes.since_ms;
+        let restarted = view(level, over, &members("nno")).notes.since_ms;
         assert_eq!(restarted, Some(NOW + LEAD_MS));
         let all = members("nnn");
-        let proposals = [true, false].map(|leads| view(FLOOR, over, &all).proposal(false, leads));
+        let proposals = [true, false].map(|leads| view(level, over, &all).proposal(false, leads));
         assert_eq!(proposals, [Some(KNOWN), None]);
     }
 
@@ -215,6 +247,58 @@ mod tests {
             Outlook::Until(NOW + WEEK_MS)
         );
         assert_eq!(with(|it| it.now_ms -= 1), Outlook::Until(NOW));
+    }
+
+    #[test]
+    fn week_of_the_previous_release_does_not_count() {
+        let mut mixed = members("nno");
+        mixed[2].report.as_mut().unwrap().since_ms = Some(NOW + WEEK_MS);
+        let later = view(FLOOR, None, &mixed);
+        assert_eq!(later.notes.since_ms, Some(NOW + LEAD_MS));
+        mixed[2].report.as_mut().unwrap().since_ms = Some(NOW - WEEK_MS);
+        let over = view(FLOOR, None, &mixed);
+        assert_eq!(over.notes.since_ms, Some(NOW + LEAD_MS));
+        assert_eq!(over.proposal(false, true), None);
+    }
+
+    #[test]
+    fn hold_of_the_previous_release_counts_until_its_level_is_reached() {
+        let (upgraded, mut mixed) = (members("nnn"), members("nno"));
+        mixed[2].report.as_mut().unwrap().is_held = true;
+        for (was_held, members) in [(true, &upgraded), (false, &mixed)] {
+            let is_held = |level, has_caught_up| {
+                let view = View {
+                    level,
+                    top: KNOWN,
+                    notes: Notes::default(),
+                    was_held,
+                    members,
+                };
+                view.learned(NOW, has_caught_up).is_held
+            };
+            assert!(is_held(FLOOR, true));
+            assert!(!is_held(PREVIOUS, true), "that upgrade was finished");
+            assert!(!is_held(FLOOR, false), "the level may be out of date");
+        }
+    }
+
+    #[test]
+    fn hold_goes_to_the_previous_release_only_while_that_can_raise_the_level() {
+        let mixed = members("no");
+        let [new, old] = [0, 1].map(|it| mixed[it].report.unwrap());
+        let held = |level| View {
+            notes: Notes::HELD,
+            ..view(level, None, &mixed)
+        };
+        assert!(held(FLOOR).lacks_hold(&old));
+        assert!(!held(FLOOR).lacks_hold(&new));
+        assert!(!held(PREVIOUS).lacks_hold(&old));
+        assert!(!view(FLOOR, None, &mixed).lacks_hold(&old));
+        let told = UpgradeReport {
+            is_held: true,
+            ..old
+        };
+        assert!(!held(FLOOR).lacks_hold(&told));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::plan::{Outlook, View};
 use quorate_base::telemetry::time_text;
-use quorate_store::mvcc::FeatureLevel;
+use quorate_store::mvcc::{FeatureLevel, feature_level};
 use serde::{Deserialize, Serialize};
 
 /// Scripts read this as JSON, so the fields are stable.
@@ -48,11 +48,14 @@ impl UpgradeStatus {
         let next = match &outlook {
             Outlook::Complete => "This is the highest level of this release.".to_owned(),
             Outlook::New | Outlook::Due => format!("It is about to rise to {top}."),
-            Outlook::Held if !view.older().is_empty() => format!(
-                "It is held until `quorate upgrade finish`. Members of the previous release ({}) don't store the hold, \
-                 so repeat it if you take back or replace all the others.",
-                view.older().join(", ")
-            ),
+            // Below its own level, the previous release stores the hold too.
+            Outlook::Held if level >= feature_level::PREVIOUS && !view.older().is_empty() => {
+                format!(
+                    "It is held until `quorate upgrade finish`. Members of the previous release ({}) don't store the hold, \
+                 so repeat it if you replace all the others.",
+                    view.older().join(", ")
+                )
+            }
             Outlook::Held => format!("It is held until `quorate upgrade finish`. {way_back}"),
             Outlook::Older(names) => format!(
                 "It rises to {top} seven days after the last member is upgraded. Still to upgrade: {}.",
