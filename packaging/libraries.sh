@@ -47,7 +47,7 @@ system_libraries() {
 # CycloneDX 1.5, for all architectures of the release. The purl is what scanners look up.
 make_bill() {
     for ARCH in "${ARCHES[@]}"; do
-        crates --workspace | sed 's/^/cargo\t/'
+        { crates --package quorate; crates --package cluster-tests --no-default-features; } | sed 's/^/cargo\t/'
         system_libraries | sed 's/^/generic\t/'
     done | LC_ALL=C sort -u \
         | jq --raw-input --null-input --arg version "$VERSION" --arg time "$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)" '

@@ -3,8 +3,18 @@
 
 lint_rust() {
     cargo clippy --locked --workspace --all-targets --features quorate/canaries -- -D warnings
-    # What ships has no planted bugs, and quorate-lab ships without the product.
-    cargo clippy --locked --workspace --no-default-features --bin quorate --bin quorate-lab -- -D warnings
+    # As a user's Cargo resolves them: without planted bugs, and without the features that the rest of the workspace turns on.
+    cargo clippy --locked --package quorate -- -D warnings
+    cargo clippy --locked --package quorate-client -- -D warnings
+}
+
+# Each of these passes over our code again, with other features.
+lint_rust_variants() {
+    local manifest
+    for manifest in proto/Cargo.toml src/*/Cargo.toml src/*/*/Cargo.toml; do
+        cargo check --locked --manifest-path "$manifest"
+    done
+    cargo clippy --locked "${LAB_PACKAGE[@]}" -- -D warnings
     cargo clippy --locked --package quorate-client-bench --features compare -- -D warnings
     # The comments at the top of modules link to private items.
     RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
@@ -21,6 +31,9 @@ lint_dependencies() {
     client="$(dependencies --package quorate-client --edges normal,build)"
     if grep -E 'rocksdb|openraft' <<< "$client"; then
         die "quorate-client must build without RocksDB and openraft"
+    fi
+    if dependencies --package quorate --edges normal,build | grep 'test-util'; then
+        die "the program must not have features that are meant for tests"
     fi
     all="$(dependencies --workspace)"
     for crate in . cluster-tests cluster-tests/*/ src/*/ src/*/*/ tools/*/; do

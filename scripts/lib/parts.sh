@@ -57,7 +57,7 @@ part_cluster() { smoke_cluster; }
 
 # The CI tier uses only the debug build, because an optimized one would take a third of its 45 minutes.
 
-part lints ci alone "runs clippy, rustdoc, shellcheck, go vet, ruff and mypy, and checks the dependencies of the crates"
+part lints ci alone "runs clippy, shellcheck, go vet, ruff and mypy, and checks quorate and quorate-client as users build them"
 part_lints() {
     lint_shell
     lint_dependencies
@@ -164,6 +164,9 @@ prepare_etcdctl() { needs_etcd; need curl; }
 part_etcdctl() { smoke_etcdctl; }
 
 # The full tier.
+
+part more-lints full alone "compiles each crate of the product alone, and runs rustdoc, and clippy on the other programs"
+part_more-lints() { lint_rust_variants; }
 
 part simulation full alone "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
 prepare_simulation() { build_optimized; }
@@ -383,6 +386,11 @@ part_packages() {
     setup_debian
     smoke_debian
     smoke_cosign
+}
+
+part source full alone "installs the committed source with cargo install, and runs new crates that embed a member and use the client"
+part_source() {
+    ROCKSDB_LIB_DIR="$(rocksdb_library)" ROCKSDB_STATIC=1 CARGO_TARGET_DIR="$TARGET/source" scripts/check-release --source "file://$ROOT"
 }
 
 part chart full alone "lints and validates the Helm chart, then scales and upgrades its pods (as processes) under load"

@@ -196,7 +196,7 @@ run_suite() {
     SOURCES="$(fingerprint)"
     # Whatever tests a program must test the current one.
     for name in "${@:2}"; do
-        [[ "$name" =~ ^(format|lints)$ ]] || wanted+='build '
+        [[ "$name" =~ ^(format|lints|more-lints|source)$ ]] || wanted+='build '
     done
     for name in $(parts_up_to long); do
         [[ "$wanted" = *" $name "* ]] || continue

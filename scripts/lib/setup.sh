@@ -175,13 +175,15 @@ build_cluster() {
     cargo build --locked --workspace --features quorate/canaries --bin quorate
 }
 
+LAB_PACKAGE=(--package cluster-tests --no-default-features --bin quorate-lab)
+
 # Only quorate-lab, which needs neither the server's code nor RocksDB. It is at $STANDALONE_LAB afterward.
 build_lab() {
     # shellcheck disable=SC2034 # scripts/partition reads it.
     STANDALONE_LAB="${LAB_BIN:-$TARGET/debug/quorate-lab}"
     [ -z "${LAB_BIN:-}" ] || return 0
     setup_compilers
-    cargo build --locked --workspace --no-default-features --bin quorate-lab
+    cargo build --locked "${LAB_PACKAGE[@]}"
 }
 
 # existing_program NAME: its absolute path. The scripts run in $ROOT, so a relative path starts at $CALLED_FROM.
@@ -228,12 +230,13 @@ build_optimized() {
 }
 
 # The programs that ship are static, with glibc and libstdc++ inside. They are at $SHIPPED and $SHIPPED_LAB afterward.
+# Each is built as a package of its own, so that it gets no features from the rest of the workspace.
 build_release() {
-    build_static --bin quorate
+    build_static --package quorate --bin quorate
     SHIPPED="$TARGET/$(rust_target)/release/quorate"
 }
 build_lab_release() {
-    build_static --bin quorate-lab
+    build_static "${LAB_PACKAGE[@]}"
     SHIPPED_LAB="$TARGET/$(rust_target)/release/quorate-lab"
 }
 
@@ -260,10 +263,13 @@ build_static() {
     local flags="-C target-feature=+crt-static $guided $(relocation_flag)"
     # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
     # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
-    SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
+    # Cargo runs outside the checkout, whose .cargo/config.toml would make it link Debian's jemalloc, but with the same toolchain.
+    PATH="$(rustc --print sysroot)/bin:$PATH" SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 \
+        JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
         RUSTFLAGS="$flags --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        cargo build --release --locked --workspace --no-default-features --target "$(rust_target)" "${whole[@]}" "$@"
+        env --chdir / cargo build --manifest-path "$ROOT/Cargo.toml" --target-dir "$(realpath "$TARGET")" --release --locked \
+        --target "$(rust_target)" "${whole[@]}" "$@"
 }
 
 # The flag for profile-guided optimization, if scripts/profile has made a profile for this architecture. A training run never
