@@ -2,34 +2,28 @@
 # shellcheck shell=bash
 #
 # The crate librocksdb-sys compiles 343 C++ files one by one. That takes 40 minutes of CPU time, mostly for parsing the same headers.
-# Compiling them in groups takes a fifth of that. Cargo finds the library through .cargo/config.toml, which is generated here and
-# ignored by git. Without that file, Cargo compiles RocksDB itself.
+# Compiling only those that we need, in a few large groups, takes a fraction of that. Cargo finds the library through
+# .cargo/config.toml (configure_cargo in setup.sh). Without that file, Cargo compiles RocksDB itself.
 
-# How many sources are compiled together. Larger groups need more memory and save little time.
-GROUP=43
+# How many sources are compiled together, and how much memory a compiler then needs.
+GROUP=70
+GROUP_KB=3000000
+# Features that Quorate never calls. RocksDB's C interface still refers to them, but the linker discards those functions.
+# If it reports an undefined symbol of RocksDB, take that symbol's file off this list.
+UNUSED_SOURCES=(
+    db/{repair,db_impl/db_impl_{follower,secondary}} env/fs_on_demand table/{adaptive/,external_table,sst_file_dumper}
+    test_util/transaction tools/
+    utilities/{agg_merge,backup,blob_db,cache_dump_load,cassandra,convenience,debug,env_mirror,fault_injection,leveldb_options}
+    utilities/{memory,option_change_migration,options,persistent_cache,secondary_index,simulator_cache,sorted_run_builder,ttl}
+    utilities/transactions/{lock,optimistic,pessimistic,transaction,write}
+)
 # Raise this when a change here produces a different library from the same sources.
-REVISION_OF_FLAGS=2
+REVISION_OF_FLAGS=3
 # -O1 compiles in 60% of the time of -O2, which is for releases (build_release).
 OPTIMIZATION=O1
 
 rocksdb_library() {
     printf '%s/rocksdb-%s-%s-%s-%s' "$QUORATE_CACHE" "$(locked_version librocksdb-sys)" "$REVISION_OF_FLAGS" "$ARCH" "$OPTIMIZATION"
-}
-
-setup_rocksdb() {
-    local library config=.cargo/config.toml
-    library="$(rocksdb_library)"
-    compile_rocksdb
-    ! grep -qsF "\"$library\"" "$config" || return 0
-    grep -qs 'Made by scripts/lib/rocksdb.sh' "$config" || [ ! -e "$config" ] \
-        || die "$config is yours: please give it [env] ROCKSDB_LIB_DIR = \"$library\" and ROCKSDB_STATIC = \"1\""
-    mkdir -p .cargo
-    cat > "$config" << EOF
-# Made by scripts/lib/rocksdb.sh.
-[env]
-ROCKSDB_LIB_DIR = "$library"
-ROCKSDB_STATIC = "1"
-EOF
 }
 
 # The version of a crate in Cargo.lock.
@@ -108,7 +102,7 @@ EOF
 }
 
 compile_rocksdb() {
-    local library work source lz4 own='util/build_version.cc'
+    local library work source lz4 jobs own='util/build_version.cc'
     library="$(rocksdb_library)" work="$library.part"
     [ ! -f "$library/librocksdb.a" ] || return 0
     say "compiling RocksDB ($ARCH, -$OPTIMIZATION), once: a few minutes"
@@ -121,8 +115,8 @@ compile_rocksdb() {
         own='util/\(build_version\|crc32c\|crc32c_arm64\).cc'
         "write_crc32c_$ARCH" "$work"
     fi
-    grep -vx "$own" "$source/rocksdb_lib_sources.txt" | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' \
-        | split -l "$GROUP" -d --additional-suffix=.cc - "$work/group-"
+    grep -vx "$own" "$source/rocksdb_lib_sources.txt" | grep -vf <(printf '^%s\n' "${UNUSED_SOURCES[@]}") \
+        | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' | split -l "$GROUP" -d --additional-suffix=.cc - "$work/group-"
     printf '#include "build_version.cc"\n' > "$work/version.cc"
     # The definitions are those of librocksdb-sys's build.rs for Linux. A released program must not contain the sources' paths.
     local flags=("-$OPTIMIZATION" -fPIC -std=c++20 -w -include cstdint -ffunction-sections -fdata-sections
@@ -131,7 +125,9 @@ compile_rocksdb() {
         -DNDEBUG -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
         -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
         -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
-    printf '%s\0' "$work"/*.cc | xargs -0 -P "$(nproc)" -I {} "$(cxx)" "${flags[@]}" -c {} -o {}.o \
+    jobs="$(awk -v each="$GROUP_KB" -v most="$(nproc)" '$1 == "MemAvailable:" {
+        fit = int($2 / each); print (fit < 1 ? 1 : fit < most ? fit : most) }' /proc/meminfo)"
+    printf '%s\0' "$work"/*.cc | xargs -0 -P "$jobs" -I {} "$(cxx)" "${flags[@]}" -c {} -o {}.o \
         || die "RocksDB does not compile; plain cargo may be able to do it"
     "$(tool ar)" crs "$work/librocksdb.a" "$work"/*.o
     rm "$work"/*.o "$work"/*.cc

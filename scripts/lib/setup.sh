@@ -52,7 +52,7 @@ need_python() {
     python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' || die "the tests in Python need version 3.15"
 }
 
-# What the build needs: a C++ compiler and libclang for RocksDB, make for jemalloc, protoc for the wire types.
+# What the build needs: a C++ compiler and libclang for RocksDB, make for a release's jemalloc, protoc for the wire types.
 setup_compilers() {
     command -v cargo > /dev/null || die "no cargo on the PATH; Rust comes from https://rustup.rs"
     local missing=()
@@ -63,9 +63,41 @@ setup_compilers() {
     install_packages "${missing[@]}"
 }
 
+# Debian's jemalloc, which saves everyday builds four minutes of CPU time. Without apt-get, Cargo compiles its own.
+JEMALLOC="$QUORATE_CACHE/jemalloc-$ARCH/libjemalloc_pic.a"
+setup_jemalloc() {
+    [ ! -f "$JEMALLOC" ] && command -v apt-get > /dev/null || return 0
+    local work="${JEMALLOC%/*}/package"
+    rm -rf "$work"
+    unpack_debian libjemalloc-dev "$work"
+    # A release's jemalloc doesn't replace C++'s operators, which the simulator defines itself.
+    ar d "$work"/usr/lib/*/libjemalloc_pic.a jemalloc_cpp.pic.o
+    # Alone in its directory, because the linker searches there for every library.
+    mv "$work"/usr/lib/*/libjemalloc_pic.a "$JEMALLOC"
+    rm -rf "$work"
+}
+
+# Tells Cargo where the prebuilt libraries are, so that commands typed by hand use them too. git ignores the file.
+configure_cargo() {
+    local config=.cargo/config.toml settings
+    settings="ROCKSDB_LIB_DIR = \"$(rocksdb_library)\""$'\n''ROCKSDB_STATIC = "1"'
+    [ ! -f "$JEMALLOC" ] || settings+=$'\n'"JEMALLOC_OVERRIDE = \"$JEMALLOC\""
+    if [ -e "$config" ] && ! grep -q '^# Made by scripts/lib/' "$config"; then
+        grep -qF "\"$(rocksdb_library)\"" "$config" || die "$config is yours: please add this to its [env]:"$'\n'"$settings"
+        return
+    fi
+    settings="# Made by scripts/lib/setup.sh."$'\n[env]\n'"$settings"
+    # Another script's Cargo may be reading it.
+    [ "$(cat "$config" 2> /dev/null)" != "$settings" ] || return 0
+    mkdir -p .cargo
+    printf '%s\n' "$settings" > "$config"
+}
+
 setup_build() {
     setup_compilers
-    setup_rocksdb
+    setup_jemalloc
+    compile_rocksdb
+    configure_cargo
 }
 
 # The etcd that Quorate is compared with: the release that cluster-tests/go.mod names. First on the path.

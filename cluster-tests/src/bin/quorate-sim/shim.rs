@@ -1,8 +1,8 @@
 //! Replacements for the libc calls that the simulation must control: randomness, clocks and RocksDB's file I/O.
 //!
-//! This binary defines functions with libc's names, so all code in the process calls them, including C++ code. Crates
-//! that look up a symbol by name find them because the binary is linked with `-rdynamic` (`build.rs`). Calls that don't
-//! concern the simulation are passed to the kernel.
+//! This binary defines functions with libc's names, so all code in the process calls them, including C++ code. A crate
+//! that looks up a symbol by name finds it only if `build.rs` exports it. Calls that don't concern the simulation are
+//! passed to the kernel.
 //!
 //! * Randomness: after [`seed`], each thread has its own seeded stream, so the simulation thread's values don't depend
 //!   on how often other threads draw. State that was initialized earlier keeps its real randomness, so the simulation
