@@ -24,20 +24,24 @@ setup_released() {
 
 # build_released COMMIT FILE
 build_released() {
-    local commit="$1" work="$QUORATE_CACHE/released-build" rocksdb
+    local commit="$1" work="$QUORATE_CACHE/released-build"
     git cat-file -e "$commit^{commit}" || skip "this clone lacks the commit $commit; run git fetch --unshallow"
     say "building the released commit $commit, once"
-    rm -rf "$work/source"
+    rm -rf "$work"
     mkdir -p "$work/source"
-    # The commits share their compiled dependencies. With the files' old dates, Cargo would also reuse the wrong Quorate.
+    # Releases share their compiled dependencies. With the files' old dates, Cargo would also reuse the wrong Quorate.
     git archive "$commit" | tar --extract --touch --directory "$work/source"
     (
         cd "$work/source" || exit
         # That commit's version of RocksDB, which is usually the current one and already compiled.
         compile_rocksdb
-        rocksdb="$(rocksdb_library)"
-        ROCKSDB_LIB_DIR="$rocksdb" ROCKSDB_STATIC=1 CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 \
-            CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin quorate
+        configure_cargo
+        # With our build directory, and the features of the whole workspace, Cargo reuses the dependencies that it has compiled for
+        # us. Our own crates don't collide with the release's, because their version is higher.
+        QUORATE_COMMIT="$(git -C "$ROOT" rev-parse --short=12 "$commit")" CARGO_BUILD_BUILD_DIR="$TARGET" \
+            CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+            cargo build --locked --workspace --bin quorate --config profile.dev.package.quorate-raft.opt-level=0
     )
     strip -o "$2" "$work/target/debug/quorate"
+    rm -rf "$work"
 }
