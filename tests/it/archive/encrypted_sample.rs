@@ -39,6 +39,11 @@ fn archive_written_by_commit_6fea425_restores() {
     assert_restores("6fea425");
 }
 
+#[test]
+fn archive_written_by_commit_7f174d5_restores() {
+    assert_restores("7f174d5");
+}
+
 fn assert_restores(commit: &str) {
     let archive = unpacked(commit);
     let key = format!("--archive-key-file={}.key", archive.files.display());

@@ -7,6 +7,7 @@
 
 use crate::harness::auth::{BAD_TOKEN, DENIED, NO_USER, get, of, put, refused};
 use crate::harness::{Cluster, eventually, http};
+use quorate::client::OVER_QUOTA;
 use quorate::config::Config;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::{
@@ -217,6 +218,36 @@ async fn directories_and_backup_written_by_commit_6fea425_keep_all_their_data() 
         (1_409_415_331, 0x4a4c_97b0_05cb_87cc),
     )
     .await;
+}
+
+#[tokio::test]
+async fn directories_and_backup_written_by_commit_7f174d5_keep_all_their_data() {
+    assert_keeps_data("7f174d5", "backup.db", (289_893_260, 0x5c9a_5593_a9b1_8d20)).await;
+}
+
+#[tokio::test]
+async fn quota_written_by_commit_7f174d5_is_kept() {
+    let samples = ["killed.tar.xz", "stopped.tar.xz"].map(|file| unpack("7f174d5", file));
+    for data in &samples {
+        let mut cluster = Cluster::new(3);
+        for number in 0..3 {
+            cluster.start_with(number, member(&cluster, number, data.path()));
+        }
+        assert_has_quota(&cluster).await;
+    }
+    assert_has_quota(&restored(&samples[0].path().join("backup.db"))).await;
+}
+
+/// Checks that `app/` has its quota of 1 MB.
+async fn assert_has_quota(cluster: &Cluster) {
+    eventually("a login", async || {
+        cluster.authenticate(0, "root", "root").await.ok()
+    })
+    .await;
+    let root = cluster.token(0, "root").await;
+    let large = put("app/large", &"v".repeat(1_200_000));
+    let refusal = cluster.kv(0).put(of(&root, large)).await.unwrap_err();
+    assert!(refusal.message().contains(OVER_QUOTA), "{refusal}");
 }
 
 async fn assert_keeps_data(commit: &str, backup: &str, expected: (u32, i64)) {
