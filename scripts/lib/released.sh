@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # Members run beside this commit only.
-LAST_RELEASE=6fea425
+LAST_RELEASE=7f174d5
 
 # setup_released [COMMIT]: puts that commit's program at $RELEASED, by default the last release's. It unpacks the published
 # one if that is beside the checkout, and builds it otherwise.

@@ -5,6 +5,7 @@ mod discovery;
 mod first_start;
 mod force_new_cluster;
 mod interrupted;
+mod last_release;
 mod membership;
 mod moved;
 mod pod_recovery;

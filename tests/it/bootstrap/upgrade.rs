@@ -1,8 +1,9 @@
 //! Clusters in which some members run the previous release.
 
+use super::last_release::{self, serve};
 use crate::harness::auth::put;
 use crate::harness::eventually;
-use crate::harness::process::{BINARY, Place, Server, cached, command};
+use crate::harness::process::{BINARY, Place, Server, failure};
 use quorate::proto::etcdserverpb::AuthenticateRequest;
 use quorate::proto::etcdserverpb::auth_client::AuthClient;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
@@ -11,18 +12,11 @@ use quorate::proto::peer::peer_client::PeerClient;
 use quorate::proto::quorate::LogOutRequest;
 use quorate::proto::quorate::session_client::SessionClient;
 use quorate_base::types::PRIVATE_TOKEN;
-use quorate_store::mvcc::feature_level::KNOWN;
+use quorate_store::mvcc::feature_level::{FLOOR, KNOWN, LOGOUT, PREVIOUS};
 use rustix::process::Signal;
 use std::cell::Cell;
 use std::path::Path;
-use std::process::Command;
 use tonic::{Code, Request};
-
-fn serve(program: &Path) -> Command {
-    let mut member = command(program);
-    member.arg("serve");
-    member
-}
 
 fn words(flags: &[String]) -> Vec<&str> {
     flags.iter().map(String::as_str).collect()
@@ -52,13 +46,35 @@ async fn reaches(member: &Server, wanted: u32) {
     .await;
 }
 
-/// The older member can't read the command that ends a token.
 #[tokio::test]
 #[ignore = "needs a released program"]
-async fn logout_ends_a_token_only_once_the_upgrade_from_6fea425_is_finished() {
-    let (old, new) = (&cached("released-6fea425"), Path::new(BINARY));
-    let (mut members, flags) = Server::three(|| serve(old));
-    reaches(&members[0], 14).await;
+async fn logout_and_quotas_wait_until_the_upgrade_from_7f174d5_at_level_14_is_finished() {
+    Box::pin(assert_logout_and_quotas_need_their_level(FLOOR)).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn logout_and_quotas_work_beside_7f174d5_at_level_15() {
+    Box::pin(assert_logout_and_quotas_need_their_level(PREVIOUS)).await;
+}
+
+async fn log_in(url: &str, is_private: bool) -> String {
+    let mut request = Request::new(AuthenticateRequest {
+        name: "root".to_owned(),
+        password: "secret".to_owned(),
+    });
+    if is_private {
+        let yes = "true".parse().unwrap();
+        request.metadata_mut().insert(PRIVATE_TOKEN, yes);
+    }
+    let mut auth = AuthClient::connect(url.to_owned()).await.unwrap();
+    auth.authenticate(request).await.unwrap().into_inner().token
+}
+
+async fn assert_logout_and_quotas_need_their_level(old_level: u32) {
+    let new = Path::new(BINARY);
+    let (mut members, flags) = last_release::three(old_level);
+    reaches(&members[0], old_level).await;
     members[0].text(&["user", "add", "root:secret"]);
     members[0].text(&["auth", "enable"]);
     let upgrade = |members: &mut [Server], number: usize| {
@@ -72,17 +88,6 @@ async fn logout_ends_a_token_only_once_the_upgrade_from_6fea425_is_finished() {
             .iter()
             .map(|it| format!("http://{}", it.place.endpoint)),
     );
-    let log_in = async |member: usize| {
-        let mut request = Request::new(AuthenticateRequest {
-            name: "root".to_owned(),
-            password: "secret".to_owned(),
-        });
-        request
-            .metadata_mut()
-            .insert(PRIVATE_TOKEN, "true".parse().unwrap());
-        let mut auth = AuthClient::connect(urls[member].clone()).await.unwrap();
-        auth.authenticate(request).await.unwrap().into_inner().token
-    };
     let log_out = async |token: &str| {
         let mut session = SessionClient::connect(urls[0].clone()).await.unwrap();
         let request = with_token(
@@ -97,15 +102,24 @@ async fn logout_ends_a_token_only_once_the_upgrade_from_6fea425_is_finished() {
         let mut kv = KvClient::connect(urls[member].clone()).await.unwrap();
         kv.put(with_token(token, put("k", "v"))).await.map(drop)
     };
-    // The older member ignores the request for a private token.
-    let (private, shared) = (log_in(0).await, log_in(2).await);
-    assert!(!log_out(&private).await);
+    let set_quota = |member: &Server| {
+        let words = ["--user=root:secret", "quota", "set", "q/", "1MB"];
+        member.client().args(words).output().unwrap()
+    };
+    let (private, shared) = (log_in(&urls[0], true).await, log_in(&urls[2], false).await);
     write(2, &private).await.unwrap();
-
-    upgrade(&mut members, 2);
-    assert!(!log_out(&private).await);
-    members[0].text(&["--user=root:secret", "upgrade", "finish"]);
-    reaches(&members[0], KNOWN).await;
+    if old_level < LOGOUT {
+        assert!(!log_out(&private).await);
+        write(2, &private).await.unwrap();
+        upgrade(&mut members, 2);
+        assert!(!log_out(&private).await);
+        let (error, _) = failure(&set_quota(&members[0]));
+        assert!(error.contains("quorate upgrade finish"), "{error}");
+        members[0].text(&["--user=root:secret", "upgrade", "finish"]);
+        reaches(&members[0], KNOWN).await;
+    }
+    let output = set_quota(&members[0]);
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(
         [log_out(&private).await, log_out(&shared).await],
         [true, false]
@@ -116,6 +130,27 @@ async fn logout_ends_a_token_only_once_the_upgrade_from_6fea425_is_finished() {
         server.text(&["--user=root:secret", "get", "k"]);
         let refused = write(member, &private).await.unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn new_cluster_with_members_of_7f174d5_goes_to_their_level() {
+    let old = last_release::program();
+    for old_members in [1, 2] {
+        let started = Cell::new(0);
+        let (members, _) = Server::three(|| {
+            let is_old = started.replace(started.get() + 1) >= 3 - old_members;
+            serve(if is_old {
+                old.as_path()
+            } else {
+                Path::new(BINARY)
+            })
+        });
+        for member in &members {
+            member.text(&["put", "k", "v"]);
+            reaches(member, PREVIOUS).await;
+        }
     }
 }
 
@@ -134,8 +169,8 @@ async fn removal_beside_a_frozen_member_is_refused() {
 
 #[tokio::test]
 #[ignore = "needs a released program"]
-async fn removal_beside_a_frozen_member_is_refused_with_followers_of_6fea425() {
-    assert_removal_needs_answers(&cached("released-6fea425")).await;
+async fn removal_beside_a_frozen_member_is_refused_with_followers_of_7f174d5() {
+    assert_removal_needs_answers(&last_release::program()).await;
 }
 
 async fn assert_removal_needs_answers(followers: &Path) {

@@ -1,12 +1,14 @@
 //! An upgrade from the last release can be taken back for a week. Every later feature must keep these tests passing.
 
+use super::last_release::{self, initial_cluster, serve};
 use crate::harness::authority::Authority;
 use crate::harness::eventually;
-use crate::harness::process::{BINARY, Place, Server, TIMEOUT, cached, command, failure};
+use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, failure};
+use quorate_store::mvcc::feature_level::{FLOOR, KNOWN, PREVIOUS};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::{Instant, SystemTime};
 
@@ -15,12 +17,6 @@ const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
 fn now_ms() -> u64 {
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap();
     now.as_millis().try_into().unwrap()
-}
-
-fn serve(program: &Path) -> Command {
-    let mut member = command(program);
-    member.arg("serve");
-    member
 }
 
 fn succeeded(output: Output) -> String {
@@ -36,6 +32,8 @@ fn status_of(member: &Server) -> Value {
 /// A cluster with TLS on both ports, users and an archive. It has addresses for a fourth member, which replaces one of
 /// the first three.
 struct Site {
+    /// The feature level before the upgrade.
+    level: u32,
     dir: tempfile::TempDir,
     flags: Vec<String>,
     client_flags: Vec<String>,
@@ -44,7 +42,7 @@ struct Site {
 }
 
 impl Site {
-    fn new(places: &[Place]) -> Self {
+    fn new(places: &[Place], level: u32) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::new(dir.path(), "ca");
         let files = authority.issue("member", "", &["127.0.0.1"]);
@@ -68,6 +66,7 @@ impl Site {
             ]);
         }
         Self {
+            level,
             flags,
             client_flags: vec![
                 format!("--cacert={}", ca.display()),
@@ -255,10 +254,25 @@ async fn assert_archive_restores(site: &Site, load: &Load, programs: &[&Path]) {
 
 #[test]
 #[ignore = "needs a released program"]
-fn cluster_returns_to_6fea425_with_every_write_until_the_upgrade_is_finished() {
+fn cluster_at_level_14_returns_to_7f174d5_with_every_write_until_the_upgrade_is_finished() {
+    assert_returns_with_every_write(FLOOR);
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn cluster_at_level_15_returns_to_7f174d5_with_every_write_until_the_upgrade_is_finished() {
+    assert_returns_with_every_write(PREVIOUS);
+}
+
+fn assert_returns_with_every_write(level: u32) {
     let places = Vec::from_iter((0..4).map(|_| Place::new()));
-    let (site, load) = (Site::new(&places), Load::default());
-    let (old, mut places) = (cached("released-6fea425"), places.into_iter());
+    let (site, load) = (Site::new(&places, level), Load::default());
+    let cluster = initial_cluster(&site.peer_urls[..3]);
+    for (number, place) in places.iter().enumerate().take(3) {
+        let (name, peer_url) = (format!("n{number}"), &site.peer_urls[number]);
+        last_release::prepare(level, &place.data_dir, &name, peer_url, &cluster);
+    }
+    let (old, mut places) = (last_release::program(), places.into_iter());
     let members = (0..3).zip(&mut places);
     let mut members =
         Vec::from_iter(members.map(|(number, place)| site.spawn(&old, number, place)));
@@ -297,10 +311,10 @@ async fn upgrade(site: &Site, load: &Load, members: &mut [(usize, Server)]) -> u
     let status = site.status();
     assert_eq!(
         (&status["level"], &status["rises_at_ms"]),
-        (&14.into(), &Value::Null)
+        (&site.level.into(), &Value::Null)
     );
     let commit = status["members"][2]["commit"].as_str().unwrap();
-    assert!(commit.starts_with("6fea425"), "{status}");
+    assert!(commit.starts_with(last_release::COMMIT), "{status}");
     let (error, _) = failure(&site.run(BINARY.as_ref(), &["upgrade", "finish"]));
     assert!(
         error.contains(&format!("upgrade n{} first", last.0)),
@@ -316,7 +330,7 @@ async fn upgrade(site: &Site, load: &Load, members: &mut [(usize, Server)]) -> u
         end >= before + WEEK_MS && end < now_ms() + WEEK_MS + 120_000,
         "{status}"
     );
-    assert_eq!(status["level"], 14);
+    assert_eq!(status["level"], site.level);
     end
 }
 
@@ -327,7 +341,7 @@ async fn use_the_new_release(
     members: &mut Vec<(usize, Server)>,
     place: Place,
 ) {
-    let (old, new) = (cached("released-6fea425"), PathBuf::from(BINARY));
+    let (old, new) = (last_release::program(), PathBuf::from(BINARY));
     let (acknowledged, backup) = (load.progresses().await, site.path("backup.db"));
     let mut save = command(&new);
     save.args([
@@ -370,21 +384,24 @@ async fn hold_and_finish(site: &Site, load: &Load, members: &mut [(usize, Server
     let status = site.status();
     assert_eq!(
         (&status["level"], &status["is_held"]),
-        (&14.into(), &true.into())
+        (&site.level.into(), &true.into())
     );
     site.text(&["upgrade", "finish"]);
     load.progresses().await;
-    assert_eq!(site.status()["level"], 15);
+    assert_eq!(site.status()["level"], KNOWN);
     assert_archive_restores(site, load, &[BINARY.as_ref()]).await;
 }
 
 /// No other member sees the last release here.
 #[test]
 #[ignore = "needs a released program"]
-fn sole_member_starts_a_new_week_after_a_return_to_6fea425_and_keeps_it_across_restarts() {
-    let old = cached("released-6fea425");
-    let mut member = Server::start(serve(&old), &[]);
-    member.wait_for_log("enabled feature level");
+fn sole_member_starts_a_new_week_after_a_return_to_7f174d5_and_keeps_it_across_restarts() {
+    assert_return_starts_a_new_week(FLOOR);
+    assert_return_starts_a_new_week(PREVIOUS);
+}
+
+fn assert_return_starts_a_new_week(level: u32) {
+    let (old, mut member) = (last_release::program(), last_release::sole(level));
     let mut switch = |program: &Path| {
         member.restart_with(serve(program), &[]);
         member.becomes_ready();
@@ -405,18 +422,87 @@ fn sole_member_starts_a_new_week_after_a_return_to_6fea425_and_keeps_it_across_r
         "quorate_feature_level_rise_timestamp_seconds {}\n",
         end / 1000
     );
+    let gauge = format!("\nquorate_feature_level {level}\n");
     assert!(
-        metrics.contains("\nquorate_feature_level 14\n") && metrics.contains(&rise),
+        metrics.contains(&gauge) && metrics.contains(&rise),
         "{metrics}"
     );
 }
 
-/// While a member is absent, the last release leaves the feature level at 0, even if it leads. So an upgraded follower
-/// has to raise the level.
+/// Restarts a sole member with `program`, and returns its level and whether that is on hold.
+fn level_and_hold_under(member: &mut Server, program: &Path) -> (u32, bool) {
+    member.restart_with(serve(program), &[]);
+    member.becomes_ready();
+    let status = status_of(member);
+    let level = u32::try_from(status["level"].as_u64().unwrap()).unwrap();
+    (level, status["is_held"].as_bool().unwrap())
+}
+
 #[test]
 #[ignore = "needs a released program"]
-fn followers_raise_a_cluster_of_6fea425_to_the_floor_while_a_member_is_absent() {
-    let old = cached("released-6fea425");
+fn hold_of_7f174d5_survives_an_upgrade_and_a_return() {
+    let (old, new) = (last_release::program(), Path::new(BINARY));
+    let mut member = last_release::sole(FLOOR);
+    member.text(&["upgrade", "hold"]);
+    for program in [new, old.as_path(), new] {
+        assert_eq!(level_and_hold_under(&mut member, program), (FLOOR, true));
+    }
+    member.text(&["upgrade", "finish"]);
+    assert_eq!(status_of(&member)["level"], KNOWN);
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn finished_hold_of_7f174d5_does_not_count_and_a_new_one_survives_a_return() {
+    let (old, new) = (last_release::program(), Path::new(BINARY));
+    let mut member = last_release::sole(FLOOR);
+    member.text(&["upgrade", "hold"]);
+    member.text(&["upgrade", "finish"]);
+    assert_eq!(level_and_hold_under(&mut member, new), (PREVIOUS, false));
+    member.text(&["upgrade", "hold"]);
+    assert_eq!(level_and_hold_under(&mut member, &old), (PREVIOUS, false));
+    assert_eq!(level_and_hold_under(&mut member, new), (PREVIOUS, true));
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn week_that_has_passed_under_7f174d5_does_not_shorten_the_next() {
+    let mut member = last_release::sole(FLOOR);
+    member.kill();
+    let notes = member.place.data_dir.join("member/upgrade.json");
+    std::fs::write(notes, r#"{"level": 15, "since_ms": 1, "is_held": false}"#).unwrap();
+    let before = now_ms();
+    member.spawn_again(serve(BINARY.as_ref()), &[]);
+    member.becomes_ready();
+    let status = status_of(&member);
+    assert_eq!(status["level"], FLOOR);
+    let end = status["rises_at_ms"].as_u64().unwrap();
+    assert!(end >= before + WEEK_MS, "{status}");
+}
+
+/// Without the hold, a leader of the last release would raise the level to its own.
+#[test]
+#[ignore = "needs a released program"]
+fn members_of_7f174d5_get_a_hold_at_level_14_and_are_not_asked_to_finish() {
+    let (mut members, flags) = last_release::three(FLOOR);
+    let [name, cluster] = &flags[0];
+    members[0].restart_with(serve(BINARY.as_ref()), &[name, cluster]);
+    members[0].becomes_ready();
+    members[0].text(&["upgrade", "hold"]);
+    for member in &members[1..] {
+        let status = status_of(member);
+        assert_eq!(status["supported_level"], PREVIOUS);
+        assert_eq!(status["is_held"], true, "{status}");
+    }
+    let (error, _) = members[1].fails(&["upgrade", "finish"]);
+    assert!(error.contains("add an upgraded member"), "{error}");
+    assert_eq!(status_of(&members[0])["level"], FLOOR);
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn cluster_of_7f174d5_keeps_its_level_and_its_data_while_a_member_is_absent() {
+    let old = last_release::program();
     let places = Vec::from_iter((0..5).map(|_| Place::new()));
     let cluster = places.iter().enumerate();
     let cluster = Vec::from_iter(cluster.map(|(number, it)| format!("n{number}={}", it.peer_url)));
@@ -429,7 +515,7 @@ fn followers_raise_a_cluster_of_6fea425_to_the_floor_while_a_member_is_absent() 
     members[0].text(&["put", "k", "old"]);
     members[0].restart_with(serve(BINARY.as_ref()), &[names[0], &cluster]);
     members[0].becomes_ready();
-    assert_eq!(status_of(&members[0])["level"], 14);
+    assert_eq!(status_of(&members[0])["level"], PREVIOUS);
     assert_eq!(members[1].text(&["get", "k"]), "k\nold\n");
 }
 
@@ -449,16 +535,17 @@ fn new_cluster_has_the_top_level_before_its_first_write_although_a_member_is_abs
     assert!(
         members[0]
             .page("/metrics")
-            .contains("\nquorate_feature_level 15\n")
+            .contains(&format!("\nquorate_feature_level {KNOWN}\n"))
     );
     members[0].text(&["upgrade", "finish"]);
     let (error, _) = members[0].fails(&["upgrade", "hold"]);
-    assert!(error.contains("already at feature level 15"), "{error}");
+    let expected = format!("already at feature level {KNOWN}");
+    assert!(error.contains(&expected), "{error}");
 }
 
 #[test]
 #[ignore = "needs a released program"]
-fn member_of_6fea425_cannot_join_a_new_cluster_and_harms_nothing() {
+fn member_of_7f174d5_cannot_join_a_new_cluster_and_harms_nothing() {
     let (first, place) = (Server::started(&[]), Place::new());
     first.text(&["member", "add", "late", "--peer-urls", &place.peer_url]);
     let cluster = format!(
@@ -466,10 +553,10 @@ fn member_of_6fea425_cannot_join_a_new_cluster_and_harms_nothing() {
         first.place.peer_url, place.peer_url
     );
     let flags = ["--name=late", &cluster, "--initial-cluster-state=existing"];
-    let mut late = Server::spawn(serve(&cached("released-6fea425")), place, &flags);
+    let mut late = Server::spawn(serve(&last_release::program()), place, &flags);
     let said = late.remaining_log().join("\n");
     assert!(
-        said.contains("the cluster runs at feature level 15"),
+        said.contains(&format!("the cluster runs at feature level {KNOWN}")),
         "{said}"
     );
     first.text(&["put", "k", "v"]);
@@ -480,9 +567,13 @@ fn member_of_6fea425_cannot_join_a_new_cluster_and_harms_nothing() {
 
 #[test]
 #[ignore = "needs a released program"]
-fn after_a_full_stop_of_6fea425_a_silent_member_keeps_the_level() {
-    let old = cached("released-6fea425");
-    let (mut members, flags) = Server::three(|| serve(&old));
+fn after_a_full_stop_of_7f174d5_a_silent_member_keeps_the_level() {
+    assert_silent_member_keeps(FLOOR);
+    assert_silent_member_keeps(PREVIOUS);
+}
+
+fn assert_silent_member_keeps(level: u32) {
+    let (mut members, flags) = last_release::three(level);
     members.iter_mut().for_each(Server::kill);
     for (member, [name, cluster]) in members.iter_mut().zip(&flags).take(2) {
         member.spawn_again(serve(BINARY.as_ref()), &[name, cluster]);
@@ -491,7 +582,7 @@ fn after_a_full_stop_of_6fea425_a_silent_member_keeps_the_level() {
     let (error, _) = members[0].fails(&["upgrade", "finish"]);
     assert!(error.contains("start or remove"), "{error}");
     let status = status_of(&members[0]);
-    assert_eq!(status["level"], 14);
+    assert_eq!(status["level"], level);
     let rows = status["members"].as_array().unwrap().iter();
     assert_eq!(rows.filter(|it| it["supported_level"].is_null()).count(), 1);
 }
