@@ -52,7 +52,7 @@ impl UpgradeStatus {
             Outlook::Held if level >= feature_level::PREVIOUS && !view.older().is_empty() => {
                 format!(
                     "It is held until `quorate upgrade finish`. Members of the previous release ({}) don't store the hold, \
-                 so repeat it if you replace all the others.",
+                     so repeat it if you replace all the others.",
                     view.older().join(", ")
                 )
             }
