@@ -9,7 +9,7 @@
 GROUP=70
 GROUP_KB=3000000
 # Features that Quorate never calls. RocksDB's C interface still refers to them, but the linker discards those functions.
-# If it reports an undefined symbol of RocksDB, take that symbol's file off this list.
+# If it reports an undefined symbol of RocksDB, add that symbol's file to LINKED_SOURCES.
 UNUSED_SOURCES=(
     db/{repair,db_impl/db_impl_{follower,secondary}} env/fs_on_demand table/{adaptive/,external_table,sst_file_dumper}
     test_util/transaction tools/
@@ -17,6 +17,8 @@ UNUSED_SOURCES=(
     utilities/{memory,option_change_migration,options,persistent_cache,secondary_index,simulator_cache,sorted_run_builder,ttl}
     utilities/transactions/{lock,optimistic,pessimistic,transaction,write}
 )
+# Of those, the crate's DB::open can reach these, so the linker needs them.
+LINKED_SOURCES=(db/db_impl/db_impl_secondary.cc utilities/ttl/db_ttl_impl.cc)
 # Raise this when a change here produces a different library from the same sources.
 REVISION_OF_FLAGS=3
 # -O1 compiles in 60% of the time of -O2, which is for releases (build_release).
@@ -116,7 +118,8 @@ compile_rocksdb() {
         "write_crc32c_$ARCH" "$work"
     fi
     grep -vx "$own" "$source/rocksdb_lib_sources.txt" | grep -vf <(printf '^%s\n' "${UNUSED_SOURCES[@]}") \
-        | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' | split -l "$GROUP" -d --additional-suffix=.cc - "$work/group-"
+        | cat - <(printf '%s\n' "${LINKED_SOURCES[@]}") | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' \
+        | split -l "$GROUP" -d --additional-suffix=.cc - "$work/group-"
     printf '#include "build_version.cc"\n' > "$work/version.cc"
     # The definitions are those of librocksdb-sys's build.rs for Linux. A released program must not contain the sources' paths.
     local flags=("-$OPTIMIZATION" -fPIC -std=c++20 -w -include cstdint -ffunction-sections -fdata-sections
