@@ -1,5 +1,6 @@
 //! One API server's clients. Each resource has its own client, which sends its calls to the members in turn.
 
+use super::cache::Cache;
 use super::requests::Resource;
 use crate::connection::Connection;
 use crate::setup::Running;
@@ -9,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(super) struct ApiServer {
     /// For each resource, a connection to every member, and the number of calls so far.
     clients: Vec<(Vec<Connection>, AtomicUsize)>,
+    /// By resource.
+    caches: [Cache; 5],
 }
 
 impl ApiServer {
@@ -22,7 +25,14 @@ impl ApiServer {
             }
             clients.push((connections, AtomicUsize::new(number as usize)));
         }
-        Ok(Self { clients })
+        Ok(Self {
+            clients,
+            caches: Default::default(),
+        })
+    }
+
+    pub(super) fn cache(&self, resource: Resource) -> &Cache {
+        &self.caches[resource as usize]
     }
 
     pub(super) fn connection(&self, resource: Resource) -> &Connection {

@@ -12,6 +12,7 @@ pub(super) const LIST: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Measure {
     Write,
+    /// Includes the wait for the watch cache, and so up to 100 ms before the API server even asks for progress.
     Get,
     /// From a write to its event.
     Event,
@@ -19,7 +20,7 @@ pub(super) enum Measure {
 
 impl Measure {
     fn p99_max(self) -> Duration {
-        Duration::from_millis(if self == Self::Event { 250 } else { 100 })
+        Duration::from_millis(if self == Self::Write { 100 } else { 250 })
     }
 }
 

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | [`requests`] | the objects, and the requests that an API server makes for them |
 //! | [`api_server`] | one API server's connections |
+//! | [`cache`] | an API server's watch cache, for which its gets wait |
 //! | [`traffic`] | the open loop: which requests are due when |
 //! | [`watchers`] | the watches, and the list that a restarted API server makes |
 //! | [`limits`] | the latencies, and the limits that they must keep |
 //! | [`trial`] | one run with a given number of nodes |
 
 mod api_server;
+mod cache;
 mod limits;
 mod requests;
 mod traffic;

@@ -1,4 +1,4 @@
-//! Kubernetes' objects, and the requests for them. The fields are those that kube-apiserver 1.34 sets.
+//! Kubernetes' objects, and the requests for them. The fields are those that kube-apiserver 1.38 sets.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -101,7 +101,8 @@ pub(super) fn list(folder: &str) -> RangeRequest {
     }
 }
 
-/// Writes or deletes a key if it was last changed at `revision`. Revision 0 creates it.
+/// Writes or deletes a key if it was last changed at `revision`. Revision 0 creates it. There is no failure branch,
+/// because an API server resolves conflicts from its cache.
 pub(super) fn guarded(key: Bytes, revision: i64, value: Option<Bytes>, lease: i64) -> TxnRequest {
     let change = match value {
         Some(value) => Request::RequestPut(PutRequest {
@@ -115,13 +116,6 @@ pub(super) fn guarded(key: Bytes, revision: i64, value: Option<Bytes>, lease: i6
             ..DeleteRangeRequest::default()
         }),
     };
-    let read = Request::RequestRange(RangeRequest {
-        limit: 0,
-        ..get(key.clone())
-    });
-    let operation = |request| RequestOp {
-        request: Some(request),
-    };
     TxnRequest {
         compare: vec![Compare {
             key,
@@ -129,7 +123,9 @@ pub(super) fn guarded(key: Bytes, revision: i64, value: Option<Bytes>, lease: i6
             target_union: Some(TargetUnion::ModRevision(revision)),
             ..Compare::default()
         }],
-        success: vec![operation(change)],
-        failure: Vec::from_iter((revision != 0).then(|| operation(read))),
+        success: vec![RequestOp {
+            request: Some(change),
+        }],
+        failure: Vec::new(),
     }
 }

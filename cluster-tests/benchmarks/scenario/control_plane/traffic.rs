@@ -1,11 +1,11 @@
 //! The open loop: each kind of work arrives at its own rate, however long earlier requests take.
 
 use super::api_server::ApiServer;
+use super::cache::Cache;
 use super::limits::{Latencies, Measure};
 use super::requests::{self, API_SERVERS, Resource};
 use crate::connection::Connection;
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RangeRequest};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) enum Work {
     Update(Resource, u32),
     ReplacePod,
     CreateEvent,
-    ReadRevision,
+    GetNode,
     CountEvents,
     Compact,
 }
@@ -39,7 +39,7 @@ impl Work {
         Self::Update(Resource::ConfigMaps, 10),
         Self::ReplacePod,
         Self::CreateEvent,
-        Self::ReadRevision,
+        Self::GetNode,
         Self::CountEvents,
         Self::Compact,
     ];
@@ -82,7 +82,7 @@ impl Traffic {
             Work::Update(resource, seconds) => SECOND * seconds / resource.count(self.nodes),
             Work::ReplacePod => SECOND * 200 / self.nodes,
             Work::CreateEvent => SECOND * 200 / (self.nodes * EVENTS_PER_POD),
-            Work::ReadRevision => SECOND / (10 * API_SERVERS),
+            Work::GetNode => SECOND / (10 * API_SERVERS),
             Work::CountEvents => SECOND * 60 / API_SERVERS,
             Work::Compact => self.period,
         };
@@ -117,15 +117,7 @@ impl Traffic {
                 self.write(Resource::Events, number, 0, Some(lease), due)
                     .await?;
             }
-            Work::ReadRevision => {
-                self.get(
-                    Resource::Nodes,
-                    number,
-                    Resource::Nodes.folder().into(),
-                    due,
-                )
-                .await?;
-            }
+            Work::GetNode => self.get(Resource::Nodes, number, due).await?,
             Work::CountEvents => {
                 let count = RangeRequest {
                     count_only: true,
@@ -161,7 +153,8 @@ impl Traffic {
             u32::try_from(u64::from(number) * SHUFFLE % u64::from(count))?,
             count + number,
         );
-        let known = self.get(pods, old, pods.key(old), begun).await?;
+        self.get(pods, old, begun).await?;
+        let known = self.state.lock().revisions[pods as usize][old as usize];
         self.write(pods, old, known, None, Instant::now()).await?;
         self.write(pods, new, 0, Some(0), Instant::now()).await?;
         for due in (1..=POD_UPDATES).map(|it| begun + SECOND * it) {
@@ -169,7 +162,10 @@ impl Traffic {
                 break;
             }
             sleep_until(due).await;
-            let known = self.get(pods, new, pods.key(new), due).await?;
+            self.get(pods, new, due).await?;
+            // If the store reported progress before it sent the pod's last event, this is stale and the write fails.
+            let known = self.cache(pods, new).mod_revision(&pods.key(new));
+            let known = known.context("a watch passed a pod's creation without its event")?;
             self.write(pods, new, known, Some(0), Instant::now())
                 .await?;
         }
@@ -206,24 +202,27 @@ impl Traffic {
         self.api_servers[(object % API_SERVERS) as usize].connection(resource)
     }
 
-    /// Returns the key's revision, or 0 if it doesn't exist.
-    async fn get(&self, resource: Resource, object: u32, key: Bytes, due: Instant) -> Result<i64> {
-        let found = self
+    fn cache(&self, resource: Resource, object: u32) -> &Cache {
+        self.api_servers[(object % API_SERVERS) as usize].cache(resource)
+    }
+
+    /// A get doesn't read its object from the store. It reads a key that doesn't exist, to learn the current revision,
+    /// and waits until the cache has reached that.
+    async fn get(&self, resource: Resource, object: u32, due: Instant) -> Result<()> {
+        let response = self
             .connection(resource, object)
             .kv()
-            .range(requests::get(key))
+            .range(requests::get(resource.folder().into()))
             .await?;
+        let revision = response.into_inner().header.unwrap_or_default().revision;
+        self.cache(resource, object).reach(revision).await?;
         self.state.lock().latencies.record(
             Measure::Get,
             resource,
             due - self.start,
             self.start.elapsed(),
         );
-        Ok(found
-            .into_inner()
-            .kvs
-            .first()
-            .map_or(0, |it| it.mod_revision))
+        Ok(())
     }
 
     /// Puts an object with `lease` (0 for no lease), or deletes the object if `lease` is `None`. Returns the new

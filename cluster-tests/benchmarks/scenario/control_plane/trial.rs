@@ -178,7 +178,7 @@ async fn watch_idle_prefixes(servers: &Running, revision: i64) -> Result<Tasks> 
                 servers.connect(node).await?,
                 format!("/registry/idle-{number}"),
             );
-            let mut watch = Watch::open(&connection, &folder, revision).await?;
+            let mut watch = Watch::open(&connection, &folder, revision, stream::empty()).await?;
             watchers.spawn(async move {
                 loop {
                     ensure!(watch.next().await?.is_empty(), "{folder} has an event");
@@ -191,12 +191,13 @@ async fn watch_idle_prefixes(servers: &Running, revision: i64) -> Result<Tasks> 
 
 async fn watch(traffic: &Arc<Traffic>, watchers: &mut Tasks) -> Result<Received> {
     let (mut received, revision) = (Received::new(), traffic.state.lock().revision);
-    for server in &traffic.api_servers {
+    for (number, server) in traffic.api_servers.iter().enumerate() {
         for resource in Resource::WATCHED {
-            let watch =
-                Watch::open(server.connection(resource), resource.folder(), revision).await?;
+            let connection = server.connection(resource);
+            let progress = server.cache(resource).progress_requests();
+            let watch = Watch::open(connection, resource.folder(), revision, progress).await?;
             let seen = Arc::new(AtomicU64::new(0));
-            watchers.spawn(watch.follow(traffic.clone(), resource, seen.clone()));
+            watchers.spawn(watch.follow(traffic.clone(), number, resource, seen.clone()));
             received.push((resource, seen));
         }
     }
