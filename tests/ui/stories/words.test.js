@@ -9,7 +9,7 @@ import vm from "node:vm";
 const ASSETS = new URL("../../../src/server/http/ui/assets/", import.meta.url);
 const source = (/** @type {string} */ name) => readFileSync(new URL(name, ASSETS), "utf8");
 const page = vm.runInThisContext(`${source("base.js")}${source("values.js")}
-  ({ shown, typed, inAddress, fromAddress, afterAll, keyArgument, indented, kubernetes, protobuf, hexOf, toCharacters, withLineEnds })`);
+  ({ shown, typed, inAddress, fromAddress, afterAll, keyArgument, indented, kubernetes, protobuf, hexOf, toCharacters, withLineEnds, waysToShow })`);
 
 let seed = 41;
 function random(/** @type {number} */ below) {
@@ -87,6 +87,11 @@ test("indented JSON says the same, and keeps numbers as they were written", () =
 test("bytes that are no Kubernetes object are none, and end quickly", () => {
   for (const key of many) page.kubernetes(Buffer.from(`k8s\0${key}${key}`, "latin1"));
   assert.equal(page.kubernetes(Buffer.from("k8s\0\x0a\x7f", "latin1")), null);
+});
+
+test("a compressed Kubernetes object is never offered as text", () => {
+  const value = Buffer.from('\0k8s\0abcd{"kind":"Secret"}', "latin1");
+  assert.deepEqual([...page.waysToShow(value).keys()], ["Kubernetes", "Hex"]);
 });
 
 test("users' text is never markup, and nothing is fetched from elsewhere", () => {

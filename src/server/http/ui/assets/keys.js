@@ -289,6 +289,7 @@ const mayBeOld = () => el("div", { class: "notice" }, "There is no quorum. This 
 function pairTable(pairs, prefix, count) {
   if (!pairs.length) return null;
   const preview = (/** @type {Pair} */ pair) => {
+    if (isCompressedObject(pair.value)) return `compressed Kubernetes object, ${bytes(pair.value.length)}`;
     const object = kubernetes(pair.value);
     const text = textOf(pair.value);
     return object

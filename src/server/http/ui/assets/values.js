@@ -35,8 +35,12 @@ function waysToShow(data) {
   /** @type {Map<string, () => Element>} */
   const ways = new Map();
   if (object) ways.set("Kubernetes", () => kubernetesTable(object));
+  else if (isCompressedObject(data))
+    ways.set("Kubernetes", () =>
+      el("p", { class: "note" }, "This object is compressed and can't be shown or edited here. Use kubectl."),
+    );
   if (text !== null && !part && isJson(text)) ways.set("JSON", () => pre(indented(text)));
-  if (text !== null && !object) ways.set("Text", () => pre(text.slice(0, LONG)));
+  if (text !== null && !ways.has("Kubernetes")) ways.set("Text", () => pre(text.slice(0, LONG)));
   return ways.set("Hex", () =>
     pre(hexOf(data.subarray(0, 4096)) + (data.length > 4096 ? `\n… ${bytes(data.length)} in total` : "")),
   );
@@ -164,6 +168,13 @@ function kubernetes(data) {
   } catch {
     return null;
   }
+}
+/**
+ * Whether an API server compressed the value. Such a value can be valid text, but an edit would break its checksum.
+ * @param {Uint8Array} data
+ */
+function isCompressedObject(data) {
+  return toCharacters(data.subarray(0, 4)) === "\0k8s";
 }
 /** @param {NonNullable<ReturnType<typeof kubernetes>>} object */
 function kubernetesTable(object) {

@@ -104,7 +104,8 @@ function watchView(box, address) {
   /** @param {{change: Change, time: string}} line */
   function lineOf({ change, time }) {
     const object = kubernetes(change.value);
-    const text = object ? `${object.kind} ${object.name}` : (textOf(change.value.subarray(0, 4096)) ?? "binary");
+    const other = isCompressedObject(change.value) ? "compressed Kubernetes object" : textOf(change.value.subarray(0, 4096));
+    const text = object ? `${object.kind} ${object.name}` : (other ?? "binary");
     return el(
       "div",
       { class: "row" },
