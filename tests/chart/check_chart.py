@@ -20,6 +20,7 @@ from reused_values import faults_of_reused_values
 from running_release import faults_of_running_release
 from safe_values import faults_of_safety
 
+# An old release, and the newest that kubernetes-validate has schemas for.
 KUBERNETES = ("1.25", "1.37")
 # Objects that the cluster must have a definition for.
 FOREIGN = {"PodMonitor", "PrometheusRule"}
