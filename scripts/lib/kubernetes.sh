@@ -6,6 +6,9 @@ KUBERNETES_SOURCE="$ROOT/cluster-tests/kubernetes"
 KUBERNETES_VERSION="$(awk '$1 == "k8s.io/apiserver" { print $2 }' "$KUBERNETES_SOURCE/go.mod")"
 KUBERNETES="$QUORATE_CACHE/kubernetes-$KUBERNETES_VERSION"
 KUBERNETES_LOGS="$ROOT/target/kubernetes"
+# Debug information only costs compile time, because Go's stack traces don't need it. past.sh uses the same flags, so that
+# both builds share most of their packages in Go's cache.
+KUBERNETES_GO_FLAGS=(-gcflags=all=-dwarf=false '-ldflags=-s -w')
 
 # Compiled once, in a quarter of an hour, by one at a time.
 setup_kubernetes() {
@@ -28,16 +31,16 @@ compile_kubernetes() {
     cp -r "$modules/apiextensions-apiserver@$KUBERNETES_VERSION" "$KUBERNETES/apiextensions"
     chmod -R u+w "$KUBERNETES"
     cp "$KUBERNETES_SOURCE/other.go" "$server/"
-    sed -i -e 's|^\te, err := embed.StartEtcd(cfg)$|\tif bin := os.Getenv("OTHER_ETCD"); bin != "" {\n\t\treturn runOther(t, cfg, bin)\n\t}\n\n&|' \
+    sed -i -e 's|^\tdefer autoPortLock.Unlock()$|&\n\tif bin := os.Getenv("OTHER_ETCD"); bin != "" {\n\t\treturn runOther(t, bin, tweakConfig)\n\t}|' \
         -e 's|"tcp", ":0"|"tcp", "127.0.0.1:0"|' "$server/test_server.go"
     grep -q OTHER_ETCD "$server/test_server.go" \
         || die "the test server of Kubernetes $KUBERNETES_VERSION starts etcd in another way"
     mkdir -p "$KUBERNETES/apiextensions/test/load"
     cp "$KUBERNETES_SOURCE/load_test.go" "$KUBERNETES/apiextensions/test/load/"
     say "compiling the tests of Kubernetes $KUBERNETES_VERSION, once"
-    (cd "$KUBERNETES/apiserver" && go test -vet=off -c -o ../storage.test ./pkg/storage/etcd3) \
-        && (cd "$KUBERNETES/apiextensions" && go test -vet=off -c -o ../integration.test ./test/integration) \
-        && (cd "$KUBERNETES/apiextensions" && go test -vet=off -c -o ../load.test ./test/load) \
+    (cd "$KUBERNETES/apiserver" && go test "${KUBERNETES_GO_FLAGS[@]}" -vet=off -c -o ../storage.test ./pkg/storage/etcd3) \
+        && (cd "$KUBERNETES/apiextensions" && go test "${KUBERNETES_GO_FLAGS[@]}" -vet=off -c -o ../integration.test ./test/integration) \
+        && (cd "$KUBERNETES/apiextensions" && go test "${KUBERNETES_GO_FLAGS[@]}" -vet=off -c -o ../load.test ./test/load) \
         && cp -r "$KUBERNETES_SOURCE" "$KUBERNETES/source"
 }
 

@@ -1,4 +1,4 @@
-# Sourced by scripts/test after env.sh and setup.sh: `kubectl past` on a real Kubernetes control plane.
+# Sourced by scripts/test after env.sh, setup.sh and kubernetes.sh: `kubectl past` on a real Kubernetes control plane.
 # shellcheck shell=bash
 
 CONTROL_PLANE_SOURCE="$ROOT/cluster-tests/control-plane"
@@ -15,7 +15,7 @@ build_control_plane() {
     # The copy is made last, so an interrupted build starts again.
     ! cmp -s "$CONTROL_PLANE_SOURCE/go.mod" "$CONTROL_PLANE/go.mod" || return 0
     say "building $(basename "$CONTROL_PLANE"), once"
-    (cd "$CONTROL_PLANE_SOURCE" && go build -mod=readonly -ldflags='-s -w' -o "$CONTROL_PLANE" tool) \
+    (cd "$CONTROL_PLANE_SOURCE" && go build -mod=readonly "${KUBERNETES_GO_FLAGS[@]}" -o "$CONTROL_PLANE" tool) \
         && cp "$CONTROL_PLANE_SOURCE/go.mod" "$CONTROL_PLANE/"
 }
 
