@@ -12,7 +12,6 @@ const EDGES: &[&str] = &[
 
 /// The files that read a text only to choose the advice that they print.
 const ADVISERS: &[&str] = &[
-    "commands/ctl/doctor/mod.rs",
     "commands/ctl/endpoint.rs",
     "commands/ctl/session/dial_log.rs",
     "node/lifecycle/bootstrap.rs",
