@@ -16,8 +16,10 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 # Newest first. Old releases stay, because an object keeps its fields until it is written again.
-RELEASES = ["0.37.2", "0.36.6", "0.35.4", "0.34.3", "0.33.4", "0.32.9", "0.31.14", "0.30.14"]
+RELEASES = ["0.38.0", "0.37.2", "0.36.6", "0.35.4", "0.34.3", "0.33.4", "0.32.9", "0.31.14", "0.30.14"]
 MODULES = ["api", "apimachinery", "apiextensions-apiserver", "kube-aggregator"]
+# Kubernetes 1.38 moved the types of CustomResourceDefinitions into this module.
+MODULES_SINCE_1_38 = ["apiextensions-api"]
 # These only add the numbers of retired fields.
 OLD_RELEASES = ["0.29.15", "0.28.15", "0.27.4", "0.26.9", "0.25.4", "0.24.3"]
 OLD_RELEASES += ["0.23.16", "0.22.5", "0.21.1", "0.20.6", "0.17.5"]
@@ -51,6 +53,12 @@ Message = dict[int, Field]
 def download(module: str, release: str) -> Path:
     command = ["go", "mod", "download", "-json", f"k8s.io/{module}@v{release}"]
     return Path(json.loads(subprocess.run(command, cwd="/", check=True, stdout=subprocess.PIPE).stdout)["Dir"])
+
+
+def modules_of(release: str) -> list[str]:
+    if release in OLD_RELEASES:
+        return OLD_MODULES
+    return MODULES + MODULES_SINCE_1_38 if int(release.split(".")[1]) >= 38 else MODULES
 
 
 def go_structs(package: Path) -> dict[str, dict[int, tuple[str, str]]]:
@@ -90,7 +98,7 @@ def field(proto_name: str, label: str, proto_type: str, comments: str, go: tuple
 def messages(release: str) -> Iterator[tuple[str, Message]]:
     """Every message of a release, under the name `API_VERSION NAME`."""
     packages = {}
-    for module in MODULES if release in RELEASES else OLD_MODULES:
+    for module in modules_of(release):
         for proto in sorted(download(module, release).rglob("generated.proto")):
             name = re.search(r"^package (.*);", proto.read_text(), re.M)
             version = api_version(proto.parent)

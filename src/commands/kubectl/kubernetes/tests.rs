@@ -244,7 +244,7 @@ fn change_is_attributed_to_the_new_owner_unless_the_field_was_removed() {
 
 #[test]
 fn manifests_omit_fields_of_the_previous_instance() {
-    for (name, protobuf, _) in FIXTURES.iter().filter(|it| it.0.starts_with("1.37/")) {
+    for (name, protobuf, _) in FIXTURES.iter().filter(|it| it.0.starts_with("1.38/")) {
         let manifest = manifest::of(plain(protobuf).unwrap());
         let mut tied = vec!["/status", "/metadata/uid", "/metadata/ownerReferences"];
         tied.extend(["/spec/claimRef/uid", "/spec/clusterIP"]);
