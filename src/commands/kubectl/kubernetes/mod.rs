@@ -3,7 +3,7 @@
 //! | file | what |
 //! |---|---|
 //! | [`location`] [`resource`] | which key holds which object; the names that people type for a kind |
-//! | [`stored`] [`encryption`] | from a stored value to an [`Object`] |
+//! | [`stored`] [`encryption`] [`compression`] | from a stored value to an [`Object`] |
 //! | [`schema`] [`protobuf`] | the table of fields in `src/commands/kubectl/kubernetes/fields.txt`; protobuf to JSON with that table |
 //! | [`object`] [`yaml`] | an object's metadata; YAML as kubectl prints it |
 //! | [`labels`] [`jsonpath`] | kubectl's label selectors and output templates |
@@ -11,6 +11,7 @@
 //! | [`manifest`] [`definition`] | an object as `kubectl apply` needs it; the served form of a CustomResourceDefinition |
 //! | [`hazards`] [`pruning`] [`progress`] | what going back would cost: pods and claims; the fields of custom resources; finished work |
 
+pub mod compression;
 pub mod definition;
 pub mod difference;
 pub mod encryption;
@@ -32,6 +33,8 @@ pub mod yaml;
 pub use location::{Location, Selection};
 pub use object::Object;
 
+#[cfg(test)]
+mod compression_tests;
 #[cfg(test)]
 mod present_tests;
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Decodes a stored value. Its first bytes identify the format.
 
+use super::compression::{self, BadFrame, COMPRESSED};
 use super::encryption::{ENCRYPTED, Keys};
 use super::object::Object;
 use super::protobuf::{self, Fields, Malformed};
@@ -7,7 +8,6 @@ use serde_json::Value;
 
 const PROTOBUF: &[u8] = b"k8s\0";
 const CBOR: &[u8] = b"\xd9\xd9\xf7";
-const COMPRESSED: &[u8] = b"\0k8s";
 
 /// Why a value cannot be shown. The text completes "the object is …".
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +20,8 @@ pub enum Unreadable {
     Provider(String),
     #[error("stored {0}, which this program cannot read")]
     Format(&'static str),
+    #[error(transparent)]
+    Compression(#[from] BadFrame),
     #[error("damaged, or not a Kubernetes object")]
     Damaged,
 }
@@ -73,10 +75,16 @@ fn key_name(named: &[u8]) -> String {
 }
 
 fn decode_plain(value: &[u8]) -> Result<Object, Unreadable> {
+    match value.starts_with(COMPRESSED) {
+        true => deserialize(&compression::decompress(value)?),
+        false => deserialize(value),
+    }
+}
+
+fn deserialize(value: &[u8]) -> Result<Object, Unreadable> {
     let json = match value {
         _ if let Some(envelope) = value.strip_prefix(PROTOBUF) => from_protobuf(envelope)?,
         _ if value.starts_with(CBOR) => return Err(Unreadable::Format("as CBOR")),
-        _ if value.starts_with(COMPRESSED) => return Err(Unreadable::Format("with compression")),
         _ => serde_json::from_slice(value).map_err(|_| Unreadable::Damaged)?,
     };
     match json["kind"].is_string() {

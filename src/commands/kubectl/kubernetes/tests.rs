@@ -152,7 +152,8 @@ fn unreadable_value_reports_the_reason() {
         (&b"k8s:enc:aescbc:v1:key1:0123"[..], "aescbc key \"key1\""),
         (b"k8s:enc:kms:v2:vault:0123", "encrypted with kms,"),
         (b"\xd9\xd9\xf7\xa0", "as CBOR"),
-        (b"\0k8s\x01", "with compression"),
+        (b"\0k8s\x01", "compressed data is malformed"),
+        (b"\0k8s\x01\0\0\0\0", "doesn't match its checksum"),
         (b"k8s\0\x0a\x7f", "damaged"),
         (b"[1]", "not a Kubernetes object"),
     ] {
