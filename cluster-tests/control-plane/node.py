@@ -15,6 +15,13 @@ Json = dict[str, Any]
 TIMEOUT_SECONDS = 600
 PKI = "/etc/kubernetes/pki"
 ENCRYPTION = "/etc/kubernetes/encryption.yaml"
+COMPRESSION = "/etc/kubernetes/compression.yaml"
+# By default only objects of 1 KiB or more are compressed, so both forms occur. Leases are smaller, but the plugin's clock
+# reads them. No wildcard selects Secrets.
+COMPRESSION_RULES = [
+    {"resources": ["leases.coordination.k8s.io"], "algorithm": "Deflate", "minSize": "64"},
+    {"resources": ["secrets", "*.*"], "algorithm": "Deflate"},
+]
 BEGUN = time.monotonic()
 
 
@@ -79,10 +86,10 @@ class Node:
         revision = json.loads(self.etcdctl("put compacted yes -w json"))["header"]["revision"]
         self.etcdctl(f"compact {revision}")
 
-    def start(self) -> None:
+    def start(self, compresses: bool = False) -> None:
         self.write_certificates()
         self.start_etcd()
-        self.start_api_server()
+        self.start_api_server(compresses)
         self.wait_for("the API server", lambda: self.attempt("kubectl get --raw /readyz").returncode == 0)
         # It must not lose its lease on a busy machine. It still renews it every two seconds.
         lease = "--leader-elect-lease-duration=10m --leader-elect-renew-deadline=9m"
@@ -130,7 +137,7 @@ class Node:
         )
         self.etcdctl("get ready")
 
-    def start_api_server(self) -> None:
+    def start_api_server(self, compresses: bool) -> None:
         def encrypted(resource: str, provider: str) -> str:
             key = base64.b64encode(os.urandom(32)).decode()
             keys = f"      keys:\n      - name: key1\n        secret: {key}\n"
@@ -146,6 +153,10 @@ class Node:
             --service-account-issuer=https://{self.ip}:6443 --service-account-key-file={PKI}/sa.key
             --service-account-signing-key-file={PKI}/sa.key --service-cluster-ip-range=127.96.0.0/16
             --tls-cert-file={PKI}/apiserver.crt --tls-private-key-file={PKI}/apiserver.key --request-timeout=10m"""
+        if compresses:
+            kind = {"apiVersion": "apiserver.config.k8s.io/v1alpha1", "kind": "StorageCompressionConfiguration"}
+            self.write(COMPRESSION, json.dumps({**kind, "compressionResources": COMPRESSION_RULES}))
+            flags += f" --storage-compression-config={COMPRESSION} --min-compatibility-version=1.38"
         pod = "apiVersion: v1\nkind: Pod\nmetadata:\n  name: kube-apiserver\nspec:\n  containers:\n  - command:\n"
         command = "".join(f"    - {word}\n" for word in ["kube-apiserver", *flags.split()])
         self.write("/etc/kubernetes/manifests/kube-apiserver.yaml", pod + command)

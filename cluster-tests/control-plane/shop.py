@@ -12,6 +12,8 @@ TRICKY = [
     *["Grüße, 世界 🙂", "\x1b[2J", "\x00", "\x7f", "a\x85b", "a\xa0", "a\u2028b", "\ufeffa", "long " * 100],
 ]
 PASSWORD = "correct-horse"
+# Makes an object large enough to be compressed.
+PADDING = "a" * 4000
 DEPLOYMENTS = 20
 # Two for each Deployment, one each for the StatefulSet and the Job, and one without an owner.
 PODS = 2 * DEPLOYMENTS + 3
@@ -123,6 +125,9 @@ def namespace() -> list[Json]:
             make("example.com/v1", "Widget", f"widget-{n}", spec={"ratio": n / 8, "note": TRICKY[n % len(TRICKY)]})
             for n in range(160)
         ),
+        make("v1", "ConfigMap", "large", data={"padding": PADDING}),
+        make("v1", "Secret", "large", stringData={"padding": PADDING, "password": PASSWORD}),
+        make("example.com/v1", "Widget", "large", spec={"padding": PADDING}),
         *network(),
         *workloads(),
         make("v1", "ResourceQuota", "quota", spec={"hard": {"pods": "100", "requests.cpu": "50"}}),

@@ -1,5 +1,7 @@
 """A namespace is deleted twice, and `kubectl past` brings it back: from the running etcd, and from a snapshot.
 
+The API server compresses its larger objects.
+
 Usage: story.py DIRECTORY IP. The programs come from the PATH; see scripts/lib/past.sh.
 """
 
@@ -52,7 +54,7 @@ def as_stored(served: Json) -> Json:
         for claim in served["spec"]["volumeClaimTemplates"]:
             del claim["apiVersion"], claim["kind"]
     if served["kind"] == "ClusterTrustBundle":
-        # A kind that has just become stable is stored in its beta version for one more release.
+        # This kind is stable since 1.37, but 1.38 still stores its beta version.
         served["apiVersion"] += "beta1"
     return served
 
@@ -113,12 +115,26 @@ class Story:
         state = self.state()
         say(f"The namespace has {len(state)} objects without an owner.")
         assert len(state) >= 2000
-        for key, provider in [("secrets/shop/login-0", "aescbc"), ("example.com/widgets/shop/widget-0", "aesgcm")]:
-            expect(
-                self.node.etcdctl(f"get /registry/{key} --print-value-only | cut -b 1-15 | sed -n 1p | tr -cd a-z0-9:"),
-                provider,
-            )
         return state
+
+    def check_storage(self) -> None:
+        """Shows that the story covers compression and encryption, each alone and both together."""
+
+        def stored(key: str) -> bytes:
+            return base64.b64decode(json.loads(self.node.etcdctl(f"get /registry/{key} -w json"))["kvs"][0]["value"])
+
+        for folder, small, large, name in [
+            ("configmaps", b"k8s\0", b"\0k8s\x01", "pricing"),
+            ("secrets", b"k8s:enc:aescbc:", b"k8s:enc:aescbc:", "login-0"),
+            ("example.com/widgets", b"k8s:enc:aesgcm:", b"k8s:enc:aesgcm:", "widget-0"),
+        ]:
+            assert stored(f"{folder}/shop/{name}").startswith(small), folder
+            value = stored(f"{folder}/shop/large")
+            # Under encryption, only the size shows the compression.
+            assert value.startswith(large), folder
+            assert len(value) < len(shop.PADDING), folder
+        lease = "leases/kube-system/kube-controller-manager"
+        assert stored(lease).startswith(b"\0k8s"), lease
 
     def check_decoding(self) -> None:
         served = self.listed("", "-A --show-managed-fields")
@@ -230,6 +246,7 @@ class Story:
 
     def play(self) -> None:
         original = self.fill()
+        self.check_storage()
         self.check_decoding()
         self.node.etcdctl("snapshot save before.db")
         self.change()
@@ -248,6 +265,6 @@ if __name__ == "__main__":
         # The controller manager destroys a hostPath volume only if it is under /tmp.
         disks = Path(cleanup.enter_context(tempfile.TemporaryDirectory(dir="/tmp")))
         node = Node(Path(sys.argv[1]), sys.argv[2], cleanup)
-        node.start()
+        node.start(compresses=True)
         say("The control plane is running.")
         Story(node, disks).play()
