@@ -48,7 +48,6 @@ lint_dependencies() {
 # Checks every shell script, except those that are older than this check.
 lint_shell() {
     local files file scripts=()
-    need shellcheck
     files="$(git ls-files --cached --others --exclude-standard | grep -vxFf scripts/lib/unlinted.txt)"
     while read -r file; do
         [ -f "$file" ] || continue
@@ -80,7 +79,6 @@ setup_python_tools() {
 }
 
 lint_python() (
-    setup_python_tools
     cd tests/chart || exit
     for directory in "$ROOT"/{tests/chart,packaging,cluster-tests/{control-plane,applications,nodes,benchmarks/tables}}; do
         "$CHART_TOOLS/bin/ruff" format --config pyproject.toml --check "$directory"

@@ -27,7 +27,7 @@ part format first alone "checks formatting with rustfmt"
 part_format() { cargo fmt --all --check; }
 
 part build first alone "compiles the server, the laboratory and all tests"
-part_build() { build --tests; }
+part_build() { build --tests --examples; }
 
 # These tests restart clusters many times, or try every case of a model. They take about half of the time.
 SLOW_TESTS=(durability:: bootstrap:: history::model:: log::tests::crash:: suite_tests:: properties:: key_filter_matches_every_key)
@@ -55,9 +55,19 @@ part cluster first shared "runs every command of scripts/cluster"
 prepare_cluster() { need curl; }
 part_cluster() { smoke_cluster; }
 
-# The CI tier uses only the debug build, because an optimized one would take a third of its 45 minutes.
+# The CI tier uses only the debug build, because an optimized one would take longer to compile than it saves.
 
-part lints ci alone "runs clippy, shellcheck, go vet, ruff and mypy, and checks quorate and quorate-client as users build them"
+part slow-tests ci alone "runs the Rust tests of recovery and bootstrapping, and the exhaustive ones"
+prepare_slow-tests() { prepare_tests; }
+part_slow-tests() { rust_tests "${SLOW_TESTS[@]}"; }
+
+part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
+prepare_disks() { need strace; setup_released; }
+part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: "$LAST_RELEASE"; }
+
+# The linters hold Cargo's lock, so the later parts of this tier don't run Cargo.
+part lints ci spare "runs clippy, shellcheck, go vet, ruff and mypy, and checks quorate and quorate-client as users build them"
+prepare_lints() { need shellcheck; setup_python_tools; }
 part_lints() {
     lint_shell
     lint_dependencies
@@ -67,15 +77,11 @@ part_lints() {
     lint_go
 }
 
-part slow-tests ci alone "runs the Rust tests of recovery and bootstrapping, and the exhaustive ones"
-prepare_slow-tests() { prepare_tests; }
-part_slow-tests() { rust_tests "${SLOW_TESTS[@]}"; }
+part ui-lints ci spare "type-checks and lints the web page"
+part_ui-lints() { needs_node; setup_ui_packages; ui_checks; }
 
 part bench-faults ci shared "tests how scripts/bench faults computes its figures"
 part_bench-faults() { needs_go "the benchmark"; (cd cluster-tests/clients/go && go test ./faults); }
-
-part ui-lints ci alone "type-checks and lints the web page"
-part_ui-lints() { needs_node; setup_ui_packages; ui_checks; }
 
 part bugs ci alone "checks that the simulation catches every planted bug, and passes some of the same runs without it"
 part_bugs() { "$LAB" canaries --sim --quick; }
@@ -87,10 +93,6 @@ part_upgrade() {
     "$LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --schedule cluster-tests/upgrade.json \
         --report "target/partition/upgrade-$LAST_RELEASE"
 }
-
-part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
-prepare_disks() { need strace; setup_released; }
-part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: "$LAST_RELEASE"; }
 
 part seeds ci shared "simulates a few clusters with faults, and a few that are lost and restored"
 part_seeds() {
@@ -125,10 +127,7 @@ part_alerts() {
 
 part services ci alone "runs the manual's Rust and Go services through a killed, an isolated and a silent leader, and a careless client"
 prepare_services() { needs_etcd; needs_go "the Go service"; }
-part_services() {
-    build --example service --example put_and_watch
-    test_services
-}
+part_services() { test_services; }
 
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }

@@ -1,9 +1,9 @@
 # Sourced by scripts/test: schedules the parts of the suite, and reports their outcomes.
 # shellcheck shell=bash
 #
-# A part NAME is the function part_NAME. It runs once, because a second try would hide a race. Compilers never run beside a
-# cluster: they would make it miss its heartbeats. So a part that shares the machine does all its compiling and installing in
-# prepare_NAME, which runs alone.
+# A part NAME is the function part_NAME. It runs once, because a second try would hide a race. A compiler never competes
+# with a cluster, which would miss its heartbeats. So a part that shares the machine does all its compiling and installing in
+# prepare_NAME, which runs alone. A `spare` part runs in the background, but gets only CPU time that no other process wants.
 
 TIERS=(first ci full long)
 LOGS="$ROOT/target/test"
@@ -12,7 +12,7 @@ SKIPPED=77
 PARTS=()
 declare -A TIER_OF MODE_OF ABOUT
 
-# part NAME TIER alone|shared DESCRIPTION: declares a part. Within a tier, parts start in the order of their declarations.
+# part NAME TIER alone|shared|spare DESCRIPTION: declares a part. Within a tier, parts start in the order of their declarations.
 part() {
     PARTS+=("$1")
     TIER_OF[$1]="$2" MODE_OF[$1]="$3" ABOUT[$1]="$4"
@@ -123,23 +123,39 @@ run_part() {
     record "$name"
 }
 
-# run_tier PART...: the parts that run alone, and then the others, two at a time.
+# in_own_shell COMMAND...: a shell's times include every child that has ended, so they would count a spare part twice.
+in_own_shell() {
+    "$@" &
+    wait $!
+}
+
+run_spare_part() {
+    # Where the system refuses this, the part must not compete with a cluster, so the caller waits for it.
+    if chrt --idle 0 true 2> /dev/null; then
+        (chrt --idle --pid 0 "$BASHPID"; run_part "$1") &
+        SPARE_JOBS+=("$!")
+    else
+        in_own_shell run_part "$1"
+    fi
+}
+
+# run_tier PART...: the parts that run alone, and then the shared ones, two at a time.
 run_tier() {
-    local name shared=()
+    local name shared=() SPARE_JOBS=(0)
     for name in "$@"; do
         if [ "${MODE_OF[$name]}" = shared ]; then
             shared+=("$name")
             continue
         fi
-        prepare_part "$name"
-        run_part "$name"
+        in_own_shell prepare_part "$name"
+        if [ "${MODE_OF[$name]}" = spare ]; then run_spare_part "$name"; else in_own_shell run_part "$name"; fi
         [ "$name" != build ] || [ "$(outcome_of build)" = passed ] || return 0
     done
     for name in "${shared[@]}"; do
-        prepare_part "$name"
+        in_own_shell prepare_part "$name"
     done
     for name in "${shared[@]}"; do
-        while [ "$(jobs -rp | wc -l)" -ge 2 ]; do
+        while [ "$(jobs -rp | grep -cvxF "${SPARE_JOBS[@]/#/-e}")" -ge 2 ]; do
             wait -n || true
         done
         run_part "$name" &

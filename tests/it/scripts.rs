@@ -71,6 +71,10 @@ impl Suite {
         part unprepared ci shared "cannot be prepared"
         prepare_unprepared() { false; true; }
         part_unprepared() { true; }
+        part idle ci spare "waits for the next part, and fails if it is told to"
+        part_idle() { wait_for "the next part" test -e target/next; chrt --pid "$BASHPID" > target/idle; [ ! -e fail ]; }
+        part next ci alone "runs beside the spare part"
+        part_next() { chrt --pid "$BASHPID" > target/next; }
         run_suite "$3" "${@:4}"
     "#;
 
@@ -117,6 +121,22 @@ fn suite_fails_if_a_part_fails_once_or_is_skipped_in_ci() {
     let both_failed = (false, "0 passed, 2 failed, 0 skipped".to_owned());
     assert_eq!(suite.run("", "", &["good"]), both_failed);
     assert_eq!(suite.runs_of_the_good_part(), 0);
+}
+
+#[test]
+fn spare_part_runs_beside_later_ones_at_idle_priority_and_counts() {
+    let (suite, parts) = (Suite::new(), ["idle", "next"]);
+    let all_passed = (true, "3 passed, 0 failed, 0 skipped".to_owned());
+    assert_eq!(suite.run("", "", &parts), all_passed);
+    let is_idle = |part| {
+        let policy = std::fs::read_to_string(suite.0.path().join("target").join(part));
+        policy.unwrap().contains("SCHED_IDLE")
+    };
+    assert_eq!(parts.map(is_idle), [true, false]);
+
+    std::fs::write(suite.0.path().join("fail"), "").unwrap();
+    let one_failed = (false, "2 passed, 1 failed, 0 skipped".to_owned());
+    assert_eq!(suite.run("", "", &parts), one_failed);
 }
 
 #[test]
