@@ -45,8 +45,8 @@ pub(super) async fn run(
         }
         if asked.elapsed() >= limit {
             return Err(anyhow!(
-                "timeline {line} has no new base after {limit:?}. Check that its cluster is running, that the leader is \
-                 upgraded, and the leader's log. A large base may need longer. The request stays in the bucket"
+                "timeline {line} has no new base after {limit:?}. Check that its cluster is running, and read the \
+                 leader's log. A large base may need longer. The request stays in the bucket"
             )
             .into());
         }

@@ -106,7 +106,7 @@ impl Mender {
                 Step::Wait if (is_late || silent.is_empty()) && self.can_carry_on().await? => {
                     return Ok(RepairOutcome::NoBetterState);
                 }
-                Step::Wait => return Ok(RepairOutcome::Waiting(self.lack(&copies, &silent))),
+                Step::Wait => return Ok(RepairOutcome::Waiting(self.lack(&copies))),
             }
             let Some(answers) = self.ask().await else {
                 return Ok(RepairOutcome::Removed);
@@ -185,7 +185,7 @@ impl Mender {
         Some((copies, silent))
     }
 
-    fn lack(&self, copies: &Copies, silent: &[NodeId]) -> String {
+    fn lack(&self, copies: &Copies) -> String {
         if self.survey.log.vote == Fact::Lost {
             return "no copy of its vote is left, so it can never vote safely again; replace this member".to_owned();
         }
@@ -206,15 +206,9 @@ impl Mender {
             .conflict()
             .map(|it| it.members)
             .unwrap_or_default();
-        absent.fold(lack.to_owned(), |text, node| match silent.contains(&node) {
-            _ if forked.contains(&node) => {
-                format!("{text}; {} has another history", self.name(node))
-            }
-            true => format!("{text}; {} doesn't answer", self.name(node)),
-            false => format!(
-                "{text}; {} must be upgraded to send copies",
-                self.name(node)
-            ),
+        absent.fold(lack.to_owned(), |text, node| match forked.contains(&node) {
+            true => format!("{text}; {} has another history", self.name(node)),
+            false => format!("{text}; {} doesn't answer", self.name(node)),
         })
     }
 

@@ -97,7 +97,7 @@ pub(in crate::api) fn refused(refusal: Refusal) -> Status {
         Refusal::TooLarge => (
             Code::InvalidArgument,
             "etcdserver: request is too large: a delete is limited to 2 GiB of changes, enough for about 3.6 million \
-             short keys (less until all members are upgraded); delete smaller ranges",
+             short keys; delete smaller ranges",
         ),
         Refusal::NoSpace => (
             Code::ResourceExhausted,
@@ -563,7 +563,7 @@ mod tests {
                 refused(Refusal::TooLarge),
                 InvalidArgument,
                 "request is too large: a delete is limited to 2 GiB of changes, enough for about 3.6 million \
-                 short keys (less until all members are upgraded); delete smaller ranges",
+                 short keys; delete smaller ranges",
             ),
             (
                 refused(Refusal::NoSpace),
