@@ -36,11 +36,13 @@ async fn ask_newest(session: &Session, command: UpgradeCommand) -> Result<String
     let levels = || members.iter().filter_map(|it| it.supported_level);
     let newest = levels().max();
     let is_mixed = levels().min() != newest;
+    let mut silent = String::new();
     if is_mixed {
         // `client` can reach another member with each call, so use one client for each endpoint.
         for endpoint in &session.global.endpoints {
             let client = session.client_of(endpoint)?;
             let Ok(status) = ask(session, &client, UpgradeCommand::Status).await else {
+                silent += &format!("; {endpoint} did not respond");
                 continue;
             };
             if Some(parse(&status)?.status.supported_level) >= newest {
@@ -53,9 +55,9 @@ async fn ask_newest(session: &Session, command: UpgradeCommand) -> Result<String
     }
     match command {
         UpgradeCommand::Status => Ok(first),
-        _ if is_mixed => Err(Failure::error(
-            "every endpoint that responded runs the previous release: add an upgraded member to --endpoints",
-        )),
+        _ if is_mixed => Err(Failure::error(format!(
+            "every endpoint that responded runs the previous release: add an upgraded member's own address to --endpoints{silent}"
+        ))),
         _ => ask(session, client, command).await,
     }
 }
