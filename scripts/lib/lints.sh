@@ -8,7 +8,7 @@ lint_rust() {
     cargo clippy --locked --package quorate-client -- -D warnings
 }
 
-# Each of these passes over our code again, with other features.
+# Each of these compiles our code again, with other features.
 lint_rust_variants() {
     local manifest
     for manifest in proto/Cargo.toml src/*/Cargo.toml src/*/*/Cargo.toml; do
@@ -32,7 +32,8 @@ lint_dependencies() {
     if grep -E 'rocksdb|openraft' <<< "$client"; then
         die "quorate-client must build without RocksDB and openraft"
     fi
-    if dependencies --package quorate --edges normal,build | grep 'test-util'; then
+    all="$(cargo tree --locked --package quorate --edges normal,build --prefix none --format '{lib} {f}')"
+    if grep -E '[ ,](test-util|in-memory|canaries)\b' <<< "$all"; then
         die "the program must not have features that are meant for tests"
     fi
     all="$(dependencies --workspace)"

@@ -5,10 +5,10 @@
 # Compiling only those that we need, in a few large groups, takes a fraction of that. Cargo finds the library through
 # .cargo/config.toml (configure_cargo in setup.sh). Without that file, Cargo compiles RocksDB itself.
 
-# How many sources are compiled together, and how much memory a compiler then needs.
-GROUP=70
+# The memory that a compiler needs for one group.
 GROUP_KB=3000000
-# Features that Quorate never calls. RocksDB's C interface still refers to them, but the linker discards those functions.
+# Everyday builds leave out these features, which Quorate never calls.
+# RocksDB's C interface still refers to them, but the linker discards those functions.
 # If it reports an undefined symbol of RocksDB, add that symbol's file to LINKED_SOURCES.
 UNUSED_SOURCES=(
     db/{repair,db_impl/db_impl_{follower,secondary}} env/fs_on_demand table/{adaptive/,external_table,sst_file_dumper}
@@ -103,6 +103,19 @@ uint32_t Crc32cCombine(uint32_t crc1, uint32_t crc2, size_t crc2len) {
 EOF
 }
 
+# write_groups DIRECTORY: reads the names of the sources, and writes files that include them. Larger groups save little more time.
+write_groups() {
+    local size=43 select=(cat)
+    # A release needs all sources, because the counters of scripts/profile keep the linker from discarding unused functions.
+    [ "$OPTIMIZATION" != O1 ] || size=70 select=(used_sources)
+    "${select[@]}" | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' | split -l "$size" -d --additional-suffix=.cc - "$1/group-"
+}
+
+used_sources() {
+    grep -vf <(printf '^%s\n' "${UNUSED_SOURCES[@]}")
+    printf '%s\n' "${LINKED_SOURCES[@]}"
+}
+
 compile_rocksdb() {
     local library work source lz4 jobs own='util/build_version.cc'
     library="$(rocksdb_library)" work="$library.part"
@@ -117,9 +130,7 @@ compile_rocksdb() {
         own='util/\(build_version\|crc32c\|crc32c_arm64\).cc'
         "write_crc32c_$ARCH" "$work"
     fi
-    grep -vx "$own" "$source/rocksdb_lib_sources.txt" | grep -vf <(printf '^%s\n' "${UNUSED_SOURCES[@]}") \
-        | cat - <(printf '%s\n' "${LINKED_SOURCES[@]}") | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' \
-        | split -l "$GROUP" -d --additional-suffix=.cc - "$work/group-"
+    grep -vx "$own" "$source/rocksdb_lib_sources.txt" | write_groups "$work"
     printf '#include "build_version.cc"\n' > "$work/version.cc"
     # The definitions are those of librocksdb-sys's build.rs for Linux. A released program must not contain the sources' paths.
     local flags=("-$OPTIMIZATION" -fPIC -std=c++20 -w -include cstdint -ffunction-sections -fdata-sections

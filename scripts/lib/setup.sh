@@ -63,17 +63,20 @@ setup_compilers() {
     install_packages "${missing[@]}"
 }
 
-# Debian's jemalloc, which saves everyday builds four minutes of CPU time. Without apt-get, Cargo compiles its own.
+# Debian's jemalloc, which saves everyday builds four minutes of CPU time. Without it, Cargo compiles its own.
 JEMALLOC="$QUORATE_CACHE/jemalloc-$ARCH/libjemalloc_pic.a"
 setup_jemalloc() {
-    [ ! -f "$JEMALLOC" ] && command -v apt-get > /dev/null || return 0
-    local work="${JEMALLOC%/*}/package"
-    rm -rf "$work"
-    unpack_debian libjemalloc-dev "$work"
-    # A release's jemalloc doesn't replace C++'s operators, which the simulator defines itself.
-    ar d "$work"/usr/lib/*/libjemalloc_pic.a jemalloc_cpp.pic.o
+    local work
+    # It fails on larger pages than it was built for. A second attempt would recompile everything if it succeeded.
+    [ ! -e "${JEMALLOC%/*}" ] && [ "$(getconf PAGESIZE)" = 4096 ] || return 0
+    mkdir -p "$QUORATE_CACHE"
+    work="$(mktemp -d "$QUORATE_CACHE/jemalloc.XXXXXX")"
     # Alone in its directory, because the linker searches there for every library.
-    mv "$work"/usr/lib/*/libjemalloc_pic.a "$JEMALLOC"
+    mkdir "$work/library"
+    # A release's jemalloc doesn't replace C++'s operators either, and the simulator defines its own.
+    { (unpack_debian libjemalloc-dev "$work") && ar d "$work"/usr/lib/*/libjemalloc_pic.a jemalloc_cpp.pic.o \
+        && mv "$work"/usr/lib/*/libjemalloc_pic.a "$work/library/"; } || say "continuing without Debian's jemalloc"
+    mv -T "$work/library" "${JEMALLOC%/*}" || [ -e "${JEMALLOC%/*}" ]
     rm -rf "$work"
 }
 
@@ -87,10 +90,11 @@ configure_cargo() {
         return
     fi
     settings="# Made by scripts/lib/setup.sh."$'\n[env]\n'"$settings"
-    # Another script's Cargo may be reading it.
     [ "$(cat "$config" 2> /dev/null)" != "$settings" ] || return 0
     mkdir -p .cargo
-    printf '%s\n' "$settings" > "$config"
+    # Another script's Cargo may be reading it.
+    printf '%s\n' "$settings" > "$config.$$"
+    mv "$config.$$" "$config"
 }
 
 setup_build() {
@@ -300,7 +304,7 @@ build_static() {
         JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
         RUSTFLAGS="$flags --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        env --chdir / cargo build --manifest-path "$ROOT/Cargo.toml" --target-dir "$(realpath "$TARGET")" --release --locked \
+        env --chdir / cargo build --manifest-path "$ROOT/Cargo.toml" --target-dir "$(realpath --no-symlinks "$TARGET")" --release --locked \
         --target "$(rust_target)" "${whole[@]}" "$@"
 }
 
