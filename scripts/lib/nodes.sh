@@ -102,7 +102,7 @@ pack_releases() {
     rm -rf "$SMOKE_DIR"/{current,previous}
     mkdir -p "$SMOKE_DIR/previous/sources"
     git archive "$commit" packaging | tar --extract --directory "$SMOKE_DIR/previous/sources"
-    # Both can have the same version, but their images need different tags.
+    # The commit names the release, because its program may report another version.
     pack_for_nodes "$SMOKE_DIR/previous/sources" "0.0.0-$commit" "$RELEASED" "$SMOKE_DIR/previous"
     pack_for_nodes "$ROOT" "$version" "$1" "$SMOKE_DIR/current"
 }

@@ -29,7 +29,7 @@ build_released() {
     say "building the released commit $commit, once"
     rm -rf "$work"
     mkdir -p "$work/source"
-    # Releases share their compiled dependencies. With the files' old dates, Cargo would also reuse the wrong Quorate.
+    # All releases are built at this path, so with the files' old dates Cargo would reuse another release's crates.
     git archive "$commit" | tar --extract --touch --directory "$work/source"
     (
         cd "$work/source" || exit

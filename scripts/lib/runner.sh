@@ -3,7 +3,8 @@
 #
 # A part NAME is the function part_NAME. It runs once, because a second try would hide a race. A compiler never competes
 # with a cluster, which would miss its heartbeats. So a part that shares the machine does all its compiling and installing in
-# prepare_NAME, which runs alone. A `spare` part runs in the background, but gets only CPU time that no other process wants.
+# prepare_NAME, which runs alone. A `spare` part runs in the background, but gets only CPU time that the other parts leave.
+# Only a cluster in a session of its own, as from scripts/cluster, can get as little as half of the processors beside it.
 
 TIERS=(first ci full long)
 LOGS="$ROOT/target/test"

@@ -195,7 +195,7 @@ fn each_step_of_a_ca_change_accepts_the_certificates_of_the_one_before() {
     assert_eq!(fs::read_dir(site.dir.join("ca")).unwrap().count(), 5);
 }
 
-/// Takes from the folder what release 0.1.0 didn't write.
+/// Removes everything that release 0.1.0 didn't write.
 fn as_in_first_release(dir: &Path) {
     for (path, (_, text)) in tree(dir) {
         if path.ends_with("issued") || path.extension() == Some("crl".as_ref()) {

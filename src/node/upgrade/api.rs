@@ -208,7 +208,7 @@ impl Upgrade {
         let report = match client.upgrade(self.notes.report()).await {
             Ok(report) => report.into_inner(),
             // A founder that is still starting can't report yet. If it runs the previous release, the others must not go
-            // to a level that it doesn't support. Its greeting has its level.
+            // to a level that it doesn't support. Its `Hello` response includes its level.
             Err(status) if status.source().is_none() && self.may_found() => {
                 let hello = client.hello(HelloRequest::default()).await.ok()?;
                 let level = hello.into_inner().level;

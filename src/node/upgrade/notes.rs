@@ -3,9 +3,9 @@
 //! These notes can't be in the log, because the previous release must be able to apply every entry. Members exchange
 //! their notes, and merging them can only delay the rise of the level.
 //!
-//! Each release has its own [file](file_name) in `member/`, so neither an upgrade nor a return overwrites a hold. The
-//! previous release's week never counts for this one. Its hold does, unless the cluster has reached that release's level
-//! since: notes stay on disk after `upgrade finish`.
+//! Each release has its own [file](file_name) in `member/`, so neither an upgrade nor a downgrade overwrites a hold. The
+//! previous release's week never counts for this one. Its hold does, unless the cluster has already reached that release's
+//! level, because notes stay on disk after `upgrade finish`.
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
