@@ -55,7 +55,7 @@ part cluster first shared "runs every command of scripts/cluster"
 prepare_cluster() { need curl; }
 part_cluster() { smoke_cluster; }
 
-# The CI tier uses only the debug build, because an optimized one would take longer to compile than it saves.
+# The CI tier uses the first tier's build, because a second one would take longer to compile than it saves.
 
 part slow-tests ci alone "runs the Rust tests of recovery and bootstrapping, and the exhaustive ones"
 prepare_slow-tests() { prepare_tests; }

@@ -40,7 +40,7 @@ build_released() {
         # us. Our own crates don't collide with the release's, because their version is higher.
         QUORATE_COMMIT="$(git -C "$ROOT" rev-parse --short=12 "$commit")" CARGO_BUILD_BUILD_DIR="$TARGET" \
             CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
-            cargo build --locked --workspace --bin quorate --config profile.dev.package.quorate-raft.opt-level=0
+            cargo build --locked --workspace --bin quorate
     )
     strip -o "$2" "$work/target/debug/quorate"
     rm -rf "$work"
