@@ -179,6 +179,7 @@ impl UpgradeHandler for UpgradeNotes {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::disallowed_methods, reason = "tests use real files")]
     use super::*;
     use quorate_base::env::disk_real::RealDisk;
 
