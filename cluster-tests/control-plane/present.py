@@ -184,6 +184,8 @@ def relabeled(case: Case) -> None:
     pod = case.kubectl("get pods -o name").strip()
     case.kubectl(f"label {pod} workload=debug --overwrite")
     case.wait_for(2, "pods")
+    # Otherwise the controller may delete the adopted pod, before the report's last command has patched it.
+    case.kubectl("annotate pods --selector workload=web controller.kubernetes.io/pod-deletion-cost=-1")
     case.check(pod, "pods", "fields", settle)
 
 
