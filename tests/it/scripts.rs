@@ -71,7 +71,7 @@ impl Suite {
         part unprepared ci shared "cannot be prepared"
         prepare_unprepared() { false; true; }
         part_unprepared() { true; }
-        part idle ci spare "waits for the next part, and fails if it is told to"
+        part idle ci spare "waits for the next part, and fails on request"
         part_idle() { wait_for "the next part" test -e target/next; chrt --pid "$BASHPID" > target/idle; [ ! -e fail ]; }
         part next ci alone "runs beside the spare part"
         part_next() { chrt --pid "$BASHPID" > target/next; }
