@@ -5,7 +5,8 @@ use quorate_base::config::{Config, TlsSettings};
 use quorate_base::env::network::{BoxFuture, Handshake, without_security};
 use quorate_base::env::{Env, Listener, Stream};
 use quorate_base::tls::{
-    Callers, ClientTls, ClientTlsSettings, OwnCertificate, SecureListener, ServerTls,
+    Callers, ClientTls, ClientTlsSettings, LiveTrust, OwnCertificate, RevocationRecord,
+    SecureListener, ServerTls,
 };
 use quorate_diagnosis::Certificates;
 use std::collections::BTreeSet;
@@ -111,10 +112,24 @@ impl Ports {
         let (peer, for_peer) =
             with_own_certificate(&config.peer_tls, &own("peer"), &config.listen_peer, env)?;
         let threads = 1 + env.threads.cores().div_ceil(CORES_PER_HANDSHAKE);
-        let client_tls = server_tls(&for_clients, &client, Callers::Clients, threads, env)?;
-        let peer_tls = server_tls(&config.listen_peer, &peer, Callers::Peers, 1, env)?;
+        let client_trust = trust(&client, config, "revoked-client", env);
+        let peer_trust = trust(&peer, config, "revoked-peer", env);
+        let client_tls = server_tls(
+            &for_clients,
+            (&client, &client_trust),
+            Callers::Clients,
+            threads,
+            env,
+        )?;
+        let peer_tls = server_tls(
+            &config.listen_peer,
+            (&peer, &peer_trust),
+            Callers::Peers,
+            1,
+            env,
+        )?;
         let (client_tls, peer_tls) = (client_tls.as_ref(), peer_tls.as_ref());
-        let peer_calls = for_calls_to_peers(&peer, env)?;
+        let peer_calls = for_calls_to_peers(&peer, peer_trust, env)?;
         // Members don't verify the certificates that they generate for each other.
         let checked_peer_tls = peer_tls.filter(|_| !peer.makes_own);
         let clients = ClientPorts {
@@ -160,10 +175,19 @@ impl Ports {
     }
 }
 
+/// Whom a port trusts. `record` names the file with the revocations that it has seen in earlier runs.
+fn trust(settings: &TlsSettings, config: &Config, record: &str, env: &Env) -> LiveTrust {
+    let path = config.data_dir.join("member").join(record);
+    let record = settings
+        .checks_callers()
+        .then(|| RevocationRecord::open(path, env.disk.clone()));
+    LiveTrust::of_port(settings, record.unwrap_or_default())
+}
+
 /// The TLS server for these addresses, or `None` if none of them uses TLS.
 fn server_tls(
     addresses: &[String],
-    settings: &TlsSettings,
+    (settings, trust): (&TlsSettings, &LiveTrust),
     callers: Callers,
     threads: usize,
     env: &Env,
@@ -180,7 +204,7 @@ fn server_tls(
             .context("cannot start a TLS thread")
     };
     let workers = (0..threads).map(worker).collect::<Result<_, _>>()?;
-    let tls = ServerTls::new(settings.clone(), callers, workers);
+    let tls = ServerTls::trusting(trust.clone(), settings.clone(), callers, workers);
     tls.check()?;
     Ok(Some(tls))
 }
@@ -271,14 +295,18 @@ fn with_own_certificate(
 }
 
 /// The TLS client for peers whose URLs require it.
-fn for_calls_to_peers(settings: &TlsSettings, env: &Env) -> anyhow::Result<ClientTls> {
+fn for_calls_to_peers(
+    settings: &TlsSettings,
+    trust: LiveTrust,
+    env: &Env,
+) -> anyhow::Result<ClientTls> {
     let settings = ClientTlsSettings::of_member(settings);
     let is_given = settings != ClientTlsSettings::default();
     let worker = env
         .threads
         .worker("tls-calls")
         .context("cannot start a TLS thread")?;
-    let tls = ClientTls::new(settings, worker);
+    let tls = ClientTls::trusting(trust, settings, worker);
     if is_given {
         tls.check()?;
     }

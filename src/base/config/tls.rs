@@ -153,7 +153,7 @@ impl TlsSettings {
     /// Rejects restrictions that would have no effect, such as `--client-cert-auth` with `--auto-tls`. etcd accepts
     /// that combination, and silently disables the restriction.
     fn check_own(&self, side: &str) -> Result<(), ConfigError> {
-        let asks = self.client_cert_auth || self.trusted_ca_file.is_some();
+        let asks = self.checks_callers();
         if self.makes_own && asks {
             return Err(ConfigError::new(format!(
                 "--{side}auto-tls generates a self-signed certificate and cannot be combined \
@@ -192,6 +192,11 @@ impl TlsSettings {
         ];
         let set = guards.into_iter().find(|(is_set, _)| *is_set);
         set.map(|(_, flag)| format!("--{side}{flag}"))
+    }
+
+    /// Whether this port requires a certificate from its callers.
+    pub fn checks_callers(&self) -> bool {
+        self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 
     /// Whether this port has a certificate to present.

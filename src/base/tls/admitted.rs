@@ -1,6 +1,7 @@
 //! Records which clients have connected with a certificate, so that an operator can see which ones the removal of a CA
 //! would lock out.
 
+use super::chain::Chain;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,13 +15,11 @@ const CLOSED_MAX: usize = 1024;
 const REMEMBERED: Duration = Duration::from_hours(25);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Holder {
-    /// The CA's subject, in DER.
-    pub issuer: Vec<u8>,
-    pub serial: Vec<u8>,
+pub(super) struct Holder {
+    pub(super) chain: Arc<Chain>,
     /// Empty if the certificate has none.
-    pub common_name: String,
-    pub host: String,
+    pub(super) common_name: String,
+    pub(super) host: String,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +43,7 @@ pub(super) struct Admitted(Arc<Mutex<Table>>);
 /// Counts a connection as open until it is dropped.
 pub(super) struct Visit {
     admitted: Admitted,
-    pub(super) holder: Holder,
+    holder: Holder,
 }
 
 impl Admitted {
@@ -97,8 +96,7 @@ mod tests {
     #[test]
     fn many_passing_hosts_take_bounded_memory_and_hide_no_open_connection() {
         let holder = |host: usize| Holder {
-            issuer: Vec::new(),
-            serial: Vec::new(),
+            chain: Arc::default(),
             common_name: String::new(),
             host: host.to_string(),
         };

@@ -1,14 +1,15 @@
 //! Parses the certificate fields that webpki doesn't expose.
 
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use x509_cert::certificate::{CertificateInner, Rfc5280, Version};
-use x509_cert::der::asn1::{Any, ObjectIdentifier, UintRef};
+use x509_cert::der::asn1::{Any, AnyRef, BitStringRef, ObjectIdentifier, UintRef};
 use x509_cert::der::{self, Decode, Encode, Reader, SliceReader, Tag, Tagged};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{BasicConstraints, ExtendedKeyUsage, SubjectAltName};
-use x509_cert::spki::SubjectPublicKeyInfoRef;
+use x509_cert::spki::{SubjectPublicKeyInfoOwned, SubjectPublicKeyInfoRef};
 
 const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
 const KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.15");
@@ -117,8 +118,20 @@ impl Certificate {
         *self.valid.start()
     }
 
-    pub(super) fn is_valid_at(&self, now: UnixTime) -> bool {
-        self.valid.contains(&now.as_secs())
+    pub(super) fn may_sign(&self) -> bool {
+        self.is_ca || self.is_version_1
+    }
+
+    /// Whether this CA has signed `other`, which is `der` in parsed form.
+    pub(super) fn has_issued(
+        &self,
+        other: &Self,
+        der: &[u8],
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> bool {
+        self.may_sign()
+            && self.subject == other.issuer
+            && Signed::read(der).is_ok_and(|it| it.is_by(self, algorithms))
     }
 
     /// Whether the certificate's own extensions allow this purpose.
@@ -146,28 +159,55 @@ fn text_of(value: &Any) -> Option<String> {
     }
 }
 
-/// A certificate's signed data, signature algorithm and signature.
-pub(super) struct Signed<'c> {
-    pub(super) message: &'c [u8],
-    /// Without the tag and length, as `rustls` expects it.
+/// A public key in the form that the verification algorithms take.
+pub(super) struct PublicKey {
     pub(super) algorithm: Vec<u8>,
-    pub(super) signature: Vec<u8>,
+    pub(super) bits: Vec<u8>,
+}
+
+impl PublicKey {
+    pub(super) fn of(certificate: &Certificate) -> Option<Self> {
+        let key = SubjectPublicKeyInfoOwned::from_der(&certificate.public_key).ok()?;
+        Some(Self {
+            algorithm: content_of(&key.algorithm.to_der().ok()?).ok()?,
+            bits: key.subject_public_key.raw_bytes().to_vec(),
+        })
+    }
+}
+
+/// The signed data, signature algorithm and signature of a certificate or a revocation list.
+pub(super) struct Signed<'c> {
+    message: &'c [u8],
+    /// Without the tag and length, as `rustls` expects it.
+    algorithm: &'c [u8],
+    signature: &'c [u8],
 }
 
 impl<'c> Signed<'c> {
-    pub(super) fn read(certificate: &'c CertificateDer<'_>) -> der::Result<Self> {
-        let whole = CertificateInner::<Rfc5280>::from_der(certificate)?;
-        let mut reader = SliceReader::new(certificate)?;
-        let message = reader.sequence(|reader| {
-            let message = reader.tlv_bytes()?;
-            reader.tlv_bytes()?;
-            reader.tlv_bytes()?;
-            Ok::<_, der::Error>(message)
-        })?;
-        Ok(Self {
-            message,
-            algorithm: content_of(&whole.signature_algorithm().to_der()?)?,
-            signature: whole.signature().raw_bytes().to_vec(),
+    pub(super) fn read(signed: &'c [u8]) -> der::Result<Self> {
+        SliceReader::new(signed)?.sequence(|reader| {
+            Ok(Self {
+                message: reader.tlv_bytes()?,
+                algorithm: AnyRef::decode(reader)?.value(),
+                signature: BitStringRef::decode(reader)?.raw_bytes(),
+            })
+        })
+    }
+
+    pub(super) fn is_by(
+        &self,
+        signer: &Certificate,
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> bool {
+        let Some(key) = PublicKey::of(signer) else {
+            return false;
+        };
+        algorithms.all.iter().any(|algorithm| {
+            *algorithm.signature_alg_id() == *self.algorithm
+                && *algorithm.public_key_alg_id() == *key.algorithm
+                && algorithm
+                    .verify_signature(&key.bits, self.message, self.signature)
+                    .is_ok()
         })
     }
 }

@@ -1,21 +1,32 @@
 //! The client side of TLS, for connections between members and from the command-line tools.
 
-use super::files::{Expiries, Files};
+use super::admission::Admission;
+use super::certificate::Purpose;
+use super::credentials::{Credentials, Reliance};
+use super::files::Expiries;
 use super::handshake::run_handshake;
 use super::hello::SplitHellos;
-use super::live::Live;
+use super::live_trust::LiveTrust;
 use super::protocol;
+use super::record::RevocationRecord;
 use super::session::TlsSession;
-use super::trust::{Rules, ServerVerifier, Trust};
+use super::trust::Trust;
+use super::verifiers::{Rules, ServerVerifier};
 use crate::config::{Allowed, CertificateFiles, TlsProtocol, TlsSettings};
 use crate::env::network::{BoxFuture, Listener, Network, without_security};
 use crate::env::{Stream, Worker};
-use anyhow::Context;
-use rustls::pki_types::ServerName;
+use parking_lot::Mutex;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, ClientConnection, Connection};
+use std::collections::HashSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// How many different server certificates are remembered.
+const SEEN_MAX: usize = 4096;
 
 /// The CAs that a client trusts, and the certificate that it presents. By default, the system's CAs and no certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -49,37 +60,26 @@ impl ClientTlsSettings {
         }
     }
 
-    fn paths(&self) -> Vec<PathBuf> {
-        let pair = self.certificate.iter();
-        let pair = pair.flat_map(|files| [files.cert.clone(), files.key.clone()]);
-        let others = [&self.trusted_ca_file, &self.crl_file];
-        pair.chain(others.into_iter().flatten().cloned()).collect()
+    fn trust(&self) -> LiveTrust {
+        let (authorities, lists) = (self.trusted_ca_file.clone(), self.crl_file.clone());
+        LiveTrust::new(authorities, lists, None, RevocationRecord::default())
     }
 
-    fn make(&self, files: &Files, alpn: &[u8]) -> anyhow::Result<ClientConfig> {
+    fn configure(
+        &self,
+        alpn: &[u8],
+        own: Option<Arc<SingleCertAndKey>>,
+        trust: Option<Arc<Trust>>,
+    ) -> anyhow::Result<ClientConfig> {
         let provider = protocol::provider(&self.protocol);
-        let trust = match &self.trusted_ca_file {
-            _ if self.skips_verification => None,
-            Some(file) => Some(Trust::of_file(files, file, &provider)?),
-            None => Some(Trust::of_this_machine(&provider)?),
-        };
-        let trust = match (trust, &self.crl_file) {
-            (Some(trust), Some(file)) => {
-                let trust = trust.without(&files.revocation_lists(file)?);
-                Some(trust.with_context(|| format!("cannot use {}", file.display()))?)
-            }
-            (trust, _) => trust,
-        };
         let verifier = ServerVerifier::new(trust, Rules::of(&self.allowed)?, &provider);
-        let config = ClientConfig::builder_with_provider(provider.clone())
+        let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&protocol::versions(&self.protocol))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &self.certificate {
+        let mut config = match own {
             None => config.with_no_client_auth(),
-            Some(pair) => {
-                config.with_client_cert_resolver(protocol::presented(files, pair, &provider)?)
-            }
+            Some(own) => config.with_client_cert_resolver(own),
         };
         config.alpn_protocols = vec![alpn.to_vec()];
         Ok(config)
@@ -89,42 +89,92 @@ impl ClientTlsSettings {
 /// A client's TLS configuration. Cheap to clone. The files are checked for changes before each connection.
 #[derive(Clone)]
 pub struct ClientTls {
-    config: Arc<Live<ClientConfig>>,
+    config: Arc<Credentials<ClientConfig>>,
     server_name: Option<String>,
-    verifies: bool,
+    seen: Arc<Mutex<Seen>>,
     hellos: Arc<SplitHellos>,
     /// Runs the CPU-heavy parts of handshakes.
     worker: Worker,
 }
 
+/// The certificates that servers have presented.
+#[derive(Default)]
+struct Seen {
+    hashes: HashSet<u64>,
+    addresses: HashSet<u64>,
+    renewals: u64,
+}
+
+impl Seen {
+    fn note(&mut self, address: &str, certificate: &[u8]) {
+        if self.hashes.len().max(self.addresses.len()) >= SEEN_MAX {
+            self.hashes.clear();
+            self.addresses.clear();
+        }
+        let is_known_address = !self.addresses.insert(xxh3_64(address.as_bytes()));
+        let is_new = self
+            .hashes
+            .insert(xxh3_64(&[address.as_bytes(), certificate].concat()));
+        self.renewals += u64::from(is_known_address && is_new);
+    }
+}
+
 impl ClientTls {
     /// Doesn't read the files yet.
     pub fn new(settings: ClientTlsSettings, worker: Worker) -> Self {
-        Self::offering(protocol::HTTP_2, settings, worker)
+        Self::trusting(settings.trust(), settings, worker)
+    }
+
+    /// Like [`Self::new`], for a client that shares its trust with a port.
+    pub fn trusting(trust: LiveTrust, settings: ClientTlsSettings, worker: Worker) -> Self {
+        Self::offering(protocol::HTTP_2, trust, settings, worker)
     }
 
     /// Like [`Self::new`], for a client that speaks HTTP/1.1 instead of gRPC.
     pub fn for_http1(settings: ClientTlsSettings, worker: Worker) -> Self {
-        Self::offering(protocol::HTTP_1, settings, worker)
+        Self::offering(protocol::HTTP_1, settings.trust(), settings, worker)
     }
 
-    fn offering(alpn: &'static [u8], settings: ClientTlsSettings, worker: Worker) -> Self {
-        let (paths, server_name) = (settings.paths(), settings.server_name.clone());
-        let verifies = !settings.skips_verification;
-        let what = "the certificates for outgoing connections";
-        let config = Live::new(what, paths, move |files| settings.make(files, alpn));
+    fn offering(
+        alpn: &'static [u8],
+        trust: LiveTrust,
+        settings: ClientTlsSettings,
+        worker: Worker,
+    ) -> Self {
+        let server_name = settings.server_name.clone();
+        let config = Credentials::new(
+            "the certificates for outgoing connections",
+            (settings.certificate.clone(), Purpose::Client),
+            (!settings.skips_verification).then_some(trust),
+            move |own, trust| settings.configure(alpn, own, trust),
+        );
         Self {
             config: Arc::new(config),
             server_name,
-            verifies,
+            seen: Arc::default(),
             hellos: Arc::default(),
             worker,
         }
     }
 
     /// When the certificates in use expire. This can read the disk.
-    pub fn expiries(&self) -> Expiries {
-        self.config.expiries()
+    pub fn expiries(&self, unix_ms: u64) -> Expiries {
+        self.config.expiries(&[], unix_ms / 1000)
+    }
+
+    /// `None` unless this client's own certificate leads to its CA file.
+    pub fn own_reliance(&self) -> Option<Reliance> {
+        self.config.own_reliance()
+    }
+
+    /// `None` if servers aren't verified.
+    pub fn trust(&self) -> Option<&LiveTrust> {
+        self.config.trust.as_ref()
+    }
+
+    /// How often a server has presented another certificate than before.
+    pub fn renewals_seen(&self) -> u64 {
+        self.seen.lock().renewals
     }
 
     /// Why the files that are now on disk wouldn't work after a restart. This can read the disk.
@@ -158,7 +208,7 @@ impl ClientTls {
         };
         let unusable = |_| io::Error::other(format!("{name:?} is not a valid TLS server name"));
         let name = ServerName::try_from(name.clone()).map_err(unusable)?;
-        let config = self.config.clone();
+        let (config, since) = (self.config.clone(), UnixTime::now());
         let begin = move || {
             let config = config
                 .current()
@@ -170,7 +220,17 @@ impl ClientTls {
         let agreed = run_handshake(&mut stream, Vec::new(), begin, workers, attempt.is_split).await;
         attempt.has_succeeded = agreed.is_ok();
         let connection = agreed.map_err(|refusal| refusal.error)?;
-        Ok(stream.secured(Box::new(TlsSession::new(connection))))
+        let Some(trust) = self.trust() else {
+            return Ok(stream.secured(Box::new(TlsSession::new(connection))));
+        };
+        let presented = connection.peer_certificates().unwrap_or_default();
+        let end = ("outgoing", address);
+        let (admission, _) = Admission::new(trust, presented, Purpose::Server, since, end)?;
+        if let Some(leaf) = presented.first() {
+            self.seen.lock().note(address, leaf);
+        }
+        let admission = admission.holding(trust.follow(&self.worker));
+        Ok(stream.secured(Box::new(TlsSession::new(connection).of(None, admission))))
     }
 }
 
@@ -225,7 +285,7 @@ impl Network for SecureNetwork {
     }
 
     fn can_verify(&self) -> bool {
-        self.tls.verifies
+        self.tls.trust().is_some()
     }
 }
 

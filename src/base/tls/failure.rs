@@ -47,6 +47,9 @@ fn describe_certificate_error(error: &CertificateError) -> String {
         CertificateError::BadSignature => {
 "x509: invalid signature (a different CA with the same name, or an RSA key under 2048 bits)".to_owned()
 }
+        CertificateError::InvalidPurpose => {
+            "x509: certificate specifies an incompatible key usage".to_owned()
+        }
         CertificateError::Revoked => "certificate is revoked".to_owned(),
         // This variant doesn't say which name was rejected. Only our own check against the allowed names returns it.
         CertificateError::NotValidForName => "client certificate authentication failed".to_owned(),

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 /// When the certificates in each file stop working, in seconds since 1970.
-pub type Expiries = BTreeMap<PathBuf, u64>;
+pub type Expiries = BTreeMap<String, u64>;
 
 /// Files that are used together.
 pub(super) struct Files {
@@ -88,17 +88,7 @@ impl Files {
             "every certificate in {} is marked as not trusted for TLS",
             path.display()
         );
-        // Use the latest expiry, because during a rotation a CA file holds the old certificate beside the new one.
-        self.note_expiry(path, found.iter().filter_map(expiry).max());
         Ok(found)
-    }
-
-    fn note_expiry(&self, path: &Path, expiry: Option<u64>) {
-        if let Some(expiry) = expiry {
-            let mut expiries = self.expiries.borrow_mut();
-            let known = expiries.entry(path.to_owned()).or_insert(expiry);
-            *known = expiry.min(*known);
-        }
     }
 
     /// A chain and its key.
@@ -107,7 +97,9 @@ impl Files {
         files: &CertificateFiles,
     ) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
         let chain = self.certificates(&files.cert)?;
-        self.note_expiry(&files.cert, chain.iter().filter_map(expiry).min());
+        let first_to_expire = chain.iter().filter_map(expiry).min();
+        let entry = first_to_expire.map(|it| (files.cert.display().to_string(), it));
+        self.expiries.borrow_mut().extend(entry);
         let leaf = chain.first().and_then(|it| Certificate::read(it).ok());
         *self.valid_from.borrow_mut() = leaf.map(|it| (files.cert.clone(), it.valid_from()));
         let path = files.key.display();

@@ -54,6 +54,10 @@ impl<T> Live<T> {
         }
     }
 
+    pub(super) fn has_files(&self) -> bool {
+        !self.paths.is_empty()
+    }
+
     /// Changes whenever a check of the files has rebuilt the value.
     pub(super) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)

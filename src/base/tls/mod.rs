@@ -8,40 +8,55 @@
 //! |---|---|
 //! | [`client`] [`server`] [`listener`] | the client and server sides |
 //! | [`handshake`] [`hello`] [`session`] | the handshake, and encryption afterward |
-//! | [`trust`] [`certificate`] [`revocation`] | verifying and parsing certificates |
+//! | [`trust`] | the one function that decides whom we trust |
+//! | [`verifiers`] [`admission`] | ask it during a handshake, and again whenever a file changes |
+//! | [`authorities`] [`certificate`] [`chain`] | the CA file, one certificate, and a verified chain |
+//! | [`revocation`] [`key_serial`] [`record`] | revocation lists, revoked keys, and the entries that a member keeps |
 //! | [`caller_address`] | checks a peer's address against its certificate |
 //! | [`admitted`] | who has connected with a certificate |
 //! | [`automatic`] | self-signed certificates |
-//! | [`live`] [`files`] | loads the files, and reloads them when they change |
+//! | [`live`] [`files`] [`live_trust`] [`credentials`] | loads the files, and reloads them when they change |
 //! | [`pem`] | PEM as editors, shells and OpenSSL save it |
 //! | [`protocol`] [`failure`] | versions and ciphers; error messages in Go's wording |
 
+mod admission;
 mod admitted;
+mod authorities;
 mod automatic;
 mod caller_address;
 mod certificate;
+mod chain;
 mod client;
+mod credentials;
 mod failure;
 mod files;
 mod handshake;
 mod hello;
 #[cfg(test)]
 mod hello_tests;
+pub mod key_serial;
 mod listener;
 mod live;
+mod live_trust;
 pub mod pem;
 mod protocol;
+mod record;
 mod revocation;
 mod server;
 mod session;
 mod trust;
+mod verifiers;
 
-pub use admitted::{Holder, Usage};
+pub use admitted::Usage;
 pub use automatic::OwnCertificate;
 pub use client::{ClientTls, ClientTlsSettings};
+pub use credentials::Reliance;
 #[doc(hidden)]
 pub use failure::NOT_VALID_YET;
 pub use files::Expiries;
 pub use files::common_name;
 pub use listener::SecureListener;
-pub use server::{Callers, ServerTls};
+pub use live_trust::{LiveTrust, read_revocations};
+pub use record::RevocationRecord;
+pub use revocation::{ListDigest, Revocations};
+pub use server::{Caller, Callers, ServerTls};

@@ -5,7 +5,7 @@ use super::files::Files;
 use crate::config::{CertificateFiles, TlsProtocol, TlsVersions};
 use anyhow::{Context, bail, ensure};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::CertifiedKey;
 use rustls::{ProtocolVersion, SupportedProtocolVersion, version};
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ pub(super) fn presented(
     files: &Files,
     pair: &CertificateFiles,
     provider: &CryptoProvider,
-) -> anyhow::Result<Arc<SingleCertAndKey>> {
+) -> anyhow::Result<CertifiedKey> {
     let (chain, key) = files.pair(pair)?;
     let (cert, key_file) = (pair.cert.display(), pair.key.display());
     let own = chain.first().context("no certificate")?;
@@ -65,5 +65,5 @@ pub(super) fn presented(
         is_own,
         "tls: private key does not match public key: {key_file}, {cert}"
     );
-    Ok(Arc::new(CertifiedKey::new(chain, key).into()))
+    Ok(CertifiedKey::new(chain, key))
 }

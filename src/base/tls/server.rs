@@ -1,35 +1,41 @@
 //! The server side of TLS: a port's certificate, and which clients it accepts.
 
-use super::admitted::{Admitted, Holder, Usage, Visit};
+use super::admission::Admission;
+use super::admitted::{Admitted, Holder, Usage};
 use super::caller_address::AddressCheck;
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Purpose};
 use super::client::host_of;
-use super::files::{Expiries, Files};
+use super::credentials::{Credentials, Reliance};
+use super::files::Expiries;
 use super::handshake::{Refusal, run_handshake, server_name};
-use super::live::Live;
+use super::live_trust::LiveTrust;
 use super::protocol;
+use super::record::RevocationRecord;
 use super::session::TlsSession;
-use super::trust::{ClientVerifier, Rules, Trust};
+use super::trust::Trust;
+use super::verifiers::{ClientVerifier, Rules};
 use crate::config::TlsSettings;
 use crate::env::{Stream, Worker};
 use anyhow::Context;
-use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
-use rustls::{Connection, HandshakeKind, ServerConfig, ServerConnection};
-use std::collections::HashMap;
+use rustls::sign::SingleCertAndKey;
+use rustls::{Connection, ServerConfig, ServerConnection};
+use std::cmp::Reverse;
+use std::collections::{HashMap, HashSet};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Waker;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval before the same rejection of the same host is logged again, and the number of rejections to remember.
 const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 const LOGGED_MAX: usize = 256;
+
+/// Stands in for a file name among the [`Expiries`].
+const CLIENTS_INTERMEDIATE: &str = "An intermediate CA that clients present";
 
 /// Who connects to a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +60,7 @@ pub struct ServerTls(Arc<Shared>);
 struct Shared {
     callers: Callers,
     settings: TlsSettings,
-    port: Arc<Live<Port>>,
+    port: Arc<Credentials<ServerConfig>>,
     /// Workers for the CPU-heavy parts of handshakes. The last worker finishes the handshakes that the other workers
     /// start. If thousands of clients connect at once, the earliest handshakes then finish early, instead of all
     /// finishing late.
@@ -66,29 +72,44 @@ struct Shared {
     logged: Mutex<HashMap<String, Instant>>,
 }
 
-/// The configuration that is built from the files.
-struct Port {
-    config: Arc<ServerConfig>,
-    /// `None` if client certificates aren't requested.
-    verifier: Option<Arc<ClientVerifier>>,
-    /// See [`ServerTls::old_authorities`].
-    old_authorities: Vec<Vec<u8>>,
-    own_issuer: Vec<u8>,
+/// The connections from one host with one certificate.
+pub struct Caller {
+    /// Empty if the certificate has none.
+    pub common_name: String,
+    pub host: String,
+    pub reliance: Reliance,
+    pub usage: Usage,
 }
 
 impl ServerTls {
     /// Doesn't read the files yet. One worker is enough, but with two or more, handshakes that have already started are
     /// finished first under load.
     pub fn new(settings: TlsSettings, callers: Callers, workers: Vec<Worker>) -> Self {
+        let trust = LiveTrust::of_port(&settings, RevocationRecord::default());
+        Self::trusting(trust, settings, callers, workers)
+    }
+
+    /// Like [`Self::new`], for a port that shares its trust, or saves its revocations.
+    pub fn trusting(
+        trust: LiveTrust,
+        settings: TlsSettings,
+        callers: Callers,
+        workers: Vec<Worker>,
+    ) -> Self {
         let what = match callers {
             Callers::Clients => "the certificates for the client port",
             Callers::Peers => "the certificates for the peer port",
         };
         let read = settings.clone();
-        let make = move |files: &Files| Port::make(&read, callers, files);
+        let port = Credentials::new(
+            what,
+            (settings.certificate.clone(), Purpose::Server),
+            settings.checks_callers().then_some(trust),
+            move |own, trust| configure(&read, callers, own, trust),
+        );
         Self(Arc::new(Shared {
             callers,
-            port: Arc::new(Live::new(what, paths(&settings), make)),
+            port: Arc::new(port),
             settings,
             workers,
             turn: AtomicUsize::new(0),
@@ -107,9 +128,27 @@ impl ServerTls {
         Ok((beginning.get(turn).unwrap_or(finishing), finishing))
     }
 
-    /// When the certificates in use expire. This can read the disk.
-    pub fn expiries(&self) -> Expiries {
-        self.0.port.expiries()
+    /// When the certificates in use expire, including the CAs on which recent clients depend. This can read the disk.
+    pub fn expiries(&self, unix_ms: u64) -> Expiries {
+        // Peers report their own certificates.
+        let mut holders = self.0.admitted.recent();
+        holders.retain(|_| self.0.callers == Callers::Clients);
+        // A closed connection counts only until the same client connects again, perhaps with a renewed certificate.
+        holders.sort_unstable_by_key(|(_, usage)| Reverse(usage.last_opened));
+        let mut seen = HashSet::new();
+        let in_use = holders
+            .iter()
+            .filter(|(it, usage)| seen.insert((&it.common_name, &it.host)) || usage.open > 0);
+        let chains = Vec::from_iter(in_use.map(|(it, _)| it.chain.as_ref()));
+        let now = unix_ms / 1000;
+        let mut expiries = self.0.port.expiries(&chains, now);
+        let intermediates = chains.iter().flat_map(|it| it.links.iter().skip(1));
+        let first = intermediates
+            .map(|it| *it.period.end())
+            .filter(|it| *it >= now)
+            .min();
+        expiries.extend(first.map(|it| (CLIENTS_INTERMEDIATE.to_owned(), it)));
+        expiries
     }
 
     /// Why the files that are now on disk wouldn't work after a restart. This can read the disk.
@@ -117,35 +156,31 @@ impl ServerTls {
         self.0.port.error_on_disk(unix_ms)
     }
 
-    /// The subjects, in DER, of the CAs that are still trusted although there is a newer one.
-    pub fn old_authorities(&self) -> Vec<Vec<u8>> {
-        self.0
-            .port
-            .latest()
-            .map(|it| it.old_authorities.clone())
-            .unwrap_or_default()
+    /// `None` if the port asks for no certificates.
+    pub fn trust(&self) -> Option<&LiveTrust> {
+        self.0.port.trust.as_ref()
     }
 
-    /// The subject of the CA that has issued this port's certificate, in DER.
-    pub fn own_issuer(&self) -> Vec<u8> {
-        self.0
-            .port
-            .latest()
-            .map(|it| it.own_issuer.clone())
-            .unwrap_or_default()
+    /// `None` unless this port's own certificate leads to its CA file.
+    pub fn own_reliance(&self) -> Option<Reliance> {
+        self.0.port.own_reliance()
     }
 
     /// The clients that are connected with a certificate, or were within about a day. Those whose certificate has since
     /// been revoked are left out.
-    pub fn holders(&self) -> Vec<(Holder, Usage)> {
-        let verifier = self.0.port.latest().and_then(|it| it.verifier.clone());
-        let mut holders = self.0.admitted.recent();
-        holders.retain(|(it, _)| {
-            verifier
-                .as_ref()
-                .is_none_or(|verifier| !verifier.has_revoked(&it.issuer, &it.serial))
-        });
-        holders
+    pub fn callers(&self) -> Vec<Caller> {
+        let Some(trust) = self.trust().and_then(LiveTrust::latest) else {
+            return Vec::new();
+        };
+        let holders = self.0.admitted.recent().into_iter();
+        let holders = holders.filter(|(it, _)| !trust.has_revoked(&it.chain));
+        let caller = |(holder, usage): (Holder, Usage)| Caller {
+            reliance: Reliance::new(&holder.chain, &trust),
+            common_name: holder.common_name,
+            host: holder.host,
+            usage,
+        };
+        holders.map(caller).collect()
     }
 
     /// Checks that the certificate files are usable.
@@ -168,37 +203,27 @@ impl ServerTls {
 
     async fn negotiate(&self, stream: &mut Stream, first: Vec<u8>) -> Result<TlsSession, Refusal> {
         let workers = self.workers()?;
-        let port = &self.0.port;
-        let (version, since) = (port.version(), UnixTime::now());
-        let live = port.clone();
+        let (port, since) = (self.0.port.clone(), UnixTime::now());
         let begin = move || {
-            let port = live
+            let config = port
                 .current()
                 .map_err(|error| io::Error::other(format!("{error:#}")))?;
-            let connection =
-                ServerConnection::new(port.config.clone()).map_err(io::Error::other)?;
+            let connection = ServerConnection::new(config).map_err(io::Error::other)?;
             Ok(Connection::Server(connection))
         };
         let connection = run_handshake(stream, first, begin, workers, true).await?;
-        let presented = connection.peer_certificates().unwrap_or_default().to_vec();
-        let Some(certificate) = presented.first() else {
+        let presented = connection.peer_certificates().unwrap_or_default();
+        let (Some(certificate), Some(trust)) = (presented.first(), self.trust()) else {
             return Ok(TlsSession::new(connection));
         };
         let server_name = server_name(&connection);
         let refuse = |error| Refusal { error, server_name };
-        if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
-            // A resumed session presents no certificate, so check the original one against the current trust settings.
-            let (live, presented) = (port.clone(), presented.clone());
-            let judge = move || {
-                live.current()
-                    .is_ok_and(|port| port.admits(&presented, since))
-            };
-            if !workers.1.run(judge).await.unwrap_or(false) {
-                return Err(refuse(io::Error::other(
-                    "TLS session not resumed: its certificate is no longer trusted",
-                )));
-            }
-        }
+        let end = (self.0.callers.endpoint(), host_of(stream.peer()));
+        let (admission, chain) = match Admission::new(trust, presented, Purpose::Client, since, end)
+        {
+            Ok(admitted) => admitted,
+            Err(error) => return Err(refuse(error)),
+        };
         let certificate = match Certificate::read(certificate) {
             Ok(certificate) => certificate,
             Err(error) => return Err(refuse(io::Error::other(error))),
@@ -214,8 +239,7 @@ impl ServerTls {
             return Err(refuse(io::Error::other(error)));
         }
         let visit = self.0.admitted.enter(Holder {
-            issuer: certificate.issuer,
-            serial: certificate.serial,
+            chain,
             common_name: certificate.common_name.clone().unwrap_or_default(),
             host: host_of(stream.peer()).to_owned(),
         });
@@ -223,17 +247,7 @@ impl ServerTls {
         let name = certificate
             .common_name
             .filter(|name| is_user && !name.is_empty());
-        let mut admission = Admission {
-            port: port.clone(),
-            callers: self.0.callers,
-            visit,
-            reader: port.listen(),
-            version,
-            presented,
-            since,
-        };
-        let check_trust = Box::new(move |waker: &Waker| admission.check_still_trusted(waker));
-        Ok(TlsSession::new(connection).of(name, check_trust))
+        Ok(TlsSession::new(connection).of(name, admission.holding(visit)))
     }
 
     /// Reloads the certificate files in the background if they have changed. `Admission` then verifies existing
@@ -292,105 +306,26 @@ impl ServerTls {
     }
 }
 
-/// The certificate chain with which a connection was accepted. After a CA or revocation list changes, it is verified
-/// again, even if the connection is idle.
-struct Admission {
-    port: Arc<Live<Port>>,
+fn configure(
+    settings: &TlsSettings,
     callers: Callers,
-    visit: Visit,
-    reader: Arc<AtomicWaker>,
-    /// The version of the configuration that last verified the chain.
-    version: u64,
-    presented: Vec<CertificateDer<'static>>,
-    /// When the connection was accepted. The chain is always verified as of this time, so a certificate that expires
-    /// later doesn't close the connection.
-    since: UnixTime,
-}
-
-impl Admission {
-    /// Fails with `PermissionDenied` if the connection's certificate is no longer trusted.
-    fn check_still_trusted(&mut self, waker: &Waker) -> io::Result<()> {
-        self.reader.register(waker);
-        let version = self.port.version();
-        if version == self.version {
-            return Ok(());
-        }
-        let port = self.port.latest();
-        if port.is_some_and(|port| !port.admits(&self.presented, self.since)) {
-            let Holder {
-                common_name, host, ..
-            } = &self.visit.holder;
-            tracing::warn!(
-                endpoint = self.callers.endpoint(),
-                "remote-addr" = host,
-                "common-name" = common_name,
-                "closed connection whose certificate is no longer trusted"
-            );
-            let why = "the certificate is no longer trusted";
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
-        }
-        self.version = version;
-        Ok(())
+    own: Option<Arc<SingleCertAndKey>>,
+    trust: Option<Arc<Trust>>,
+) -> anyhow::Result<ServerConfig> {
+    let own = own.context("there is no certificate for this port")?;
+    let rules = Rules::of(&settings.allowed)?;
+    let config = ServerConfig::builder_with_provider(protocol::provider(&settings.protocol))
+        .with_protocol_versions(&protocol::versions(&settings.protocol))?;
+    let config = config.with_client_cert_verifier(match trust {
+        Some(trust) => Arc::new(ClientVerifier::new(trust, rules)),
+        None => WebPkiClientVerifier::no_client_auth(),
+    });
+    let mut config = config.with_cert_resolver(own);
+    config.alpn_protocols = vec![protocol::HTTP_2.to_vec(), protocol::HTTP_1.to_vec()];
+    if callers == Callers::Peers {
+        // Send no session tickets. A snapshot's sender never reads from its socket, and closing a socket with unread
+        // data resets the connection, so an unread ticket would make the receiver lose the end of the snapshot.
+        config.send_tls13_tickets = 0;
     }
-}
-
-fn paths(settings: &TlsSettings) -> Vec<PathBuf> {
-    let pair = settings.certificate.iter();
-    let pair = pair.flat_map(|files| [files.cert.clone(), files.key.clone()]);
-    let others = [&settings.trusted_ca_file, &settings.crl_file];
-    pair.chain(others.into_iter().flatten().cloned()).collect()
-}
-
-impl Port {
-    fn make(settings: &TlsSettings, callers: Callers, files: &Files) -> anyhow::Result<Self> {
-        let provider = protocol::provider(&settings.protocol);
-        let pair = settings.certificate.as_ref();
-        let pair = pair.context("there is no certificate for this port")?;
-        let presented = protocol::presented(files, pair, &provider)?;
-        let trust = match &settings.trusted_ca_file {
-            Some(file) => Some(Trust::of_file(files, file, &provider)?),
-            None if settings.client_cert_auth => Some(Trust::of_this_machine(&provider)?),
-            None => None,
-        };
-        let trust = match (trust, &settings.crl_file) {
-            (Some(trust), Some(file)) => {
-                let trust = trust.without(&files.revocation_lists(file)?);
-                Some(trust.with_context(|| format!("cannot use {}", file.display()))?)
-            }
-            (trust, _) => trust,
-        };
-        let own = files
-            .certificates(&pair.cert)?
-            .first()
-            .and_then(|it| Certificate::read(it).ok());
-        let old_authorities = trust.as_ref().map(Trust::old_authorities);
-        let rules = Rules::of(&settings.allowed)?;
-        let verifier = trust.map(|trust| Arc::new(ClientVerifier::new(trust, rules)));
-        let config = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&protocol::versions(&settings.protocol))?;
-        let config = match &verifier {
-            Some(verifier) => config.with_client_cert_verifier(verifier.clone()),
-            None => config.with_client_cert_verifier(WebPkiClientVerifier::no_client_auth()),
-        };
-        let mut config = config.with_cert_resolver(presented);
-        config.alpn_protocols = vec![protocol::HTTP_2.to_vec(), protocol::HTTP_1.to_vec()];
-        if callers == Callers::Peers {
-            // Send no session tickets. A snapshot's sender never reads from its socket, and closing a socket with
-            // unread data resets the connection, so an unread ticket would make the receiver lose the end of the
-            // snapshot.
-            config.send_tls13_tickets = 0;
-        }
-        Ok(Self {
-            config: Arc::new(config),
-            verifier,
-            old_authorities: old_authorities.unwrap_or_default(),
-            own_issuer: own.map(|it| it.issuer).unwrap_or_default(),
-        })
-    }
-
-    /// Whether this configuration accepts the chain as of the time `at`.
-    fn admits(&self, presented: &[CertificateDer<'_>], at: UnixTime) -> bool {
-        let verifier = self.verifier.as_ref();
-        verifier.is_none_or(|verifier| verifier.admits(presented, at).is_ok())
-    }
+    Ok(config)
 }

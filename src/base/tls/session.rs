@@ -6,18 +6,15 @@
 //! `tokio-rustls` would run handshakes on the runtime. Ours run on worker threads, so that a wave of new connections
 //! doesn't delay heartbeats.
 
+use super::admission::Admission;
 use super::failure;
 use crate::env::network::{Session, Wire};
 use rustls::Connection;
 use std::io::{self, BufRead, IoSlice, Write};
 use std::mem::{self, MaybeUninit};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use tokio::io::ReadBuf;
-
-/// A check that runs before each read. It fails if the caller's certificate is no longer trusted, and wakes the reader
-/// when that may have changed.
-type TrustCheck = Box<dyn FnMut(&Waker) -> io::Result<()> + Send + Sync>;
 
 /// The read size, which is the size of the largest record.
 const RECEIVED_BYTES: usize = 16 << 10;
@@ -28,7 +25,7 @@ pub(super) struct TlsSession {
     connection: Connection,
     /// Received bytes that will be decrypted once rustls has space for them.
     received: Vec<u8>,
-    check_trust: Option<TrustCheck>,
+    admission: Option<Admission>,
     common_name: Option<Arc<str>>,
     /// Whether `close_notify` has been queued.
     is_closed: bool,
@@ -40,16 +37,16 @@ impl TlsSession {
         Self {
             connection,
             received: Vec::new(),
-            check_trust: None,
+            admission: None,
             common_name: None,
             is_closed: false,
         }
     }
 
     /// Attaches the other end's common name, and the check that its certificate is still trusted.
-    pub(super) fn of(mut self, common_name: Option<String>, check_trust: TrustCheck) -> Self {
+    pub(super) fn of(mut self, common_name: Option<String>, admission: Admission) -> Self {
         self.common_name = common_name.map(Into::into);
-        self.check_trust = Some(check_trust);
+        self.admission = Some(admission);
         self
     }
 
@@ -144,8 +141,9 @@ impl Session for TlsSession {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(check_trust) = &mut self.check_trust {
-            check_trust(context.waker())?;
+        if let Some(admission) = &mut self.admission {
+            admission.wake_on_change(context.waker());
+            admission.confirm()?;
         }
         let before = buffer.remaining();
         loop {
@@ -181,6 +179,10 @@ impl Session for TlsSession {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        // Checking reads isn't enough, because a snapshot's sender only writes.
+        if let Some(admission) = &mut self.admission {
+            admission.confirm()?;
+        }
         ready!(self.poll_send(wire.as_mut(), context))?;
         let taken = self.connection.writer().write_vectored(slices)?;
         match self.poll_send(wire, context) {

@@ -1,95 +1,84 @@
-//! Certificate verification.
+//! Decides whom we trust. [`Trust::check`] is the only function that does, for both ends of every connection.
 //!
-//! webpki verifies certificates, but rejects two kinds that Go accepts and etcd's users have. The first is X.509
-//! version 1, which `openssl x509 -req` creates if there are no extensions. The second is a CA certificate used as a
-//! leaf, which `openssl req -x509` creates. Both are accepted here if they are in the CA file, or are signed directly
-//! by a CA in that file.
+//! webpki finds the way from a presented certificate to the CA file. Dates and revocations are then checked here along
+//! all of it, and on through the file to its top, because webpki takes the file's certificates on faith.
+//!
+//! webpki also rejects two kinds of certificate that Go accepts and etcd's users have. The first is X.509 version 1,
+//! which `openssl x509 -req` creates if there are no extensions. The second is a CA certificate used as a leaf, which
+//! `openssl req -x509` creates. Both are accepted here if they are in the CA file, or are signed directly by a CA in
+//! that file.
 
-use super::certificate::{Certificate, Purpose, Signed, content_of};
-use super::files::Files;
-use super::revocation::Revoked;
-use crate::config::Allowed;
+use super::authorities::Authorities;
+use super::certificate::{Certificate, Purpose};
+use super::chain::{Chain, KeyId, Link, Period, key_of, overlap};
+use super::record::RevocationRecord;
+use super::revocation::{Entries, List, ListDigest, Revocations, Revoked};
 use anyhow::{Context, ensure};
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
-    verify_tls13_signature_with_raw_key,
-};
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, ServerName, SubjectPublicKeyInfoDer, UnixTime,
-};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
-};
-use std::fmt;
-use std::path::Path;
+use aws_lc_rs::digest::{self, SHA256};
+use parking_lot::Mutex;
+use rustls::crypto::{WebPkiSupportedAlgorithms, aws_lc_rs::default_provider};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, TrustAnchor, UnixTime};
+use rustls::{CertificateError, Error, OtherError};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use x509_cert::der::{Decode, Encode};
-use x509_cert::spki::SubjectPublicKeyInfoOwned;
+use std::time::Duration;
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-/// The trusted CAs and the revoked certificates.
+/// How many verified chains are remembered.
+const VERIFIED_MAX: usize = 4096;
+
+type Verified = (Arc<Chain>, Period);
+
+/// Accepts or rejects a chain, given the position in the CA file at which it arrives.
+type Judge<'j> = &'j dyn Fn(&Chain, usize) -> Result<Period, webpki::Error>;
+
+/// The trusted CAs and the revoked certificates, as of one reading of the files.
 pub(super) struct Trust {
-    /// Everything in the CA file.
-    listed: Vec<(CertificateDer<'static>, Certificate)>,
-    /// The listed certificates that are allowed to sign others.
-    roots: Arc<RootCertStore>,
-    /// The webpki verifier, or `None` if there are no root CAs.
-    webpki: Option<Arc<dyn ClientCertVerifier>>,
+    authorities: Authorities,
+    /// The listed certificates that may sign others, and the position of each in the file.
+    anchors: (Vec<TrustAnchor<'static>>, Vec<usize>),
+    /// [`Authorities::periods`] for each listed certificate.
+    periods: Vec<Vec<Period>>,
+    old: BTreeSet<KeyId>,
     revoked: Revoked,
-    algorithms: WebPkiSupportedAlgorithms,
+    pub(super) revocations: Revocations,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    /// By the hash of what was presented. A chain is checked again after its handshake, and thousands of connections
+    /// can share one, so this saves most signature checks.
+    verified: Mutex<HashMap<Vec<u8>, Verified>>,
 }
 
 impl Trust {
-    pub(super) fn of_file(
-        files: &Files,
-        path: &Path,
-        provider: &Arc<CryptoProvider>,
-    ) -> anyhow::Result<Self> {
-        Self::of(files.certificates(path)?, provider)
-            .with_context(|| format!("cannot use {}", path.display()))
-    }
-
-    fn of(
-        certificates: Vec<CertificateDer<'static>>,
-        provider: &Arc<CryptoProvider>,
-    ) -> anyhow::Result<Self> {
-        let mut roots = RootCertStore::empty();
-        let mut listed = Vec::with_capacity(certificates.len());
-        for certificate in certificates {
-            let read = Certificate::read(&certificate).context("cannot read a CA certificate")?;
-            // Add only certificates that are allowed to sign, because webpki would accept a signature from any root.
-            if read.is_ca || read.is_version_1 {
-                roots
-                    .add(certificate.clone())
-                    // Drop the original error, whose text is only the name of a Rust variant.
-                    .ok()
+    pub(super) fn new(certificates: Vec<CertificateDer<'static>>) -> anyhow::Result<Self> {
+        let algorithms = default_provider().signature_verification_algorithms;
+        let authorities = Authorities::new(certificates, &algorithms)?;
+        let mut anchors = (Vec::new(), Vec::new());
+        for (at, it) in authorities.0.iter().enumerate() {
+            // webpki would accept a signature from any anchor.
+            if it.certificate.may_sign() {
+                // Drop the original error, whose text is only the name of a Rust variant.
+                let anchor = webpki::anchor_from_trusted_cert(&it.der).ok();
+                let anchor = anchor
                     .context("a CA certificate is malformed or unsupported; issue it again")?;
+                anchors.0.push(anchor.to_owned());
+                anchors.1.push(at);
             }
-            listed.push((certificate, read));
         }
-        let roots = Arc::new(roots);
-        let webpki = match roots.is_empty() {
-            true => None,
-            false => Some(
-                WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
-                    .build()?,
-            ),
-        };
-        Ok(Self {
-            listed,
-            roots,
-            webpki,
+        let trust = Self {
+            old: authorities.old(),
+            authorities,
+            anchors,
+            periods: Vec::new(),
             revoked: Revoked::default(),
-            algorithms: provider.signature_verification_algorithms,
-        })
+            revocations: Revocations::default(),
+            algorithms,
+            verified: Mutex::default(),
+        };
+        Ok(trust.rejecting(Revoked::default()))
     }
 
     /// Trusts the system's CAs.
-    pub(super) fn of_this_machine(provider: &Arc<CryptoProvider>) -> anyhow::Result<Self> {
+    pub(super) fn of_this_machine() -> anyhow::Result<Self> {
         let found = rustls_native_certs::load_native_certs();
         let is_usable = |certificate: &CertificateDer<'_>| Certificate::read(certificate).is_ok();
         let usable: Vec<_> = found.certs.into_iter().filter(is_usable).collect();
@@ -102,66 +91,192 @@ impl Trust {
                 .map(|error| format!(": {error}"))
                 .unwrap_or_default()
         );
-        Self::of(usable, provider)
+        // These CAs are unrelated, so none of them replaces another.
+        Ok(Self {
+            old: BTreeSet::new(),
+            ..Self::new(usable)?
+        })
     }
 
-    /// The subjects of all listed CAs, in DER, except for the newest CA and the CA that issued it.
-    pub(super) fn old_authorities(&self) -> Vec<Vec<u8>> {
-        let mut all = Vec::from_iter(self.listed.iter().map(|it| &it.1).filter(|it| it.is_ca));
-        all.sort_by_key(|it| it.valid_from());
-        let newest = all.pop();
-        all.retain(|it| {
-            newest.is_some_and(|new| ![&new.subject, &new.issuer].contains(&&it.subject))
-        });
-        all.into_iter().map(|it| it.subject.clone()).collect()
+    fn rejecting(self, revoked: Revoked) -> Self {
+        let all = 0..self.authorities.0.len();
+        Self {
+            periods: all
+                .map(|at| self.authorities.periods(at, &revoked))
+                .collect(),
+            revoked,
+            ..self
+        }
     }
 
-    /// Rejects the certificates in these revocation lists.
+    /// Rejects what these lists revoke, and what `record` has from earlier ones. Entries of unknown origin aren't
+    /// recorded, because a file that was put in the wrong place must not lock clients out for good.
     pub(super) fn without(
         mut self,
         lists: &[CertificateRevocationListDer<'_>],
+        own_chain: &[CertificateDer<'_>],
+        record: &RevocationRecord,
     ) -> anyhow::Result<Self> {
-        self.revoked = Revoked::read(lists)?;
-        Ok(self)
+        let signers = self.authorities.list_signers(own_chain, &self.algorithms);
+        let (mut in_file, mut revoked) = (Entries::new(), Revoked::default());
+        let report = &mut self.revocations;
+        for der in lists {
+            let list = List::read(der).context("not a certificate revocation list")?;
+            let list = list.context("the certificate revocation list has no issuer")?;
+            match signers.of(der, &self.algorithms) {
+                Some(key) => in_file.entry(key).or_default().extend(list.serials),
+                None => {
+                    revoked.of_unknown_origin.extend(list.serials);
+                    report.unknown_issuers.push(list.issuer_name);
+                }
+            }
+        }
+        revoked.by_authority = record.add(&in_file);
+        // The entries of a CA that has left the file stay on record in case it returns, but aren't reported.
+        for key in signers.keys() {
+            if let Some(serials) = revoked.by_authority.get(&key) {
+                report.kept += serials.len() - in_file.get(&key).map_or(0, BTreeSet::len);
+                report.lists.extend(ListDigest::new(&key, serials));
+            }
+        }
+        report
+            .lists
+            .extend(ListDigest::new(&[], &revoked.of_unknown_origin));
+        Ok(self.rejecting(revoked))
     }
 
     /// Verifies a presented certificate chain.
-    fn check(
+    pub(super) fn check(
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
         purpose: Purpose,
-    ) -> Result<Certificate, Error> {
+    ) -> Result<Arc<Chain>, Error> {
+        let hash = hash(leaf, intermediates, purpose);
+        if let Some((chain, period)) = self.verified.lock().get(&hash)
+            && period.contains(&now.as_secs())
+        {
+            return Ok(chain.clone());
+        }
+        let judge = |chain: &Chain, anchor| self.judge(chain, anchor, now);
+        let (chain, period) = self.find(leaf, intermediates, now, purpose, &judge)?;
+        let mut verified = self.verified.lock();
+        if verified.len() >= VERIFIED_MAX {
+            verified.clear();
+        }
+        verified.insert(hash, (chain.clone(), period));
+        Ok(chain)
+    }
+
+    /// Like [`Self::check`], but only for reports: it also returns a chain whose CA has expired or is revoked.
+    pub(super) fn trace(
+        &self,
+        presented: &[CertificateDer<'_>],
+        purpose: Purpose,
+    ) -> Option<Arc<Chain>> {
+        let ((leaf, intermediates), now) = (presented.split_first()?, UnixTime::now());
+        self.check(leaf, intermediates, now, purpose)
+            .ok()
+            .or_else(|| {
+                let found = self.find(leaf, intermediates, now, purpose, &|_, _| Ok(0..=0));
+                Some(found.ok()?.0)
+            })
+    }
+
+    /// Checks dates and revocations, and returns the period around `now` in which the whole chain is valid.
+    fn judge(&self, chain: &Chain, anchor: usize, now: UnixTime) -> Result<Period, webpki::Error> {
+        if chain.links.iter().any(|it| self.revoked.has(it)) {
+            return Err(webpki::Error::CertRevoked);
+        }
+        let whole = |above: &Period| {
+            let links = chain.links.iter();
+            links.fold(above.clone(), |period, it| overlap(&period, &it.period))
+        };
+        let periods = self.periods[anchor].iter().map(whole);
+        let best = periods.max_by_key(|it| (it.contains(&now.as_secs()), *it.end()));
+        let time = |seconds: &u64| UnixTime::since_unix_epoch(Duration::from_secs(*seconds));
+        match best {
+            None => Err(webpki::Error::CertRevoked),
+            Some(it) if now.as_secs() > *it.end() => Err(webpki::Error::CertExpired {
+                time: now,
+                not_after: time(it.end()),
+            }),
+            Some(it) if now.as_secs() < *it.start() => Err(webpki::Error::CertNotValidYet {
+                time: now,
+                not_before: time(it.start()),
+            }),
+            Some(it) => Ok(it),
+        }
+    }
+
+    /// Finds a chain of valid signatures from `leaf` to the CA file that `judge` accepts.
+    fn find(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        purpose: Purpose,
+        judge: Judge<'_>,
+    ) -> Result<Verified, Error> {
         let read =
-            |certificate| Certificate::read(certificate).map_err(|_| CertificateError::BadEncoding);
-        let certificate = read(leaf)?;
-        if self.revoked.contains(&certificate) {
-            return Err(CertificateError::Revoked.into());
-        }
-        for certificate in intermediates {
-            if self.revoked.contains(&read(certificate)?) {
-                return Err(CertificateError::Revoked.into());
-            }
-        }
-        let is_listed = self.listed.iter().any(|(listed, _)| listed == leaf);
-        if !is_listed && !certificate.is_version_1 && !certificate.is_ca {
-            self.ask_webpki(leaf, intermediates, now, purpose)?;
-            return Ok(certificate);
-        }
-        if now.as_secs() < certificate.valid_from() {
-            return Err(CertificateError::NotValidYet.into());
-        }
-        if !certificate.is_valid_at(now) {
-            return Err(CertificateError::Expired.into());
+            |der: &CertificateDer<'_>| Certificate::read(der).map_err(|_| webpki::Error::BadDer);
+        let certificate = read(leaf).map_err(tls_error)?;
+        let others = intermediates.iter().map(|it| Ok(key_of(&read(it)?)));
+        let presented = [Ok(key_of(&certificate))].into_iter().chain(others);
+        let presented = presented
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(tls_error)?;
+        let listed = &self.authorities.0;
+        let through = |below: &[Certificate], anchor: usize| -> Result<Verified, webpki::Error> {
+            let signers = below.iter().skip(1).map(key_of).chain([listed[anchor].key]);
+            let links = below.iter().zip(signers);
+            let chain = Chain {
+                links: links
+                    .map(|(it, signer)| Link::new(it, Some(signer)))
+                    .collect(),
+                anchor: listed[anchor].key,
+                presented: presented.clone(),
+                issuer_name: certificate.issuer.clone(),
+            };
+            let period = judge(&chain, anchor)?;
+            Ok((Arc::new(chain), period))
+        };
+        let position = listed.iter().position(|it| it.der == *leaf);
+        if position.is_none() && !certificate.may_sign() {
+            let along = |path: &VerifiedPath<'_>| {
+                let mut below = vec![certificate.clone()];
+                for it in path.intermediate_certificates() {
+                    below.push(read(&it.der())?);
+                }
+                let anchor = self.anchors.0.element_offset(path.anchor());
+                through(
+                    &below,
+                    self.anchors.1[anchor.ok_or(webpki::Error::UnknownIssuer)?],
+                )
+            };
+            return self
+                .ask_webpki(leaf, intermediates, now, purpose, &along)
+                .map_err(tls_error);
         }
         if !certificate.is_for(purpose) {
             return Err(CertificateError::InvalidPurpose.into());
         }
-        if !is_listed && !self.has_signed(leaf, &certificate, now) {
-            return Err(CertificateError::UnknownIssuer.into());
+        if let Some(position) = position {
+            return through(&[], position).map_err(tls_error);
         }
-        Ok(certificate)
+        let mut found = Err(webpki::Error::UnknownIssuer);
+        for (at, it) in listed.iter().enumerate() {
+            if found.is_err()
+                && !it.certificate.constrains_names
+                && it
+                    .certificate
+                    .has_issued(&certificate, leaf, &self.algorithms)
+            {
+                found = through(std::slice::from_ref(&certificate), at);
+            }
+        }
+        found.map_err(tls_error)
     }
 
     fn ask_webpki(
@@ -170,300 +285,117 @@ impl Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
         purpose: Purpose,
-    ) -> Result<(), Error> {
-        match (purpose, &self.webpki) {
-            (_, None) => Err(CertificateError::UnknownIssuer.into()),
-            (Purpose::Client, Some(webpki)) => webpki
-                .verify_client_cert(leaf, intermediates, now)
-                .map(|_| ()),
-            (Purpose::Server, Some(_)) => verify_server_cert_signed_by_trust_anchor(
-                &ParsedCertificate::try_from(leaf)?,
-                &self.roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            ),
-        }
-    }
-
-    /// Whether a CA in the file has signed the certificate directly.
-    fn has_signed(&self, leaf: &CertificateDer<'_>, read: &Certificate, now: UnixTime) -> bool {
-        let Ok(signed) = Signed::read(leaf) else {
-            return false;
+        along: &dyn Fn(&VerifiedPath<'_>) -> Result<Verified, webpki::Error>,
+    ) -> Result<Verified, webpki::Error> {
+        let usage = match purpose {
+            Purpose::Client => KeyUsage::client_auth(),
+            Purpose::Server => KeyUsage::server_auth(),
         };
-        self.listed.iter().any(|(_, issuer)| {
-            let may_sign = issuer.is_ca || issuer.is_version_1;
-            may_sign
-                && !issuer.constrains_names
-                && issuer.subject == read.issuer
-                && issuer.is_valid_at(now)
-                && self.is_signature_of(issuer, &signed)
-        })
+        let leaf = EndEntityCert::try_from(leaf)?;
+        // If this rejects a path, webpki looks for another.
+        let accepts = |path: &VerifiedPath<'_>| along(path).map(drop);
+        let (all, anchors) = (self.algorithms.all, &self.anchors.0);
+        let path = leaf.verify_for_usage(
+            all,
+            anchors,
+            intermediates,
+            now,
+            usage,
+            None,
+            Some(&accepts),
+        )?;
+        along(&path)
     }
 
-    fn is_signature_of(&self, issuer: &Certificate, signed: &Signed<'_>) -> bool {
-        let Some(key) = PublicKey::of(issuer) else {
-            return false;
-        };
-        let algorithms = self.algorithms.all.iter();
-        let mut algorithms = algorithms.filter(|algorithm| {
-            *algorithm.signature_alg_id() == *signed.algorithm
-                && *algorithm.public_key_alg_id() == *key.algorithm
-        });
-        algorithms.any(|algorithm| {
-            algorithm
-                .verify_signature(&key.bits, signed.message, &signed.signature)
-                .is_ok()
-        })
+    /// The names of the listed certificates, in DER.
+    pub(super) fn subjects(&self) -> impl Iterator<Item = &[u8]> {
+        self.authorities
+            .0
+            .iter()
+            .map(|it| &it.certificate.subject[..])
     }
-}
 
-/// A public key in the form that the verification algorithms take.
-struct PublicKey {
-    algorithm: Vec<u8>,
-    bits: Vec<u8>,
-}
+    /// Whether something has been revoked in a chain that was verified earlier.
+    pub(super) fn has_revoked(&self, chain: &Chain) -> bool {
+        let is_listed = self.authorities.0.iter().any(|it| it.key == chain.anchor);
+        chain.links.iter().any(|it| self.revoked.has(it))
+            || (is_listed && self.end_of(&chain.anchor).is_none())
+    }
 
-impl PublicKey {
-    fn of(certificate: &Certificate) -> Option<Self> {
-        let key = SubjectPublicKeyInfoOwned::from_der(&certificate.public_key).ok()?;
-        Some(Self {
-            algorithm: content_of(&key.algorithm.to_der().ok()?).ok()?,
-            bits: key.subject_public_key.raw_bytes().to_vec(),
-        })
+    /// When the CA file stops vouching for this key. `None` if it isn't listed, or is revoked.
+    fn end_of(&self, key: &KeyId) -> Option<u64> {
+        let all = self.authorities.0.iter().zip(&self.periods);
+        let periods = all.filter(|(it, _)| it.key == *key).flat_map(|it| it.1);
+        periods.map(|it| *it.end()).max()
     }
-}
 
-/// Verifies the handshake signature, which proves that the other end has the certificate's private key.
-fn verify_handshake_signature(
-    (message, leaf, signature): (&[u8], &CertificateDer<'_>, &DigitallySignedStruct),
-    algorithms: &WebPkiSupportedAlgorithms,
-    is_tls13: bool,
-) -> Result<HandshakeSignatureValid, Error> {
-    let certificate = Certificate::read(leaf).map_err(|_| CertificateError::BadEncoding)?;
-    if !certificate.is_version_1 {
-        return match is_tls13 {
-            true => verify_tls13_signature(message, leaf, signature, algorithms),
-            false => verify_tls12_signature(message, leaf, signature, algorithms),
-        };
+    /// When the first CA in the file expires that is needed: by the `own` chain, by the `others`, or as the newest.
+    ///
+    /// Once a CA has expired, it counts only for the own chain. The others are rejected by then, and so can't show that
+    /// they have moved on.
+    pub(super) fn expiry(&self, own: Option<&Chain>, others: &[&Chain], now: u64) -> Option<u64> {
+        let listed = || self.authorities.0.iter();
+        let newest = listed().filter(|it| it.certificate.is_ca && !self.old.contains(&it.key));
+        let needed = others.iter().map(|it| it.anchor);
+        let needed = BTreeSet::from_iter(needed.chain(newest.map(|it| it.key)));
+        let needed = needed.iter().filter_map(|it| self.end_of(it));
+        let own = own.and_then(|it| self.end_of(&it.anchor));
+        let first = needed.filter(|it| *it >= now).chain(own).min();
+        first.or_else(|| listed().filter_map(|it| self.end_of(&it.key)).max())
     }
-    // webpki can't parse a version 1 certificate.
-    if is_tls13 {
-        let key = SubjectPublicKeyInfoDer::from(certificate.public_key);
-        return verify_tls13_signature_with_raw_key(message, &key, signature, algorithms);
+
+    pub(super) fn sufficient_for(&self, chain: &Chain) -> BTreeSet<KeyId> {
+        self.authorities.sufficient_for(chain)
     }
-    let key = PublicKey::of(&certificate).ok_or(CertificateError::BadEncoding)?;
-    let known = algorithms.mapping.iter();
-    let known = known.filter(|(scheme, _)| *scheme == signature.scheme);
-    let mut known = known.flat_map(|(_, algorithms)| algorithms.iter());
-    let is_valid = known.any(|algorithm| {
-        *algorithm.public_key_alg_id() == *key.algorithm
-            && algorithm
-                .verify_signature(&key.bits, message, signature.signature())
-                .is_ok()
-    });
-    match is_valid {
-        true => Ok(HandshakeSignatureValid::assertion()),
-        false => Err(CertificateError::BadSignature.into()),
+
+    pub(super) fn has_old_authority(&self) -> bool {
+        !self.old.is_empty()
+    }
+
+    /// Whether removing the old CAs would lock out a chain for which any one of these keys is sufficient.
+    pub(super) fn needs_old_authority(&self, sufficient: &[&[u8]]) -> bool {
+        let listed = self.authorities.0.iter();
+        let mut usable = listed
+            .filter(|it| sufficient.contains(&&it.key[..]))
+            .peekable();
+        usable.peek().is_some() && usable.all(|it| self.old.contains(&it.key))
     }
 }
 
-/// The allowlist from `--peer-cert-allowed-cn` and similar flags.
-#[derive(Debug)]
-pub(super) enum Rules {
-    Everybody,
-    CommonNames(Vec<String>),
-    HostNames(Vec<ServerName<'static>>),
+fn hash(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    purpose: Purpose,
+) -> Vec<u8> {
+    let mut hash = digest::Context::new(&SHA256);
+    hash.update(&[u8::from(purpose == Purpose::Client)]);
+    for der in [&leaf[..]]
+        .into_iter()
+        .chain(intermediates.iter().map(|it| &it[..]))
+    {
+        hash.update(&(der.len() as u64).to_be_bytes());
+        hash.update(der);
+    }
+    hash.finish().as_ref().to_vec()
 }
 
-impl Rules {
-    pub(super) fn of(allowed: &Allowed) -> anyhow::Result<Self> {
-        let host_name = |name: &String| {
-            let read = ServerName::try_from(name.clone());
-            read.with_context(|| format!("{name:?} is not a valid host name for a certificate"))
-        };
-        Ok(match allowed {
-            Allowed::Everybody => Self::Everybody,
-            Allowed::CommonNames(names) => Self::CommonNames(names.clone()),
-            Allowed::HostNames(names) => {
-                Self::HostNames(names.iter().map(host_name).collect::<Result<_, _>>()?)
+/// The error decides which alert the other end gets.
+fn tls_error(error: webpki::Error) -> Error {
+    use webpki::Error as Pki;
+    Error::InvalidCertificate(match error {
+        Pki::BadDer | Pki::BadDerTime | Pki::TrailingData(_) => CertificateError::BadEncoding,
+        Pki::CertNotValidYet { .. } => CertificateError::NotValidYet,
+        Pki::CertExpired { .. } | Pki::InvalidCertValidity => CertificateError::Expired,
+        Pki::UnknownIssuer => CertificateError::UnknownIssuer,
+        Pki::CertRevoked => CertificateError::Revoked,
+        Pki::InvalidSignatureForPublicKey => CertificateError::BadSignature,
+        Pki::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
+        Pki::UnsupportedSignatureAlgorithmContext(it) => {
+            CertificateError::UnsupportedSignatureAlgorithmContext {
+                signature_algorithm_id: it.signature_algorithm_id,
+                supported_algorithms: it.supported_algorithms,
             }
-        })
-    }
-
-    fn check(&self, leaf: &CertificateDer<'_>, certificate: &Certificate) -> Result<(), Error> {
-        let is_allowed = match self {
-            Self::Everybody => true,
-            Self::CommonNames(names) => {
-                let name = certificate.common_name.as_ref();
-                name.is_some_and(|name| names.contains(name))
-            }
-            Self::HostNames(names) => ParsedCertificate::try_from(leaf).is_ok_and(|leaf| {
-                names
-                    .iter()
-                    .any(|name| verify_server_name(&leaf, name).is_ok())
-            }),
-        };
-        match is_allowed {
-            true => Ok(()),
-            // This error produces the same alert as in Go.
-            false => Err(CertificateError::NotValidForName.into()),
         }
-    }
-}
-
-/// Verifies client certificates.
-pub(super) struct ClientVerifier {
-    trust: Trust,
-    rules: Rules,
-    hints: Vec<DistinguishedName>,
-}
-
-impl ClientVerifier {
-    pub(super) fn has_revoked(&self, issuer: &[u8], serial: &[u8]) -> bool {
-        self.trust.revoked.has(issuer, serial)
-    }
-
-    pub(super) fn new(trust: Trust, rules: Rules) -> Self {
-        let hints = trust.listed.iter();
-        let hints = hints.filter_map(|(_, ca)| content_of(&ca.subject).ok());
-        let hints = hints.map(|name| DistinguishedName::in_sequence(&name));
-        Self {
-            hints: hints.collect(),
-            trust,
-            rules,
-        }
-    }
-
-    fn verify_chain(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), Error> {
-        let certificate = self
-            .trust
-            .check(leaf, intermediates, now, Purpose::Client)?;
-        self.rules.check(leaf, &certificate)
-    }
-
-    /// Verifies a chain that was presented earlier.
-    pub(super) fn admits(
-        &self,
-        presented: &[CertificateDer<'_>],
-        at: UnixTime,
-    ) -> Result<(), Error> {
-        let (leaf, intermediates) = presented
-            .split_first()
-            .ok_or(Error::NoCertificatesPresented)?;
-        self.verify_chain(leaf, intermediates, at)
-    }
-}
-
-impl fmt::Debug for ClientVerifier {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("ClientVerifier")
-    }
-}
-
-impl ClientCertVerifier for ClientVerifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &self.hints
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.verify_chain(leaf, intermediates, now)?;
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_handshake_signature((message, leaf, signature), &self.trust.algorithms, false)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_handshake_signature((message, leaf, signature), &self.trust.algorithms, true)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.algorithms.supported_schemes()
-    }
-}
-
-/// Verifies server certificates.
-pub(super) struct ServerVerifier {
-    /// `None` accepts any server.
-    trust: Option<Trust>,
-    rules: Rules,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl ServerVerifier {
-    pub(super) fn new(trust: Option<Trust>, rules: Rules, provider: &CryptoProvider) -> Self {
-        Self {
-            trust,
-            rules,
-            algorithms: provider.signature_verification_algorithms,
-        }
-    }
-}
-
-impl fmt::Debug for ServerVerifier {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("ServerVerifier")
-    }
-}
-
-impl ServerCertVerifier for ServerVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if let Some(trust) = &self.trust {
-            let certificate = trust.check(leaf, intermediates, now, Purpose::Server)?;
-            verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-            self.rules.check(leaf, &certificate)?;
-        }
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_handshake_signature((message, leaf, signature), &self.algorithms, false)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_handshake_signature((message, leaf, signature), &self.algorithms, true)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.algorithms.supported_schemes()
-    }
+        other => CertificateError::Other(OtherError(Arc::new(other))),
+    })
 }

@@ -8,6 +8,7 @@
 //! | [`options`] [`usage`] | the grammar of the command line; help and parse errors |
 //! | [`mod@run`] [`invocation`] [`outcome`] | the dispatch; the steps around a command; a command's output and exit code |
 //! | [`session`] | clients for the endpoints and the user that the flags name |
+//! | [`admin_folder`] | the revocation lists that `quorate init` has written |
 //! | [`mod@print`] [`go`] | the output formats; Go's quoting and parsing |
 //! | [`terminal`] [`roster`] | escaping and columns for a terminal; members by name |
 //! | [`repl`] | `quorate shell` |
@@ -37,6 +38,7 @@ pub mod usage;
 // that job uses a new name each time, so it has to remove them itself.
 pub mod partial_file;
 
+mod admin_folder;
 mod adopt;
 mod alarm;
 mod archive;

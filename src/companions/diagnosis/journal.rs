@@ -29,6 +29,9 @@ const SELF_REPORTED: &[Kind] = &[
     Kind::MemberBehind,
     Kind::MemberStalled,
     Kind::NameServerSilent,
+    Kind::RevocationListUnknown,
+    Kind::RevocationsKept,
+    Kind::RevocationsUnsaved,
 ];
 /// These take two members to notice, so they can disappear when any member stops.
 const BETWEEN_MEMBERS: &[Kind] = &[
@@ -37,6 +40,7 @@ const BETWEEN_MEMBERS: &[Kind] = &[
     Kind::SlowLink,
     Kind::LargePacketsLost,
     Kind::SettingsDiffer,
+    Kind::RevocationsDiffer,
 ];
 
 /// Whether a finding could be missing only because the `silent` members don't report.

@@ -2,12 +2,13 @@
 //!
 //! Every second, each member asks the others for their reports and builds a frame from them. [`assess`] derives a
 //! verdict from that frame alone. Nothing here affects how a member behaves, except that [`self_check`] renews self-signed
-//! certificates, and says when new peer certificates are safe to connect with.
+//! certificates, saves revocations, and says when new peer certificates are safe to connect with.
 //!
 //! | file | what |
 //! |---|---|
 //! | [`self_check`] [`settings`] | what a member adds to its own report: pauses, certificates, connections and flags |
 //! | [`handshakes`] | whether new connections to the peers would work |
+//! | [`revocations`] | which revocation lists a member has, and saving their entries |
 //! | [`start_files`] | whether the keys and log directories would allow a restart |
 //! | [`runs`] [`offline`] | how a member's last runs ended; why it isn't running |
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
@@ -40,6 +41,7 @@ pub mod outage;
 mod proxies;
 pub mod report;
 mod restored;
+mod revocations;
 pub mod runs;
 mod self_check;
 mod settings;

@@ -20,7 +20,6 @@ use quorate_base::config::{Config, QUORATE_VERSION};
 use quorate_base::env::Env;
 use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_base::telemetry::time_text;
-use quorate_base::tls::ServerTls;
 use quorate_node::{Member, Node, PendingInspections};
 use quorate_proto::peer::{CertificateUse, Condition};
 use quorate_store::mvcc::Quota;
@@ -42,7 +41,6 @@ const EVENTS_MAX: usize = 256;
 pub struct Monitor {
     node: Arc<Node>,
     own: SelfCheck,
-    client_port: Option<ServerTls>,
     proxies: ProxyCheck,
     config: Config,
     addresses: Vec<String>,
@@ -97,7 +95,6 @@ impl Monitor {
         };
         Ok(Self {
             node,
-            client_port: certificates.for_clients.clone(),
             own: SelfCheck::new(certificates, process, config, env)?,
             proxies: ProxyCheck::new(peer_network),
             config: config.clone(),
@@ -217,27 +214,22 @@ impl Monitor {
     }
 
     pub fn certificate_uses(&self) -> Vec<CertificateUse> {
-        let holders = self.client_port.iter().flat_map(ServerTls::holders);
-        let own = self.client_port.as_ref().map(|it| CertificateUse {
-            issuer: it.own_issuer().into(),
-            common_name: self.node.replica.identity.name.clone(),
-            is_own: true,
-            ..CertificateUse::default()
-        });
-        holders.map(old_authority::message).chain(own).collect()
+        old_authority::uses(&self.own.tls, &self.node.replica.identity.name)
     }
 
     async fn old_authority(&self, peers: &[Member], is_root: bool) -> Option<Advice> {
-        let old = self.client_port.as_ref()?.old_authorities();
-        old.first()?;
+        let tls = &self.own.tls;
+        tls.trusts().find(|it| it.1.has_old_authority())?;
         let (mut uses, mut silent) = (Vec::new(), Vec::new());
         for (member, answer) in self.node.inspector.client_uses(Instant::now() + TICK).await {
-            match answer {
-                Ok(answer) => uses.extend(answer.certificates),
-                Err(_) => silent.extend(peers.iter().find(|it| it.id == member).map(Member::label)),
+            let reported = answer.map(|it| it.certificates).unwrap_or_default();
+            // Members of 0.2.0 report only their CAs' names, which prove nothing.
+            match reported.iter().any(|it| it.is_for_peers.is_some()) {
+                true => uses.extend(reported),
+                false => silent.extend(peers.iter().find(|it| it.id == member).map(Member::label)),
             }
         }
-        old_authority::advice(&old, &uses, &silent, is_root)
+        old_authority::advice(|it| old_authority::is_old(tls, it), &uses, &silent, is_root)
     }
 
     async fn fresh_report(&self) -> Report {

@@ -2,41 +2,73 @@
 //! because some clusters keep two CAs permanently.
 
 use super::advice::{Advice, OLD_CA};
-use super::text::{duration_text, listed};
-use quorate_base::tls::{Holder, Usage};
+use super::self_check::Certificates;
+use super::text::{agreeing, duration_text, listed};
+use quorate_base::tls::{Caller, Reliance, ServerTls};
 use quorate_proto::peer::CertificateUse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
 
 const NAMED_MAX: usize = 20;
 
-pub(super) fn message((holder, usage): (Holder, Usage)) -> CertificateUse {
-    let age = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+fn message(reliance: Reliance, is_for_peers: bool) -> CertificateUse {
     CertificateUse {
-        issuer: holder.issuer.into(),
-        common_name: holder.common_name,
-        host: holder.host,
-        closed_ms: (usage.open == 0).then(|| age(usage.last_closed)),
-        opened_ms: age(usage.last_opened),
-        is_own: false,
+        issuer: reliance.issuer_name.into(),
+        authorities: reliance.authorities.into_iter().map(Into::into).collect(),
+        is_for_peers: Some(is_for_peers),
+        ..CertificateUse::default()
     }
 }
 
+/// The certificates of the member `name` on both ports, and those of its recent clients.
+pub(super) fn uses(tls: &Certificates, name: &str) -> Vec<CertificateUse> {
+    let age = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let of_client = |it: Caller| CertificateUse {
+        common_name: it.common_name,
+        host: it.host,
+        closed_ms: (it.usage.open == 0).then(|| age(it.usage.last_closed)),
+        opened_ms: age(it.usage.last_opened),
+        ..message(it.reliance, false)
+    };
+    let for_clients = tls.for_clients.iter().map(|it| (it.own_reliance(), false));
+    let for_peers = tls
+        .for_peers
+        .iter()
+        .flat_map(|(port, calls)| [port.own_reliance(), calls.own_reliance()]);
+    let own = for_clients.chain(for_peers.map(|it| (it, true)));
+    let own = own.map(|(reliance, is_for_peers)| CertificateUse {
+        common_name: name.to_owned(),
+        is_own: true,
+        ..message(reliance.unwrap_or_default(), is_for_peers)
+    });
+    let clients = tls.for_clients.iter().flat_map(ServerTls::callers);
+    clients.map(of_client).chain(own).collect()
+}
+
+/// This member's CA files decide, because the member that reported the use may not have the new CA yet.
+pub(super) fn is_old(tls: &Certificates, used: &CertificateUse) -> bool {
+    let port = if used.is_for_peers() {
+        "peer"
+    } else {
+        "client"
+    };
+    let authorities = Vec::from_iter(used.authorities.iter().map(|it| &it[..]));
+    tls.trusts()
+        .any(|(name, trust)| name == port && trust.needs_old_authority(&authorities))
+}
+
 /// `uses` lists the certificate uses that all members except the `silent` ones have reported. A client counts as
-/// migrated if it has closed its connections that used an `old` CA, and has since opened one with another CA.
+/// migrated if it has closed its connections that needed an old CA, and has since opened one with another CA.
 pub(super) fn advice(
-    old: &[Vec<u8>],
+    is_old: impl Fn(&CertificateUse) -> bool,
     uses: &[CertificateUse],
     silent: &[String],
     is_root: bool,
 ) -> Option<Advice> {
-    let (with_old, with_new): (Vec<_>, Vec<_>) = uses
-        .iter()
-        .partition(|it| old.iter().any(|old| *old == it.issuer));
+    let (with_old, with_new): (Vec<_>, Vec<_>) = uses.iter().partition(|it| is_old(it));
     let (members, with_old): (Vec<_>, Vec<_>) = with_old.into_iter().partition(|it| it.is_own);
-    let members = members
-        .iter()
-        .map(|it| format!("the member {}", it.common_name));
+    let members = BTreeSet::from_iter(members.iter().map(|it| &it.common_name));
+    let members = members.into_iter().map(|it| format!("the member {it}"));
     let (mut moved, mut clients) = (BTreeMap::new(), BTreeMap::new());
     for it in with_new {
         let age = moved
@@ -66,8 +98,9 @@ pub(super) fn advice(
     let more = (clients.len() > NAMED_MAX).then(|| format!("{} more", clients.len() - NAMED_MAX));
     let unknown = (!silent.is_empty()).then(|| {
         format!(
-            "possibly the clients of {}, which didn't report",
-            listed(silent)
+            "possibly {} and {} clients, for lack of a report",
+            listed(silent),
+            agreeing(silent.len(), "its", "their")
         )
     });
     let names = Vec::from_iter(members.chain(names).chain(more).chain(unknown));
@@ -93,17 +126,17 @@ mod tests {
 
     fn used(issuer: u8, name: &str, opened_ms: u64, closed_ms: Option<u64>) -> CertificateUse {
         CertificateUse {
-            issuer: vec![issuer].into(),
+            authorities: vec![vec![issuer].into()],
             common_name: name.to_owned(),
             host: "h".to_owned(),
             closed_ms,
             opened_ms,
-            is_own: false,
+            ..CertificateUse::default()
         }
     }
 
     fn text(uses: &[CertificateUse], silent: &[String], is_root: bool) -> String {
-        advice(&[vec![0]], uses, silent, is_root)
+        advice(|it| it.authorities[0][..] == [0], uses, silent, is_root)
             .unwrap_or_default()
             .text
     }
@@ -133,7 +166,10 @@ mod tests {
             is_own: true,
             ..used(issuer, name, 0, None)
         };
-        assert!(text(&[own(1, "n1"), own(0, "n2")], &[], true).ends_with("out: the member n2."));
+        assert!(
+            text(&[own(1, "n1"), own(0, "n2"), own(0, "n2")], &[], true)
+                .ends_with("out: the member n2.")
+        );
     }
 
     #[test]

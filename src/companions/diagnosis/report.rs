@@ -4,9 +4,12 @@ use super::advice::Advice;
 use super::frame::{Frame, MemberState, id_text};
 use super::verdict::Verdict;
 use quorate_base::telemetry::time_text;
+use quorate_base::tls::ListDigest;
 use quorate_base::types::HexId;
 use quorate_node::{Member, MemberIdentity, UpgradeStatus};
+use quorate_proto::peer::RevocationList;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -45,6 +48,27 @@ pub struct MemberRow {
     /// When the member's process started. This tells apart two processes that have the same member ID.
     pub started_ms: Option<u64>,
     pub leader_priority: Option<i32>,
+    /// What is revoked on the `client` and the `peer` port, if that asks for certificates. Also `None` for 0.2.0.
+    pub revocations: Option<BTreeMap<String, Vec<ListDigest>>>,
+}
+
+fn revocations(state: &MemberState) -> Option<BTreeMap<String, Vec<ListDigest>>> {
+    let condition = state
+        .evidence
+        .condition
+        .as_ref()
+        .filter(|_| state.silent == 0)?;
+    let digest = |it: &RevocationList| ListDigest {
+        authority: it.authority.clone(),
+        entries: usize::try_from(it.entries).unwrap_or(usize::MAX),
+        digest: it.digest.clone(),
+    };
+    let ports = condition.revocations.as_ref()?.ports.iter();
+    Some(
+        ports
+            .map(|it| (it.port.clone(), it.lists.iter().map(digest).collect()))
+            .collect(),
+    )
 }
 
 impl Report {
@@ -85,6 +109,7 @@ impl Report {
                     .condition
                     .as_ref()
                     .map(|it| it.leader_priority),
+                revocations: revocations(state),
                 sync_p99_ms: state.disk,
                 size_bytes: details.map(|it| it.size),
                 free_bytes: details

@@ -2,15 +2,17 @@
 
 use super::runs::{self, Run};
 use super::start_files::StartFiles;
-use super::{handshakes, settings};
+use super::{handshakes, revocations, settings};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::config::Config;
 use quorate_base::connections::{Connections, Usage};
 use quorate_base::env::{Env, Network, Worker, network_dns};
-use quorate_base::tls::{ClientTls, Expiries, OwnCertificate, ServerTls};
+use quorate_base::tls::{ClientTls, Expiries, LiveTrust, OwnCertificate, ServerTls};
 use quorate_node::Node;
 use quorate_proto::peer::{
     Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
+    RevocationReport,
 };
 use quorate_raft::Ticker;
 use std::collections::VecDeque;
@@ -71,18 +73,34 @@ impl Certificates {
         of_peers.into_iter().chain(of_clients).collect()
     }
 
-    fn read(&self) -> Vec<ExpiringCertificate> {
-        let of_clients = self.for_clients.iter().flat_map(ServerTls::expiries);
+    /// The trust of the `client` and of the `peer` port, if that asks for certificates.
+    pub(super) fn trusts(&self) -> impl Iterator<Item = (&'static str, &LiveTrust)> {
+        let ports = [
+            ("client", self.for_clients.as_ref()),
+            ("peer", self.for_peers.as_ref().map(|it| &it.0)),
+        ];
+        ports
+            .into_iter()
+            .filter_map(|(name, port)| Some((name, port?.trust()?)))
+    }
+
+    fn read(&self, unix_ms: u64) -> Vec<ExpiringCertificate> {
+        let of_clients = self.for_clients.iter().flat_map(|it| it.expiries(unix_ms));
         let of_peers = self
             .for_peers
             .iter()
-            .flat_map(|(port, calls)| [port.expiries(), calls.expiries()]);
-        let of_peers = Expiries::from_iter(of_peers.flatten()).into_iter();
-        let all = of_peers
+            .flat_map(|(port, calls)| [port.expiries(unix_ms), calls.expiries(unix_ms)]);
+        let mut earliest = Expiries::new();
+        for (file, seconds) in of_peers.flatten() {
+            let known = earliest.entry(file).or_insert(seconds);
+            *known = seconds.min(*known);
+        }
+        let all = earliest
+            .into_iter()
             .map(|it| (it, true))
             .chain(of_clients.map(|it| (it, false)));
         all.map(|((file, seconds), is_for_peers)| ExpiringCertificate {
-            file: file.display().to_string(),
+            file,
             expires_ms: seconds.saturating_mul(1000),
             is_for_peers,
         })
@@ -94,7 +112,9 @@ pub(super) struct SelfCheck {
     settings: Vec<String>,
     /// `None` if there are no files to check. They are read on the worker, because their disk can hang.
     worker: Option<Worker>,
-    tls: Certificates,
+    /// Saves revocations. It is separate, so that a hung data disk doesn't stop the checks of the certificate files.
+    saver: Option<Worker>,
+    pub(super) tls: Certificates,
     start_files: Arc<StartFiles>,
     certificates: Mutex<Vec<ExpiringCertificate>>,
     /// `None` unless members verify each other's certificates.
@@ -117,7 +137,11 @@ impl SelfCheck {
         let start_files = Arc::new(StartFiles::new(config, env));
         let worker =
             (has_tls || !start_files.is_empty()).then(|| env.threads.worker("certificates"));
+        let has_lists = tls.trusts().any(|it| it.1.crl_file().is_some());
         Ok(Self {
+            saver: has_lists
+                .then(|| env.threads.worker("revocations"))
+                .transpose()?,
             settings: settings::compared(config),
             peer_network: tls
                 .for_peers
@@ -126,7 +150,7 @@ impl SelfCheck {
             rehearsal: watch::Sender::default(),
             wants_rehearsal: Notify::new(),
             process,
-            certificates: Mutex::new(tls.read()),
+            certificates: Mutex::new(tls.read(env.clock.unix_ms())),
             worker: worker.transpose()?,
             tls,
             start_files,
@@ -151,7 +175,14 @@ impl SelfCheck {
         });
         let paused: Duration = self.pauses.lock().iter().map(|(_, length)| length).sum();
         let rehearsal = self.rehearsal.borrow();
+        let ports = self
+            .tls
+            .trusts()
+            .filter_map(|(port, trust)| revocations::message(port, trust));
         Condition {
+            revocations: Some(RevocationReport {
+                ports: ports.collect(),
+            }),
             certificate_errors: rehearsal.certificate_errors.clone(),
             failed_handshakes: rehearsal.failed_handshakes.clone(),
             connections: self.process.connections.shortage().map(usage_message),
@@ -177,10 +208,22 @@ impl SelfCheck {
 
     pub(super) async fn follow_certificates(&self, node: &Node) {
         tokio::join!(
-            self.follow_expiries(),
+            self.follow_expiries(node),
+            self.save_revocations(),
             self.rehearse_restarts(node),
             self.renew_own()
         );
+    }
+
+    async fn save_revocations(&self) {
+        if let Some(saver) = &self.saver {
+            join_all(
+                self.tls
+                    .trusts()
+                    .map(|(_, trust)| revocations::keep_saved(trust, saver)),
+            )
+            .await;
+        }
     }
 
     async fn renew_own(&self) {
@@ -216,8 +259,16 @@ impl SelfCheck {
                 Some(network) => handshakes::check_all(network.as_ref(), &peers).await,
                 None => Default::default(),
             };
+            // Links are also replaced once a peer has a new certificate. Otherwise revoking its old one, or removing the
+            // old CA, would close them in the middle of calls.
+            let renewals = self
+                .tls
+                .for_peers
+                .as_ref()
+                .map_or(0, |it| it.1.renewals_seen());
             for peer in accepted.into_iter().filter(|_| version() == tested) {
-                node.peer_meters().note_accepted_certificates(peer, tested);
+                node.peer_meters()
+                    .note_accepted_certificates(peer, tested + renewals);
             }
             let certificate_errors = errors.unwrap_or_default();
             failed_rounds = match certificate_errors.is_empty() && failed_handshakes.is_empty() {
@@ -240,11 +291,11 @@ impl SelfCheck {
         }
     }
 
-    async fn follow_expiries(&self) {
+    async fn follow_expiries(&self, node: &Node) {
         while let Some(worker) = &self.worker {
             sleep(CERTIFICATE_INTERVAL).await;
-            let tls = self.tls.clone();
-            if let Ok(certificates) = worker.run(move || tls.read()).await {
+            let (tls, unix_ms) = (self.tls.clone(), node.replica.unix_ms());
+            if let Ok(certificates) = worker.run(move || tls.read(unix_ms)).await {
                 *self.certificates.lock() = certificates;
             }
         }

@@ -57,6 +57,10 @@ kinds! {
     ArchiveBehind "archive-behind",
     ArchiveDamaged "archive-damaged",
     ArchiveUnverified "archive-unverified",
+    RevocationListUnknown "revocation-list-unknown",
+    RevocationsDiffer "revocations-differ",
+    RevocationsKept "revocations-kept",
+    RevocationsUnsaved "revocations-unsaved",
     SettingsDiffer "settings-differ",
     Unconfirmed "unconfirmed",
 }
@@ -75,7 +79,7 @@ pub enum Severity {
     Warning,
     /// The cluster serves, with less redundancy than it should have.
     Degraded,
-    /// Writes are blocked or rejected.
+    /// Writes are blocked or rejected, or a revocation list is of unknown origin.
     Critical,
 }
 

@@ -540,6 +540,8 @@ pub fn may_be_data(name: &str) -> bool {
         LOCK,
         "identity.json.tmp",
         "runs.json",
+        "revoked-client",
+        "revoked-peer",
         disk_quota::MARK,
         "lost+found",
         "Thumbs.db",

@@ -2,10 +2,12 @@
 //!
 //! [`sources`] asks them, [`text`] formats the result for people, and [`bundle`] saves a bug report.
 //! [`agreement`] compares their answers, and [`saturation`] and [`largest`] name the busiest clients and the largest prefix.
+//! [`revocations`] compares their lists with the administrator's.
 
 mod agreement;
 mod bundle;
 mod largest;
+mod revocations;
 mod saturation;
 mod sources;
 mod text;
@@ -83,7 +85,9 @@ pub(super) async fn run(
     notes.extend(saturation::with_names(&saturation));
     if best.is_some() {
         let failing = failing_endpoints(&sources).filter(|_| has_endpoints);
-        for finding in conflict.into_iter().chain(failing) {
+        let (outdated, unchecked) = revocations::check(session, reports(&sources).map(|it| it.1));
+        notes.extend(unchecked);
+        for finding in conflict.into_iter().chain(failing).chain(outdated) {
             add_finding(&mut report.verdict, finding);
         }
     }

@@ -1,5 +1,6 @@
 //! Reaching the endpoints: DNS discovery if the flags request it, and TLS if the flags or an endpoint require it.
 
+use crate::admin_folder;
 use crate::options::Global;
 use crate::outcome::{Failure, complain};
 use quorate_base::config::CertificateFiles;
@@ -74,7 +75,7 @@ pub(crate) async fn look_up_endpoints(global: &Global) {
 
 /// A network that uses the TLS settings from the flags for every endpoint with a secure scheme.
 pub(crate) fn secured(env: &Env, global: &Global) -> Result<Arc<dyn Network>, Failure> {
-    let settings = settings(global)?;
+    let settings = settings(env, global)?;
     let has_files = settings.trusted_ca_file.is_some() || settings.certificate.is_some();
     let worker = env.threads.worker("tls");
     let tls = ClientTls::new(
@@ -95,7 +96,7 @@ pub(crate) async fn connect_http1(
     global: &Global,
     endpoint: &str,
 ) -> anyhow::Result<Stream> {
-    let settings = settings(global).map_err(|it| anyhow::Error::msg(it.text))?;
+    let settings = settings(env, global).map_err(|it| anyhow::Error::msg(it.text))?;
     let tls = ClientTls::for_http1(settings, env.threads.worker("tls")?);
     let address = client::address(&with_scheme(global, endpoint)).map_err(anyhow::Error::msg)?;
     Ok(tls.over(env.network.clone()).connect(&address).await?)
@@ -125,7 +126,7 @@ fn is_name_checked(global: &Global) -> bool {
     !global.discovery_srv.is_empty() && !global.insecure_discovery
 }
 
-fn settings(global: &Global) -> Result<ClientTlsSettings, Failure> {
+fn settings(env: &Env, global: &Global) -> Result<ClientTlsSettings, Failure> {
     let file = |flag: &str, value: &Option<String>| match value.as_deref() {
         None => Ok(None),
         Some("") => Err(Failure::bad_arguments(format!(
@@ -138,6 +139,9 @@ fn settings(global: &Global) -> Result<ClientTlsSettings, Failure> {
     let trusted_ca_file = file("cacert", &global.cacert)?;
     let certificate = CertificateFiles::of_flags(cert, key).map_err(Failure::bad_arguments)?;
     Ok(ClientTlsSettings {
+        crl_file: trusted_ca_file
+            .as_ref()
+            .and_then(|it| admin_folder::list_for_commands(env, it)),
         trusted_ca_file,
         certificate,
         skips_verification: global.insecure_skip_tls_verify,

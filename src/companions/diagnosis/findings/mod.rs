@@ -11,6 +11,7 @@ mod history;
 mod members;
 mod network;
 mod process;
+mod revocations;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -53,6 +54,10 @@ const RULES: &[Rule] = &[
     configuration::rejected_certificate,
     configuration::expiring_certificate,
     configuration::different_settings,
+    revocations::unknown_origin,
+    revocations::different,
+    revocations::kept,
+    revocations::unsaved,
     archive::behind,
     archive::unverified,
 ];
@@ -124,8 +129,15 @@ fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
         Some(worst) => unwell(cluster, worst),
         None => well(cluster),
     };
-    let advice = advertised::advice_on_client_urls(members).unwrap_or_default();
-    let detail = format!("{} {advice}", verdict.detail).trim().to_owned();
+    let remarks = [
+        Some(verdict.detail.clone()),
+        advertised::advice_on_client_urls(members),
+        revocations::unreported(cluster),
+    ];
+    let detail = Vec::from_iter(remarks.into_iter().flatten())
+        .join(" ")
+        .trim()
+        .to_owned();
     let unhealthy = frame.of.iter().filter_map(|it| {
         let state = match cluster.trouble(it) {
             // `quorate dev` still gets reports from a member that no peer can reach, so it knows that the member is
@@ -208,6 +220,10 @@ fn unwell(cluster: Cluster<'_>, worst: &Finding) -> Verdict {
     ];
     let prevents_restart = certificates.iter().any(|it| worst.kind == it.name());
     let (health, status) = match worst.severity {
+        // This is the only critical finding that doesn't stop writes, and it sorts after all those that do.
+        Severity::Critical if worst.kind == Kind::RevocationListUnknown.name() => {
+            (Health::AtRisk, "At risk")
+        }
         Severity::Critical if is_led && !cluster.frame.alarms.is_empty() => {
             (Health::Down, "Writes are rejected")
         }

@@ -4,7 +4,8 @@ use crate::frames::Frames;
 use quorate_node::Observation;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
-    Condition, ExpiringCertificate, InspectResponse, InspectedAlarm, LinkCondition, Position,
+    Condition, ExpiringCertificate, InspectResponse, InspectedAlarm, LinkCondition,
+    PortRevocations, Position, RevocationList, RevocationReport,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use std::time::Duration;
@@ -359,6 +360,67 @@ fn certificate_that_is_not_valid_yet_is_not_called_expired() {
         frame.diagnosed().headline,
         "A certificate for the peer port isn't valid yet on n3."
     );
+}
+
+/// Gives a member's client port a list with these entries, one for each letter.
+fn revoke<'f>(frame: &'f mut Frame, id: u64, entries: &str) -> &'f mut PortRevocations {
+    let list = (!entries.is_empty()).then(|| RevocationList {
+        authority: "ca".to_owned(),
+        entries: entries.len() as u64,
+        digest: entries.to_owned(),
+    });
+    let ports = vec![PortRevocations {
+        port: "client".to_owned(),
+        lists: Vec::from_iter(list),
+        ..PortRevocations::default()
+    }];
+    &mut frame
+        .report(id)
+        .revocations
+        .insert(RevocationReport { ports })
+        .ports[0]
+}
+
+#[test]
+fn members_that_lack_a_revocation_are_named() {
+    for (lists, behind) in [
+        (["ab", "ab", "ab"], ""),
+        (["ab", "ab", ""], "n3"),
+        (["a", "ab", "a"], "n1n3"),
+        (["ab", "ac", "ab"], "n1n2n3"),
+    ] {
+        let mut frame = healthy(3);
+        for (id, entries) in (1..).zip(lists) {
+            revoke(&mut frame, id, entries);
+        }
+        let found = frame.diagnosed().findings.pop().unwrap_or_default();
+        assert_eq!(found.members.concat(), behind, "{lists:?}");
+    }
+}
+
+#[test]
+fn older_release_is_named_as_unchecked_and_does_not_block_its_upgrade() {
+    let mut frame = healthy(3);
+    revoke(&mut frame, 1, "a");
+    revoke(&mut frame, 2, "a");
+    let verdict = frame.diagnosed();
+    assert_eq!(verdict.health, Health::Healthy);
+    assert!(verdict.detail.contains("lists of n3 weren't checked"));
+}
+
+#[test]
+fn list_of_unknown_origin_is_critical_but_is_not_taken_for_an_outage() {
+    let mut frame = healthy(3);
+    revoke(&mut frame, 1, "").unknown_issuers = vec!["CN=other".to_owned()];
+    let verdict = frame.diagnosed();
+    assert_eq!(
+        (verdict.health, verdict.findings[0].severity),
+        (Health::AtRisk, Severity::Critical)
+    );
+    frame.leaderless = NOW - 90_000;
+    frame.lose(2, "refused");
+    frame.lose(3, "refused");
+    assert_eq!(frame.diagnosed().health, Health::Down);
 }
 
 #[test]
