@@ -1,6 +1,6 @@
 //! TLS listeners: which clients they accept, and how they reload their files.
 
-use crate::harness::authority::{Authority, replace};
+use crate::harness::authority::{Authority, join, replace};
 use quorate::config::{Allowed, CertificateFiles, TlsSettings};
 use quorate::env::network::{Network, secure_address};
 use quorate::env::network_memory::MemoryNetwork;
@@ -8,11 +8,13 @@ use quorate::env::{Listener, Stream, Worker};
 use quorate::tls::{Callers, ClientTls, ClientTlsSettings, SecureListener, ServerTls};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 
 /// A listener that greets each accepted client with its common name, then echoes its input.
-struct Port {
+pub(super) struct Port {
     network: MemoryNetwork,
     serving: tokio::task::JoinHandle<()>,
 }
@@ -51,12 +53,12 @@ impl Port {
         Self { network, serving }
     }
 
-    async fn for_clients(settings: TlsSettings) -> Self {
+    pub(super) async fn for_clients(settings: TlsSettings) -> Self {
         Self::open(settings, Callers::Clients, false).await
     }
 
     /// Connects as `client` and returns the greeting.
-    async fn greets(&self, client: &ClientTls) -> io::Result<String> {
+    pub(super) async fn greets(&self, client: &ClientTls) -> io::Result<String> {
         let network = client.over(Arc::new(self.network.clone()));
         greeting(network.connect(&secure_address("member:1")).await?).await
     }
@@ -235,7 +237,7 @@ async fn revoked_client_is_rejected_immediately_even_on_a_resumed_session() {
     // certificate `good`, which comes from the first CA.
     let stranger = Authority::new(dir.path(), "stranger");
     let listed = dir.path().join("listed.crt");
-    replace(&listed, std::fs::read(authority.file()).unwrap());
+    join(&listed, [authority.file(), stranger.file()]);
     let mut settings = port_with(&member, &authority);
     settings.trusted_ca_file = Some(listed.clone());
     settings.crl_file = Some(authority.revoke("list.crl", &[7]));
@@ -258,12 +260,65 @@ async fn revoked_client_is_rejected_immediately_even_on_a_resumed_session() {
         "existing connections must be closed too"
     );
     // Remove the CA from the trusted file.
-    replace(&listed, std::fs::read(stranger.file()).unwrap());
+    join(&listed, [stranger.file()]);
     let refused = port.greets(&good).await.unwrap_err();
     assert_eq!(
         refused.to_string(),
         "remote error: tls: unknown certificate authority"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn dialed_connection_closes_when_its_server_is_revoked_or_no_longer_trusted() {
+    for is_revoked in [true, false] {
+        let (dir, authority, caller) = fixture();
+        let member = authority.issue_as("server", &["member"], |it| {
+            it.serial_number = Some(5.into())
+        });
+        let port = Port::for_clients(port_with(&member, &authority)).await;
+        let (listed, other) = (
+            dir.path().join("listed"),
+            Authority::new(dir.path(), "other"),
+        );
+        let settings = ClientTlsSettings {
+            trusted_ca_file: Some(join(&listed, [authority.file()])),
+            crl_file: Some(authority.revoke("list.crl", &[])),
+            certificate: Some(caller),
+            ..ClientTlsSettings::default()
+        };
+        let network =
+            ClientTls::new(settings, Worker::inline()).over(Arc::new(port.network.clone()));
+        let address = secure_address("member:1");
+        let mut idle = network.connect(&address).await.unwrap();
+        let mut writing = network.connect(&address).await.unwrap();
+        assert!(echoes(&mut idle).await);
+        authority.revoke("list.crl", &[4]);
+        network.connect(&address).await.unwrap();
+        assert!(echoes(&mut idle).await, "another certificate was revoked");
+        match is_revoked {
+            true => authority.revoke("list.crl", &[4, 5]),
+            false => join(&listed, [other.file()]),
+        };
+        let read = timeout(Duration::from_secs(60), idle.read_u8())
+            .await
+            .unwrap();
+        assert_eq!(read.unwrap_err().kind(), io::ErrorKind::PermissionDenied);
+        assert!(writing.write_all(b"secret").await.is_err() || writing.flush().await.is_err());
+        assert!(network.connect(&address).await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn mismatched_key_of_the_port_holds_up_no_revocation() {
+    let (_dir, authority, member) = fixture();
+    let app = authority.issue_as("app", &[], |it| it.serial_number = Some(5.into()));
+    let mut settings = port_with(&member, &authority);
+    settings.crl_file = Some(authority.revoke("list.crl", &[]));
+    let port = Port::for_clients(settings).await;
+    join(&member.key, [app.key.clone()]);
+    port.greets(&client(&authority, Some(&app))).await.unwrap();
+    authority.revoke("list.crl", &[5]);
+    assert!(port.greets(&client(&authority, Some(&app))).await.is_err());
 }
 
 #[tokio::test]

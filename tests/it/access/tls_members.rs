@@ -1,6 +1,6 @@
 //! TLS between members, including the migration of a running cluster to TLS.
 
-use crate::harness::authority::Authority;
+use crate::harness::authority::{Authority, join};
 use crate::harness::{Cluster, eventually};
 use quorate::config::{CertificateFiles, Config, TlsSettings};
 use quorate::env::Worker;
@@ -8,10 +8,12 @@ use quorate::env::network::secure_address;
 use quorate::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberUpdateRequest, PutRequest, StatusRequest,
 };
+use quorate::proto::quorate::DiagnoseRequest;
 use quorate::tls::{ClientTls, ClientTlsSettings};
+use rcgen::{DnType, date_time_ymd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
 /// Whether a member listens for both plaintext and TLS, or only for TLS.
@@ -22,7 +24,7 @@ enum Ports {
 }
 
 struct Certificates {
-    _dir: TempDir,
+    dir: TempDir,
     authority: Authority,
     member: CertificateFiles,
 }
@@ -38,7 +40,7 @@ impl Certificates {
         Self {
             member: authority.issue("member", "member", &hosts),
             authority,
-            _dir: dir,
+            dir,
         }
     }
 
@@ -268,4 +270,140 @@ async fn reversed_connection_needs_a_server_certificate_for_that_member() {
         status.unwrap().into_inner().header.unwrap().revision
     };
     assert_eq!((revision(0).await, revision(1).await), (2, 3));
+}
+
+async fn diagnosis(cluster: &Cluster, number: usize) -> String {
+    let ask = async || {
+        cluster
+            .insight(number)
+            .diagnose(DiagnoseRequest {})
+            .await
+            .ok()
+    };
+    eventually("a diagnosis", ask).await.into_inner().json
+}
+
+async fn diagnosis_with(cluster: &Cluster, number: usize, text: &str) -> String {
+    let ask = async || Some(diagnosis(cluster, number).await).filter(|it| it.contains(text));
+    eventually(text, ask).await
+}
+
+#[tokio::test]
+async fn revoked_member_receives_no_later_write() {
+    let certificates = Certificates::new();
+    let authority = &certificates.authority;
+    let mut cluster = Cluster::new(3);
+    cluster.tls = Some(certificates.caller());
+    for number in 0..3 {
+        let mut config =
+            with_secure_urls(certificates.protect(cluster.config(number), Ports::Secure));
+        let host = format!("peer-{number}");
+        let own = authority.issue_as(&host, &[&host], |it| {
+            it.serial_number = Some((10 + number as u64).into())
+        });
+        config.peer_tls.certificate = Some(own);
+        config.peer_tls.crl_file = Some(authority.revoke(&format!("{number}.crl"), &[]));
+        cluster.start_with(number, config);
+    }
+    cluster.put(0, "a", "shared").await;
+    let leader = cluster.leader().await;
+    let (other, stolen) = ((leader + 1) % 3, (leader + 2) % 3);
+    eventually("the entry", async || cluster.get(stolen, "a", true).await).await;
+    let id = cluster.member_id(stolen).await;
+
+    authority.revoke(&format!("{other}.crl"), &[10 + stolen as u64]);
+    diagnosis_with(&cluster, leader, "revocations-differ").await;
+    authority.revoke(&format!("{leader}.crl"), &[10 + stolen as u64]);
+    for number in [leader, other] {
+        eventually("a failing link", async || {
+            let links = cluster.inspect(number).await?.condition?.links;
+            links.into_iter().find(|it| it.peer == id)?.failing_ms
+        })
+        .await;
+    }
+    cluster.put(leader, "a", "secret").await;
+    diagnosis_with(&cluster, leader, "member-down").await;
+    assert_eq!(cluster.get(stolen, "a", true).await.unwrap(), "shared");
+}
+
+#[tokio::test]
+async fn users_of_an_old_ca_are_named_on_both_ports_although_the_new_one_has_its_name() {
+    let certificates = Certificates::new();
+    let (new, dir) = (&certificates.authority, certificates.dir.path());
+    let old = Authority::new_as(dir, "old", None, |it| {
+        it.distinguished_name.push(DnType::CommonName, "ca");
+        it.not_before = date_time_ymd(1971, 1, 1);
+    });
+    // The peer certificate comes from an intermediate that only its own file has.
+    let issuing = Authority::new_as(dir, "issuing", Some(&old), |_| {});
+    let peer = issuing.issue("peer", "peer", &["peer-0"]);
+    join(&peer.cert, [peer.cert.clone(), issuing.file()]);
+    let both = join(&dir.join("both"), [new.file(), old.file()]);
+    let mut cluster = Cluster::new(1);
+    let mut config = with_secure_urls(certificates.protect(cluster.config(0), Ports::Secure));
+    config.client_tls.trusted_ca_file = Some(both.clone());
+    config.peer_tls.trusted_ca_file = Some(both);
+    config.peer_tls.certificate = Some(peer.clone());
+    cluster.start_with(0, config);
+
+    let mut app = ClientTlsSettings::of_member(&certificates.settings());
+    app.certificate = Some(old.issue("app", "app", &[]));
+    cluster.tls = Some(ClientTls::new(app, Worker::inline()));
+    cluster.put(0, "k", "v").await;
+    cluster.tls = Some(certificates.caller());
+    let report = diagnosis(&cluster, 0).await;
+    assert!(
+        report.contains(r#"lock out: the member n0 and \"app\" at"#),
+        "{report}"
+    );
+    new.issue("peer", "peer", &["peer-0"]);
+    let report = diagnosis_with(&cluster, 0, r#"lock out: \"app\" at"#).await;
+    assert!(!report.contains("the member n0"), "{report}");
+}
+
+#[tokio::test]
+async fn expiry_is_reported_for_each_ca_that_is_needed_and_for_no_other() {
+    let certificates = Certificates::new();
+    let (root, dir) = (&certificates.authority, certificates.dir.path());
+    let ending = |name, parent, days: u32| {
+        Authority::new_as(dir, name, parent, |it| {
+            it.not_before = date_time_ymd(1971, 1, 1);
+            it.not_after =
+                (SystemTime::now() + days * Duration::from_hours(24) + Duration::from_hours(1))
+                    .into();
+        })
+    };
+    let (unused, old) = (ending("unused", None, 3), ending("old", None, 20));
+    let (sent, issuing) = (
+        ending("sent", Some(root), 15),
+        ending("issuing", Some(root), 10),
+    );
+    let mut cluster = Cluster::new(1);
+    let mut config = with_secure_urls(certificates.protect(cluster.config(0), Ports::Secure));
+    let listed = join(
+        &dir.join("listed"),
+        [unused.file(), old.file(), root.file()],
+    );
+    let for_peers = join(&dir.join("for-peers"), [root.file()]);
+    config.client_tls.trusted_ca_file = Some(listed);
+    config.peer_tls.trusted_ca_file = Some(for_peers.clone());
+    config.peer_tls.certificate = Some(root.issue("peer", "peer", &["peer-0"]));
+    cluster.start_with(0, config);
+    cluster.tls = Some(certificates.caller());
+    let report = diagnosis(&cluster, 0).await;
+    assert!(!report.contains("certificate-expiring"), "{report}");
+
+    for (authority, name, days) in [(&old, "one", 20), (&sent, "two", 15)] {
+        let (mut settings, own) = (
+            ClientTlsSettings::of_member(&certificates.settings()),
+            authority.issue(name, name, &[]),
+        );
+        join(&own.cert, [own.cert.clone(), authority.file()]);
+        settings.certificate = Some(own);
+        cluster.tls = Some(ClientTls::new(settings, Worker::inline()));
+        diagnosis_with(&cluster, 0, &format!("expires in {days} days")).await;
+    }
+    join(&for_peers, [root.file(), issuing.file()]);
+    issuing.issue("peer", "peer", &["peer-0"]);
+    diagnosis_with(&cluster, 0, "expires in 10 days").await;
 }

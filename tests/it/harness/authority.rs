@@ -2,8 +2,9 @@
 
 use quorate::config::CertificateFiles;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
+    BasicConstraints, CertificateParams, CertificateRevocationList,
+    CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
+    KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,15 +24,55 @@ pub fn replace(path: &Path, text: impl AsRef<[u8]>) {
 
 impl Authority {
     pub fn new(dir: &Path, name: &str) -> Self {
+        Self::new_as(dir, name, None, |_| {})
+    }
+
+    /// A root, or an intermediate of `parent`. `change` can give it another name than its file's.
+    pub fn new_as(
+        dir: &Path,
+        name: &str,
+        parent: Option<&Self>,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Self {
+        Self::with_key(dir, name, KeyPair::generate().unwrap(), parent, change)
+    }
+
+    /// Another certificate for this CA's name and key.
+    pub fn again(
+        &self,
+        file: &str,
+        parent: Option<&Self>,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Self {
+        let key = KeyPair::from_pem(&self.issuer.key().serialize_pem()).unwrap();
+        Self::with_key(&self.dir, file, key, parent, |wanted| {
+            wanted
+                .distinguished_name
+                .push(DnType::CommonName, &self.name);
+            change(wanted);
+        })
+    }
+
+    fn with_key(
+        dir: &Path,
+        name: &str,
+        key: KeyPair,
+        parent: Option<&Self>,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Self {
         let mut wanted = CertificateParams::new(Vec::new()).unwrap();
         wanted.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         wanted.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         wanted.distinguished_name.push(DnType::CommonName, name);
-        let issuer = CertifiedIssuer::self_signed(wanted, KeyPair::generate().unwrap()).unwrap();
+        change(&mut wanted);
+        let issuer = match parent {
+            None => CertifiedIssuer::self_signed(wanted, key),
+            Some(parent) => CertifiedIssuer::signed_by(wanted, key, &parent.issuer),
+        };
         let authority = Self {
             dir: dir.to_owned(),
             name: name.to_owned(),
-            issuer,
+            issuer: issuer.unwrap(),
         };
         replace(&authority.file(), authority.issuer.pem());
         authority
@@ -76,24 +117,37 @@ impl Authority {
 
     /// Writes a DER revocation list with these serial numbers.
     pub fn revoke(&self, file: &str, serials: &[u64]) -> PathBuf {
+        let serials = Vec::from_iter(serials.iter().copied().map(SerialNumber::from));
+        let path = self.dir.join(file);
+        // The list has long expired, as it often has in practice, because etcd's users forget to renew their revocation
+        // lists.
+        replace(&path, self.list(&serials, 2021).der());
+        path
+    }
+
+    /// A revocation list that is valid from 2020 until the given year.
+    pub fn list(&self, serials: &[SerialNumber], until: i32) -> CertificateRevocationList {
         let revoked = serials.iter().map(|serial| RevokedCertParams {
-            serial_number: SerialNumber::from(*serial),
+            serial_number: serial.clone(),
             revocation_time: date_time_ymd(2020, 1, 1),
             reason_code: None,
             invalidity_date: None,
         });
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
-            // The list has long expired, as it often has in practice, because etcd's users forget to renew their
-            // revocation lists.
-            next_update: date_time_ymd(2021, 1, 1),
+            next_update: date_time_ymd(until, 1, 1),
             crl_number: SerialNumber::from(1),
             issuing_distribution_point: None,
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        let path = self.dir.join(file);
-        replace(&path, list.signed_by(&self.issuer).unwrap().der());
-        path
+        list.signed_by(&self.issuer).unwrap()
     }
+}
+
+/// Writes the contents of `parts` to `path`, one after the other.
+pub fn join(path: &Path, parts: impl IntoIterator<Item = PathBuf>) -> PathBuf {
+    let parts = parts.into_iter().map(|it| fs::read(it).unwrap());
+    replace(path, Vec::from_iter(parts).concat());
+    path.to_owned()
 }
