@@ -84,7 +84,7 @@ impl Site {
         let files = format!(
             "ETCDCTL_CACERT={folder}/client-ca.crt ETCDCTL_CERT={folder}/client.crt ETCDCTL_KEY={folder}/client.key"
         );
-        let script = format!(". ./endpoints; {files} quorate put k v --command-timeout 1s 2>&1");
+        let script = format!(". ./endpoints; {files} quorate put k v 2>&1");
         String::from_utf8(self.shell(&script).output().unwrap().stdout).unwrap()
     }
 
