@@ -31,10 +31,7 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
         );
     }
     if !report.members.is_empty() {
-        let titles = [
-            "MEMBER", "ID", "STATE", "ROLE", "REVISION", "SYNC P99", "SIZE", "FREE", "VERSION",
-        ];
-        let table = columns(titles, report.members.iter().map(row));
+        let table = table(&report.members);
         lines.push(String::new());
         lines.extend(table.lines().map(str::to_owned));
         lines.extend(report.upgrade.iter().map(|it| it.summary.clone()));
@@ -67,7 +64,17 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
         .collect()
 }
 
-fn row(member: &MemberRow) -> [String; 9] {
+fn table(members: &[MemberRow]) -> String {
+    let titles = [
+        "MEMBER", "ID", "STATE", "ROLE", "PRIORITY", "REVISION", "SYNC P99", "SIZE", "FREE",
+        "VERSION",
+    ];
+    let mut priorities = members.iter().filter_map(|it| it.leader_priority);
+    let has_priorities = priorities.any(|it| it != 0);
+    columns(titles, members.iter().map(|it| row(it, has_priorities)))
+}
+
+fn row(member: &MemberRow, has_priorities: bool) -> [String; 10] {
     let cells = [
         Some(member.name.clone()),
         Some(member.id.clone()),
@@ -76,6 +83,11 @@ fn row(member: &MemberRow) -> [String; 9] {
             .role
             .clone()
             .or_else(|| (!member.votes).then(|| "no vote".to_owned())),
+        // An empty column is left out.
+        match has_priorities {
+            true => member.leader_priority.map(|it| it.to_string()),
+            false => Some(String::new()),
+        },
         member.revision.map(|it| it.to_string()),
         member.sync_p99_ms.map(latency_text),
         member.size_bytes.map(bytes_text),
@@ -91,4 +103,27 @@ fn row(member: &MemberRow) -> [String; 9] {
 /// Names, paths and errors can contain line breaks and terminal escape codes.
 pub(super) fn printable(text: &str) -> String {
     one_line(text.as_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_shows_priorities_once_a_member_has_one() {
+        let fifth_column = |priorities: [Option<i32>; 3]| {
+            let table = table(&priorities.map(|leader_priority| MemberRow {
+                name: "n".to_owned(),
+                id: "1".to_owned(),
+                state: "healthy".to_owned(),
+                votes: true,
+                leader_priority,
+                ..MemberRow::default()
+            }));
+            let cells = table.lines().filter_map(|it| it.split_whitespace().nth(4));
+            Vec::from_iter(cells).join(" ")
+        };
+        assert_eq!(fifth_column([Some(-1), Some(0), None]), "PRIORITY -1 0 -");
+        assert_eq!(fifth_column([Some(0), Some(0), None]), "REVISION - - -");
+    }
 }
