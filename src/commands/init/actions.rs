@@ -1,12 +1,12 @@
 //! What each command does with a cluster's folder.
 
 use crate::authority::random_text;
-use crate::cluster::{ARCHIVE_KEY, Cluster, LEDGER};
+use crate::cluster::{ARCHIVE_KEY, Cluster, LEDGER, REVOKED};
 use crate::folder::{self, Folder, exists, read};
 use crate::member::{Member, check_name};
 use crate::options::{Options, Step};
 use crate::settings::{self, Archive};
-use crate::steps;
+use crate::steps::{self, Added};
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, Utc};
 use quorate_base::env::private::Handover;
@@ -20,23 +20,51 @@ pub fn run(options: &Options) -> Result<String> {
 
 pub(crate) fn run_at(options: &Options, now: DateTime<Utc>) -> Result<String> {
     let dir = printable(&options.dir)?;
-    let open = || Cluster::open(&dir, now, options.days);
+    let change = |action: &dyn Fn(&mut Cluster) -> Result<String>| {
+        let mut cluster = Cluster::open(&dir, now, options.days)?;
+        let steps = action(&mut cluster)?;
+        finish(&cluster, steps)
+    };
     if let Some(member) = &options.add_member {
-        add_member(&mut open()?, &member.parse()?)
+        change(&|it| add_member(it, &member.parse()?))
     } else if let Some(name) = &options.add_client {
-        add_client(&mut open()?, name, !options.no_user)
+        change(&|it| add_client(it, name, !options.no_user))
     } else if let Some(name) = &options.renew {
-        renew(&mut open()?, name.as_deref(), options.new_keys)
+        change(&|it| renew(it, name.as_deref(), options.new_keys))
     } else if let Some(name) = &options.revoke {
-        revoke(&mut open()?, name)
+        change(&|it| revoke(it, name))
     } else if options.revoke_replaced {
-        revoke_replaced(&mut open()?)
+        change(&revoke_replaced)
     } else if let Some(step) = options.replace_ca {
-        replace_authorities(&mut open()?, step)
+        change(&|it| replace_authorities(it, step))
+    } else if options.repair {
+        repair(&dir, now)
     } else {
         ensure!(!options.new_keys, "--new-keys needs --renew");
         create(dir, options, now)
     }
+}
+
+/// If `steps` install revocation lists, `install.sh` adds the settings for them on the machines. This adds them in the
+/// folder too, so that later commands don't announce the restart again.
+fn finish(cluster: &Cluster, steps: String) -> Result<String> {
+    if cluster.must_install_lists() {
+        cluster.edit_settings(settings::with_lists)?;
+    }
+    Ok(steps)
+}
+
+fn repair(dir: &str, now: DateTime<Utc>) -> Result<String> {
+    let (mut cluster, defect) = Cluster::open_damaged(dir, now, None)?;
+    let path = cluster.path("ca").join(LEDGER);
+    if defect.is_some() && exists(&path) {
+        let old = path.with_extension("old");
+        let _handover = Handover::of(&old);
+        std::fs::copy(&path, &old).with_context(|| format!("cannot write {}", old.display()))?;
+    }
+    cluster.is_revoking = cluster.ledger.0.iter().any(|it| it.revoked_at.is_some());
+    cluster.publish()?;
+    finish(&cluster, steps::repaired(&cluster, defect.is_some())?)
 }
 
 /// The folder's path in a form that can be printed, and that no command takes for a flag.
@@ -102,64 +130,70 @@ fn create(dir: String, options: &Options, now: DateTime<Utc>) -> Result<String> 
     ))
 }
 
-/// Writes a member's or a client's folder, which must not exist. If the name was used before, this revokes the earlier
-/// certificates, and returns the instructions for that revocation.
+/// Writes a member's or a client's folder. If the name was used before, this revokes the earlier keys.
 fn add(
     cluster: &mut Cluster,
     owner: &str,
     make: impl FnOnce(&mut Cluster) -> Result<Folder>,
-) -> Result<Option<String>> {
+) -> Result<Added> {
     let path = cluster.path(owner);
-    ensure!(
-        !exists(&path),
-        "{} already exists. To renew its certificates, use --renew. To replace it, use --revoke first",
-        path.display()
-    );
-    let replaced = cluster.ledger.revoke(cluster.now, |it| it.owner == owner)?;
+    if exists(&path) {
+        let mut all = cluster.ledger.0.iter();
+        cluster.is_revoking = all.any(|it| it.owner == owner && it.revoked_at.is_some());
+        return Ok(Added::Before);
+    }
+    let mut others = cluster.ledger.in_use(&cluster.all_held()?);
+    others.retain(|it| it.owner != owner);
+    let keys = cluster.ledger.keys_of(owner);
+    let revoked = cluster.revoke(&keys, &others)?;
     let folder = make(cluster)?;
     cluster.publish()?;
     let _handover = Handover::of(&path);
     folder.create(&path)?;
-    Ok((!replaced.is_empty()).then(|| steps::replaced(cluster, owner)))
+    Ok(match revoked.is_empty() {
+        true => Added::New,
+        false => Added::Again,
+    })
+}
+
+/// A folder that was there before is an error, but the command that wrote it may have died before it printed its steps.
+fn outcome(added: Added, steps: String) -> Result<String> {
+    ensure!(added != Added::Before, "{}", steps.trim_end());
+    Ok(steps)
 }
 
 fn add_member(cluster: &mut Cluster, member: &Member) -> Result<String> {
-    let others = cluster.members.clone();
+    let (owner, mut others) = (format!("members/{}", member.name), cluster.members.clone());
+    others.retain(|it| it != member);
+    ensure!(
+        !others.is_empty() && others.iter().all(|it| it.name != member.name),
+        "{}",
+        steps::taken(cluster, &owner)
+    );
     let source = others.first().context("no members")?;
-    let replaced = add(cluster, &format!("members/{}", member.name), |cluster| {
+    let (shared, left_out) = settings::inherited(source, &cluster.settings_of(source)?);
+    let all = [&others[..], std::slice::from_ref(member)].concat();
+    let added = add(cluster, &owner, |cluster| {
         others.iter().try_for_each(|it| member.check_against(it))?;
-        let shared = settings::inherited(source, &cluster.settings_of(source)?);
-        let all = [&others[..], std::slice::from_ref(member)].concat();
         let settings = settings::for_member(member, &all, "existing", &shared);
         let key = cluster.path("members").join(&source.name).join(ARCHIVE_KEY);
         let key = exists(&key).then(|| read(&key)).transpose()?;
         cluster.member_folder(member, settings, key.as_deref())
     })?;
-    cluster.members.push(member.clone());
-    cluster.update_endpoints()?;
-    Ok(steps::added_member(
-        &cluster.dir,
-        member,
-        &others,
-        &source.name,
-        cluster.expiry(),
-        replaced,
-    ))
+    if added != Added::Before {
+        cluster.members = all;
+    }
+    cluster.update_members(&member.name)?;
+    let steps = steps::added_member(cluster, member, &others, &left_out, added);
+    outcome(added, steps)
 }
 
 fn add_client(cluster: &mut Cluster, name: &str, is_user: bool) -> Result<String> {
     check_name(name)?;
-    let replaced = add(cluster, &format!("clients/{name}"), |it| {
+    let added = add(cluster, &format!("clients/{name}"), |it| {
         it.client_folder(name, is_user)
     })?;
-    Ok(steps::added_client(
-        &cluster.dir,
-        name,
-        &cluster.members,
-        is_user,
-        cluster.expiry(),
-        replaced,
-    ))
+    outcome(added, steps::added_client(cluster, name, is_user, added))
 }
 
 /// The one of `owners` that is meant by `app` or `clients/app`.
@@ -191,7 +225,8 @@ fn renew(cluster: &mut Cluster, name: Option<&str>, has_new_keys: bool) -> Resul
 }
 
 fn revoke(cluster: &mut Cluster, name: &str) -> Result<String> {
-    let owner = named(name, cluster.ledger.0.iter().map(|it| &it.owner))?;
+    let owner = named(name, cluster.ledger.certificates().map(|it| &it.owner))?;
+    let held = cluster.all_held()?;
     cluster
         .members
         .retain(|it| format!("members/{}", it.name) != owner);
@@ -199,11 +234,23 @@ fn revoke(cluster: &mut Cluster, name: &str) -> Result<String> {
         owner != "clients/root" && !cluster.members.is_empty(),
         "the cluster cannot do without {owner}: use `--renew {owner} --new-keys`, whose steps revoke the present keys"
     );
-    cluster.ledger.revoke(cluster.now, |it| it.owner == owner)?;
+    let mut keys = cluster.ledger.keys_of(&owner);
+    keys.extend(
+        held.iter()
+            .filter(|it| it.owner == owner)
+            .map(|it| it.key.clone()),
+    );
+    // An owner without a folder can't be given a new key, so it goes too if it shares one.
+    let mut others = cluster.ledger.in_use(&held);
+    others.retain(|it| it.owner != owner && exists(&cluster.path(&it.owner)));
+    let mut sharing = cluster.revoke(&keys, &others)?;
+    sharing.remove(&owner);
+    cluster.is_revoking = true;
     cluster.publish()?;
     // Move the folder aside instead of deleting it. It can hold edited settings, and even data if `serve.sh` was used.
-    let (path, aside) = (cluster.path(&owner), cluster.path("revoked"));
-    if exists(&path) {
+    let (path, aside) = (cluster.path(&owner), cluster.path(REVOKED));
+    let has_folder = exists(&path);
+    if has_folder {
         if !exists(&aside) {
             let _handover = Handover::of(&aside);
             Folder::default().create(&aside)?;
@@ -211,19 +258,17 @@ fn revoke(cluster: &mut Cluster, name: &str) -> Result<String> {
         let name = format!("{}-{}", owner.replace('/', "-"), random_text::<4>()?);
         folder::rename(&path, &aside.join(name))?;
     }
-    if owner.starts_with("members/") {
-        cluster.update_endpoints()?;
+    if let Some(name) = owner.strip_prefix("members/") {
+        cluster.update_members(name)?;
     }
-    Ok(steps::revoked(cluster, &owner))
+    Ok(steps::revoked(cluster, &owner, has_folder, &sharing))
 }
 
-/// Revokes the certificates whose keys have been replaced. Those of a missing folder stay valid, because it may just
-/// have been moved to its machine.
 fn revoke_replaced(cluster: &mut Cluster) -> Result<String> {
-    let (keys, slots) = (cluster.keys()?, cluster.slots()?);
-    let owners = cluster.ledger.revoke(cluster.now, |it| {
-        !keys.contains(&it.key) && slots.iter().any(|slot| slot.owner == it.owner)
-    })?;
+    let in_use = cluster.ledger.in_use(&cluster.all_held()?);
+    let keys = cluster.ledger.replaced_keys(&in_use);
+    let owners = cluster.revoke(&keys, &in_use)?;
+    cluster.is_revoking = cluster.ledger.0.iter().any(|it| it.revoked_at.is_some());
     cluster.publish()?;
     Ok(steps::revoked_replaced(cluster, &owners))
 }

@@ -34,6 +34,17 @@ impl Role {
             Self::Client => "client",
         }
     }
+
+    /// How the names of this role's CAs begin.
+    pub(crate) fn ca_prefix(self) -> String {
+        format!("Quorate {} CA ", self.name())
+    }
+
+    /// The role of the CA with this name.
+    pub(crate) fn of(issuer: &str) -> Option<Self> {
+        let mut roles = Self::BOTH.into_iter();
+        roles.find(|it| issuer.starts_with(&it.ca_prefix()))
+    }
 }
 
 struct Pair([Authority; 2]);
@@ -144,28 +155,25 @@ impl Authorities {
         &new.map_or(&self.old, |it| &it.0).0[role as usize]
     }
 
-    fn trusted(&self, role: Role) -> impl Iterator<Item = &Authority> {
+    pub(crate) fn trusted(&self, role: Role) -> impl Iterator<Item = &Authority> {
         let pairs = [&self.old]
             .into_iter()
             .chain(self.new.as_ref().map(|it| &it.0));
         pairs.map(move |it| &it.0[role as usize])
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Authority> {
+        Role::BOTH.into_iter().flat_map(|it| self.trusted(it))
+    }
+
     pub(crate) fn have_issued(&self, issued: &Issued) -> bool {
-        let mut all = Role::BOTH.into_iter().flat_map(|it| self.trusted(it));
-        all.any(|it| it.name == issued.issuer)
+        self.all().any(|it| it.name == issued.issuer)
     }
 
     /// The contents of a CA file.
     pub(crate) fn certificates(&self, role: Role) -> String {
         self.trusted(role)
             .map(|it| it.certificate.as_str())
-            .collect()
-    }
-
-    pub(crate) fn revocation_lists(&self, role: Role, issued: &[Issued]) -> Result<String> {
-        self.trusted(role)
-            .map(|it| it.revocation_list(issued))
             .collect()
     }
 }

@@ -4,6 +4,7 @@ use crate::folder::read;
 use crate::member::{Host, Member};
 use anyhow::{Context, Result, anyhow, ensure};
 use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use chrono::{DateTime, TimeDelta, Utc};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
@@ -16,6 +17,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 use x509_cert::Certificate;
+use x509_cert::crl::CertificateList;
 use x509_cert::der::{DecodePem, Encode};
 
 const CA_VALIDITY: TimeDelta = TimeDelta::days(20 * 365);
@@ -220,23 +222,22 @@ impl Authority {
         Ok(wanted.signed_by(key, &self.issuer)?.pem())
     }
 
-    /// The revocation list in PEM, preceded by one comment per revoked certificate, which `install.sh` looks for. The
-    /// list is valid for as long as the CA, so that no program treats it as outdated.
-    pub(crate) fn revocation_list(&self, issued: &[Issued]) -> Result<String> {
+    pub(crate) fn has_signed(&self, list: &CertificateList) -> bool {
+        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.issuer.key().der_bytes());
+        let body = list.tbs_cert_list.to_der();
+        body.is_ok_and(|body| key.verify(&body, list.signature.raw_bytes()).is_ok())
+    }
+
+    /// A revocation list in DER. It is valid for as long as the CA, so that no program treats it as outdated. Entries
+    /// are never dropped, so their count serves as the list's rising number.
+    pub(crate) fn revocation_list(&self, revoked: &[&Issued]) -> Result<Vec<u8>> {
         let epoch = date_time_ymd(1970, 1, 1);
-        let (mut comments, mut revoked_certs) = (String::new(), Vec::new());
-        for it in issued.iter().filter(|it| it.issuer == self.name) {
-            let Some(seconds) = it.revoked_at else {
-                continue;
-            };
-            comments += &format!("# revoked: {:?}\n", it.owner);
-            revoked_certs.push(RevokedCertParams {
-                serial_number: it.serial.clone().into(),
-                revocation_time: epoch + Duration::from_secs(seconds.into()),
-                reason_code: None,
-                invalidity_date: None,
-            });
-        }
+        let revoked_certs = Vec::from_iter(revoked.iter().map(|it| RevokedCertParams {
+            serial_number: it.serial.clone().into(),
+            revocation_time: epoch + Duration::from_secs(it.revoked_at.unwrap_or_default().into()),
+            reason_code: None,
+            invalidity_date: None,
+        }));
         let list = CertificateRevocationListParams {
             this_update: epoch + since_1970(self.now - CLOCK_SLACK)?,
             next_update: epoch + since_1970(self.expiry)?,
@@ -245,11 +246,11 @@ impl Authority {
             revoked_certs,
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        Ok(comments + &list.signed_by(&self.issuer)?.pem()?)
+        Ok(list.signed_by(&self.issuer)?.der().to_vec())
     }
 }
 
-/// What the ledger records of a certificate.
+/// What the ledger records of a certificate, or of a revoked key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Issued {
     /// Its folder, such as `clients/app`.
@@ -262,6 +263,8 @@ pub(crate) struct Issued {
     pub(crate) days: u16,
     /// In seconds since 1970, like the next field.
     pub(crate) expires_at: i64,
+    /// The attribute makes the field mandatory, so that a line which has lost it doesn't pass for valid.
+    #[serde(deserialize_with = "Option::deserialize")]
     pub(crate) revoked_at: Option<u32>,
 }
 

@@ -6,17 +6,22 @@
 use crate::authorities::{Authorities, Role};
 use crate::authority::{self, Issued, fingerprint, new_key, read_key};
 use crate::folder::{self, Folder, exists, read};
-use crate::ledger::Ledger;
+use crate::ledger::{Keys, Ledger};
+use crate::lists::Lists;
 use crate::member::{Member, check_name};
 use crate::settings;
 use anyhow::{Context, Result, bail, ensure};
 use chrono::{DateTime, NaiveDate, Utc};
-use rcgen::{CertificateParams, KeyPair, PublicKeyData};
+use quorate_base::shell::{Target, command};
+use rcgen::{CertificateParams, KeyPair};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
 pub(crate) const ARCHIVE_KEY: &str = "archive.key";
 pub(crate) const LEDGER: &str = "issued";
+/// Where the folders of revoked members and clients go.
+pub(crate) const REVOKED: &str = "revoked";
 /// The file with the fingerprints of a member's replaced peer keys. `install.sh` needs them, because it recognizes its
 /// member by the peer key on the machine.
 const EARLIER_KEYS: &str = "earlier-keys";
@@ -62,6 +67,9 @@ pub(crate) struct Cluster {
     pub(crate) authorities: Authorities,
     pub(crate) members: Vec<Member>,
     pub(crate) ledger: Ledger,
+    lists: Lists,
+    /// Whether the user is waiting for a revocation to take effect, even if an earlier command has written its lists.
+    pub(crate) is_revoking: bool,
     /// From `--days`.
     days: Option<u16>,
     /// The earliest expiry among the certificates that this command has issued.
@@ -80,6 +88,8 @@ impl Cluster {
         Ok(Self {
             authorities: Authorities::new(Path::new(&dir).join("ca"), now)?,
             ledger: Ledger::default(),
+            lists: Lists::default(),
+            is_revoking: false,
             dir,
             now,
             members,
@@ -89,7 +99,25 @@ impl Cluster {
         })
     }
 
+    /// Fails unless the ledger is intact, and has everything that the folder's certificates and lists show.
     pub(crate) fn open(dir: &str, now: DateTime<Utc>, days: Option<u16>) -> Result<Self> {
+        let (cluster, defect) = Self::open_damaged(dir, now, days)?;
+        let Some(defect) = defect else {
+            return Ok(cluster);
+        };
+        bail!(
+            "{dir}/ca/{LEDGER} {defect}. That file says what is revoked, so restore it from your newest copy of the \
+             folder. If you have no better copy, run: {}",
+            command(&Target::NONE, ["init", "--repair", "--dir", dir])
+        )
+    }
+
+    /// Also returns what is wrong with the ledger's file. The ledger in memory is then as complete as it can be made.
+    pub(crate) fn open_damaged(
+        dir: &str,
+        now: DateTime<Utc>,
+        days: Option<u16>,
+    ) -> Result<(Self, Option<String>)> {
         let path = Path::new(dir).join("ca");
         ensure!(
             !matches!(path.try_exists(), Ok(false)),
@@ -102,40 +130,82 @@ impl Cluster {
         for group in ["ca", "members", "clients"] {
             folder::sweep(&Path::new(dir).join(group), 1)?;
         }
-        let ledger = Ledger::read(&path.join(LEDGER))?;
-        let has_list = |it: &Member| {
-            exists(
-                &Path::new(dir)
-                    .join("members")
-                    .join(&it.name)
-                    .join("peer.crl"),
-            )
-        };
-        ensure!(
-            ledger.is_some() || !members.iter().any(has_list),
-            "{dir}/ca/{LEDGER} is missing, and says what is revoked: restore it from your copy of the folder. \
-             An empty file in its place undoes all revocations"
-        );
+        let authorities = Authorities::read(path, now)?;
         let mut cluster = Self {
             dir: dir.to_owned(),
             now,
-            authorities: Authorities::read(path, now)?,
+            lists: Lists::find(Path::new(dir), &authorities)?,
+            is_revoking: false,
+            authorities,
             members,
-            ledger: ledger.unwrap_or_default(),
+            ledger: Ledger::default(),
             days,
             expires_at: None,
             _lock: Some(lock),
         };
-        // Add the certificates that are in the folders, because a release that kept no ledger may have issued them.
-        for slot in cluster.slots()? {
-            if let Some(held) = cluster
-                .held(&slot)
-                .filter(|it| cluster.authorities.have_issued(it))
-            {
-                cluster.ledger.add(held);
+        let defect = cluster.read_ledger()?;
+        Ok((cluster, defect))
+    }
+
+    fn read_ledger(&mut self) -> Result<Option<String>> {
+        let (path, dir) = (self.path("ca").join(LEDGER), Path::new(&self.dir));
+        let (has_file, mut defect) = (exists(&path), None);
+        if has_file {
+            let bytes = std::fs::read(&path);
+            let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
+            let text = String::from_utf8_lossy(&bytes);
+            self.ledger = Ledger::parse(&text, dir).unwrap_or_else(|error| {
+                defect = Some(format!("is damaged: {error}"));
+                Ledger::salvage(&text, dir)
+            });
+        }
+        for (file, line) in self.evidence()? {
+            let what = line
+                .revoked_at
+                .map_or("the certificate", |_| "a revocation");
+            if self.ledger.add(line) {
+                defect.get_or_insert_with(|| format!("lacks {what} in {}", file.display()));
             }
         }
-        Ok(cluster)
+        if has_file {
+            return Ok(defect);
+        }
+        // Release 0.1.0 wrote neither a ledger nor lists.
+        let has_list = |it: &Member| exists(&self.path("members").join(&it.name).join("peer.crl"));
+        let had_file = !self.lists.is_empty() || self.members.iter().any(has_list);
+        Ok(had_file.then(|| "is missing".to_owned()))
+    }
+
+    /// The lines that the ledger must have, and the file that shows each one.
+    fn evidence(&self) -> Result<Vec<(PathBuf, Issued)>> {
+        let mut found = Vec::new();
+        for slot in self.slots()? {
+            found.extend(self.held(&slot).map(|it| (self.file(&slot, "crt"), it)));
+        }
+        let aside = self.path(REVOKED);
+        let aside = aside.is_dir().then(|| folder::list(&aside)).transpose()?;
+        let revoked_at = Some(self.seconds()?);
+        for folder in aside.unwrap_or_default() {
+            // `--revoke` moves clients/app to revoked/clients-app-RANDOM.
+            let name = folder.file_name().unwrap_or_default().to_string_lossy();
+            let owner = name.rsplit_once('-').and_then(|it| it.0.split_once('-'));
+            let Some((group @ ("members" | "clients"), name)) = owner else {
+                continue;
+            };
+            for file in ["server.crt", "peer.crt", "client.crt"].map(|it| folder.join(it)) {
+                let held =
+                    read(&file).and_then(|it| Issued::parse(&format!("{group}/{name}"), &it));
+                found.extend(held.map(|it| (file, Issued { revoked_at, ..it })));
+            }
+        }
+        found.retain(|it| self.authorities.have_issued(&it.1));
+        found.extend(self.lists.evidence());
+        Ok(found)
+    }
+
+    fn seconds(&self) -> Result<u32> {
+        let seconds = self.now.timestamp().try_into();
+        seconds.context("the system clock is not set")
     }
 
     pub(crate) fn path(&self, below: &str) -> PathBuf {
@@ -174,14 +244,31 @@ impl Cluster {
             .is_some_and(|it| it.issuer == self.authorities.issuer(slot.role).name)
     }
 
-    /// The fingerprints of all keys in the folders.
-    pub(crate) fn keys(&self) -> Result<Vec<String>> {
-        let key = |slot: &Slot| {
-            Ok(fingerprint(
-                &read_key(&self.file(slot, "key"))?.subject_public_key_info(),
-            ))
-        };
-        self.slots()?.iter().map(key).collect()
+    /// The certificates in the folders.
+    pub(crate) fn all_held(&self) -> Result<Vec<Issued>> {
+        Ok(self
+            .slots()?
+            .iter()
+            .filter_map(|it| self.held(it))
+            .collect())
+    }
+
+    /// Revokes these keys, and returns whose certificates that ends. Fails if one of the certificates that must keep
+    /// working has such a key, as after a client's folder was copied.
+    pub(crate) fn revoke(&mut self, keys: &Keys, keep: &[Issued]) -> Result<BTreeSet<String>> {
+        if let Some(Issued { owner, .. }) = keep.iter().find(|it| keys.contains(&it.key)) {
+            bail!(
+                "nothing was revoked, because {owner} still uses one of the same keys: first give it its own with \
+                 `--renew {owner} --new-keys`, or use `--revoke {owner}` if its folder is gone"
+            );
+        }
+        let now = self.seconds()?;
+        Ok(self.ledger.revoke(keys, now))
+    }
+
+    /// Whether the steps must bring the lists to all members.
+    pub(crate) fn must_install_lists(&self) -> bool {
+        self.is_revoking || self.lists.have_new_entries()
     }
 
     pub(crate) fn expiry(&self) -> NaiveDate {
@@ -193,8 +280,7 @@ impl Cluster {
 
     /// Without `--days`, a certificate lasts as long as the one before it, or else as long as a member's.
     fn issue(&mut self, slot: &Slot, key: &KeyPair) -> Result<String> {
-        let mut newest_first = self.ledger.0.iter().rev();
-        let of_member = newest_first.find(|it| it.owner.starts_with("members/"));
+        let of_member = (self.ledger.certificates()).rfind(|it| it.owner.starts_with("members/"));
         let usual = self.held(slot).as_ref().or(of_member).map(|it| it.days);
         let days = self.days.or(usual).unwrap_or(DEFAULT_DAYS);
         let certificate =
@@ -203,11 +289,7 @@ impl Cluster {
                 .issue(slot.wanted.clone(), key, days)?;
         let issued = Issued::parse(&slot.owner, &certificate)?;
         ensure!(
-            !self
-                .ledger
-                .0
-                .iter()
-                .any(|it| it.key == issued.key && it.revoked_at.is_some()),
+            !self.ledger.has_revoked_key_of(&issued),
             "the key in {}/{} is revoked: move that folder away, or add --new-keys",
             self.dir,
             slot.owner
@@ -224,13 +306,18 @@ impl Cluster {
     }
 
     /// The files that are the same in every member's folder.
-    fn common_files(&self) -> Result<Vec<(String, String)>> {
+    fn common_files(&mut self) -> Result<Vec<(String, String)>> {
+        let now = self.seconds()?;
+        let issuers = Vec::from_iter(self.authorities.all().map(|it| it.name.as_str()));
+        self.ledger.revoke_unused_keys(&issuers, now);
         let mut files = vec![
             ("install.sh".to_owned(), settings::INSTALL_SCRIPT.to_owned()),
             ("serve.sh".to_owned(), settings::SERVE_SCRIPT.to_owned()),
         ];
         for role in Role::BOTH {
-            let lists = self.authorities.revocation_lists(role, &self.ledger.0)?;
+            let lists = self.authorities.trusted(role);
+            let lists = lists.map(|it| self.lists.text(it, &self.ledger));
+            let lists = lists.collect::<Result<String>>()?;
             // The revocation lists are written first, because the new `serve.sh` needs them.
             files.insert(0, (format!("{}.crl", role.name()), lists));
             files.push((
@@ -303,9 +390,9 @@ impl Cluster {
     /// Saves the ledger, and brings every folder's CAs, revocation lists and scripts up to date. Call this before
     /// writing a certificate, because one that is missing from the ledger could never be revoked.
     pub(crate) fn publish(&mut self) -> Result<()> {
+        let common = self.common_files()?;
         self.ledger.0.retain(|it| self.authorities.have_issued(it));
         let mut files = vec![(self.path("ca").join(LEDGER), self.ledger.text()?)];
-        let common = self.common_files()?;
         for folder in folder::list(&self.path("members"))? {
             files.extend(
                 common
@@ -322,7 +409,9 @@ impl Cluster {
         folder::replace(&files)
     }
 
-    pub(crate) fn update_endpoints(&self) -> Result<()> {
+    /// Brings the members' settings and the clients' endpoints up to date, after the member `name` has come or gone.
+    pub(crate) fn update_members(&self, name: &str) -> Result<()> {
+        self.edit_settings(|it| settings::with_members(it, &self.members, name))?;
         let mut files = Vec::new();
         for path in folder::list(&self.path("clients"))?
             .iter()
@@ -336,8 +425,23 @@ impl Cluster {
         folder::replace(&files)
     }
 
+    pub(crate) fn edit_settings(&self, edit: impl Fn(&str) -> String) -> Result<()> {
+        let mut files = Vec::new();
+        for path in self.members.iter().map(|it| self.settings_file(it)) {
+            if exists(&path) {
+                let edited = edit(&read(&path)?);
+                files.push((path, edited));
+            }
+        }
+        folder::replace(&files)
+    }
+
+    fn settings_file(&self, member: &Member) -> PathBuf {
+        self.path("members").join(&member.name).join("settings")
+    }
+
     pub(crate) fn settings_of(&self, member: &Member) -> Result<String> {
-        read(&self.path("members").join(&member.name).join("settings"))
+        read(&self.settings_file(member))
     }
 }
 

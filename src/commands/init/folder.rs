@@ -147,7 +147,7 @@ pub(crate) fn remove(path: &Path) -> Result<()> {
 }
 
 /// Replaces the files whose contents differ. It writes all the new versions first, and then renames them into place in
-/// the given order. Key files are readable only by their owner.
+/// the given order. Keys and settings are readable only by their owner.
 pub(crate) fn replace(files: &[(PathBuf, String)]) -> Result<()> {
     let differs =
         |(path, text): &&(PathBuf, String)| !fs::read(path).is_ok_and(|it| it == text.as_bytes());
@@ -155,11 +155,16 @@ pub(crate) fn replace(files: &[(PathBuf, String)]) -> Result<()> {
     let _handovers = Vec::from_iter(files.iter().map(|it| Handover::of(&it.0)));
     let mut written = Vec::new();
     for (path, text) in files {
-        let is_key = path.extension().is_some_and(|it| it == "key");
+        let is_secret =
+            path.extension().is_some_and(|it| it == "key") || path.ends_with("settings");
         let write = || {
             let mut file = tempfile::Builder::new()
                 .prefix(TEMPORARY)
-                .permissions(Permissions::from_mode(if is_key { 0o600 } else { 0o644 }))
+                .permissions(Permissions::from_mode(if is_secret {
+                    0o600
+                } else {
+                    0o644
+                }))
                 .tempfile_in(parent(path))?;
             file.write_all(text.as_bytes())?;
             file.as_file().sync_all()?;

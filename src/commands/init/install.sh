@@ -1,6 +1,6 @@
 #!/bin/sh
 # Installs this member's certificates and settings for the Debian package, and starts the service. Run it as root.
-# If this member is already installed, it replaces the certificates, keys and revocation lists.
+# If this member is already installed, it replaces the certificates, keys and revocation lists, but never with older lists.
 set -eu
 CDPATH='' cd -- "$(dirname -- "$0")"
 certificates=/etc/quorate
@@ -23,6 +23,56 @@ put() {
 is_same_member() {
     cmp -s peer.key "$certificates/peer.key" \
         || { [ -e "$certificates/peer.key" ] && grep -qs "$(sha256sum < "$certificates/peer.key" | cut -c 1-64)" earlier-keys; }
+}
+
+# take COUNT: reads that many bytes, one per line in hex, into $value.
+take() {
+    value='' left=$1
+    while [ "$left" -gt 0 ] && read -r byte; do
+        value=$value$byte left=$((left - 1))
+    done
+}
+
+# entries FILE: for each list from `quorate init`, prints its CA's name, and then NAME:SERIAL for each entry, all in hex. It reads the
+# DER itself, because the machine may lack openssl. The tags are 30 and 31 for containers, 0c for the name, and 02 for numbers.
+entries() {
+    name=''
+    sed -n '/^-----BEGIN/,/^-----END/p' "$1" | grep -v '^-----' | base64 -di 2> /dev/null | od -An -v -tx1 | grep -o '[0-9a-f][0-9a-f]' \
+        | while read -r tag && take 1; do
+            [ $((0x0$value)) -lt 128 ] || take $((0x$value - 128))
+            case $tag in 30 | 31) continue ;; esac
+            take $((0x0$value))
+            case $tag:$value in
+                0c:*) name=$value && echo "$name" ;;
+                02:???*) echo "$name:$value" ;;
+            esac
+        done | grep '^51756f7261746520' || true # "Quorate "
+}
+
+# has LINES LINE
+has() {
+    printf '%s\n' "$1" | grep -Fqx "$2"
+}
+
+# check_list FILE: fails if the folder's file is older than the machine's. A file has the lists of all trusted CAs, oldest first.
+check_list() {
+    offered=$(entries "$1")
+    [ -n "$offered" ] || fail "$PWD/$1 is damaged: copy the whole folder again"
+    [ -e "$certificates/$1" ] || return 0
+    present=$(entries "$certificates/$1")
+    oldest=$(echo "$offered" | head -n 1)
+    newest=$(echo "$present" | grep -v : | tail -n 1)
+    for authority in $(echo "$offered" | grep -v :); do
+        has "$present" "$authority" || continue
+        { has "$present" "$oldest" && has "$offered" "$newest"; } \
+            || fail "nothing was installed, because this folder is from before a step of --replace-ca that the machine has taken." \
+                "Use the newest copy of the cluster's folder. To go back on purpose, first delete $certificates/*.crl"
+        for entry in $(echo "$present" | grep "^$authority:"); do
+            case $offered in *"$entry"*) continue ;; esac
+            fail "nothing was installed, because $1 lacks revocations that $certificates/$1 has. Use the newest copy of the" \
+                "cluster's folder. If it is lost, copy $certificates/*.crl into the one you have, and run: quorate init --repair"
+        done
+    done
 }
 
 # use_list SETTING FILE: adds the setting if it is missing. A cluster whose lists are empty can do without it.
@@ -65,6 +115,9 @@ else
     done
 fi
 
+check_list client.crl
+check_list peer.crl
+
 [ -d "$certificates" ] || install -d -m 755 "$certificates"
 for file in $files; do
     case $file in
@@ -79,7 +132,7 @@ if $installed && grep -qs '^# revoked' client.crl peer.crl \
         "Append client.crl and peer.crl to your lists"
 fi
 if $installed && use_lists; then
-    echo "Restarting $name, so that it reads the revocation lists. Wait until the cluster is healthy before the next member."
+    echo "Restarting $name, so that it reads the revocation lists. Wait until 'quorate endpoint health' passes before the next member."
     systemctl try-restart quorate
     rm "$certificates/needs-restart"
     exit

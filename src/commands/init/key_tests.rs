@@ -6,10 +6,17 @@ use std::path::Path;
 use x509_cert::Certificate;
 use x509_cert::certificate::Rfc5280;
 use x509_cert::crl::CertificateList;
-use x509_cert::der::DecodePem;
+use x509_cert::der::{DecodePem, Encode};
+
+/// The serial number by which a list revokes the certificate's key.
+pub(crate) fn key_entry(certificate: &Certificate) -> [u8; 20] {
+    let key = certificate.tbs_certificate().subject_public_key_info();
+    let d = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &key.to_der().unwrap());
+    [&[0x4b], &d.as_ref()[..19]].concat().try_into().unwrap() // TEMP
+}
 
 /// Whether the files in n1's folder admit this certificate.
-fn admits(site: &Site, role: &str, certificate: &Certificate) -> bool {
+pub(crate) fn admits(site: &Site, role: &str, certificate: &Certificate) -> bool {
     let body = certificate.tbs_certificate();
     let trusted =
         Certificate::load_pem_chain(site.read(&format!("members/n1/{role}-ca.crt")).as_bytes())
@@ -27,12 +34,15 @@ fn admits(site: &Site, role: &str, certificate: &Certificate) -> bool {
     trusted
         .iter()
         .any(|it| it.tbs_certificate().subject() == body.issuer())
-        && !revoked.any(|it| it.serial_number == *body.serial_number())
+        && !revoked.any(|it| {
+            it.serial_number == *body.serial_number()
+                || it.serial_number.as_bytes() == key_entry(certificate)
+        })
 }
 
-const APP: &str = "clients/app/client.crt";
+pub(crate) const APP: &str = "clients/app/client.crt";
 
-fn with_app() -> Site {
+pub(crate) fn with_app() -> Site {
     let site = Site::with(&format!("{THREE} --days 90"));
     site.init("--add-client app").unwrap();
     site
@@ -196,7 +206,7 @@ fn each_step_of_a_ca_change_accepts_the_certificates_of_the_one_before() {
 }
 
 /// Removes everything that release 0.1.0 didn't write.
-fn as_in_first_release(dir: &Path) {
+pub(crate) fn as_in_first_release(dir: &Path) {
     for (path, (_, text)) in tree(dir) {
         if path.ends_with("issued") || path.extension() == Some("crl".as_ref()) {
             fs::remove_file(path).unwrap();

@@ -7,7 +7,7 @@
 //! | [`actions`] [`steps`] | what each command does; the instructions that it prints |
 //! | [`cluster`] | the folders of members and clients |
 //! | [`authority`] [`authorities`] | a CA, and what each certificate contains; both CAs, and their replacement |
-//! | [`ledger`] | every certificate that was issued, and whether it is revoked |
+//! | [`ledger`] [`lists`] | every certificate that was issued, and whether it is revoked; the revocation lists |
 //! | [`settings`] | a member's settings and scripts, and a client's variables |
 //! | [`folder`] | writes a folder completely or not at all |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -24,8 +24,11 @@ mod folder;
 #[cfg(test)]
 mod key_tests;
 mod ledger;
+mod lists;
 mod member;
 mod options;
+#[cfg(test)]
+mod revocation_tests;
 mod settings;
 mod steps;
 #[cfg(test)]

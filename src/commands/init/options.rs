@@ -23,9 +23,9 @@ To make the certificates valid for more hosts, add them after commas: n1=10.0.0.
     after_help = ADDRESSES,
     override_usage = "quorate init [OPTIONS] NAME=ADDRESS...\n       \
         quorate init [OPTIONS] --add-member NAME=ADDRESS | --add-client NAME | --renew [NAME]\n       \
-        quorate init [OPTIONS] --revoke NAME | --revoke-replaced | --replace-ca [STEP]",
+        quorate init [OPTIONS] --revoke NAME | --revoke-replaced | --replace-ca [STEP] | --repair",
     arg_required_else_help = true,
-    group = ArgGroup::new("action").args(["members", "add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca"])
+    group = ArgGroup::new("action").args(["members", "add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])
 )]
 pub struct Options {
     /// The members of a new cluster
@@ -35,7 +35,7 @@ pub struct Options {
     #[arg(long, value_name = "FOLDER", default_value = "quorate-cluster")]
     pub(crate) dir: String,
     /// Copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///, encrypted with a new key
-    #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
     pub(crate) archive: Option<String>,
     /// Write a folder for a member that will join the running cluster
     #[arg(long, value_name = "NAME=ADDRESS")]
@@ -44,23 +44,26 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     pub(crate) add_client: Option<String>,
     /// With --add-client: name no user in the certificate, because the client logs in with a password
-    #[arg(long, conflicts_with_all = ["members", "add_member", "renew", "revoke", "revoke_replaced", "replace_ca"])]
+    #[arg(long, conflicts_with_all = ["members", "add_member", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
     pub(crate) no_user: bool,
     /// Replace the certificates of one member or client, or of all. Their keys and settings don't change
     #[arg(long, value_name = "NAME")]
     pub(crate) renew: Option<Option<String>>,
     /// With --renew: replace the keys too
-    #[arg(long, conflicts_with_all = ["members", "add_member", "add_client", "revoke", "revoke_replaced", "replace_ca"])]
+    #[arg(long, conflicts_with_all = ["members", "add_member", "add_client", "revoke", "revoke_replaced", "replace_ca", "repair"])]
     pub(crate) new_keys: bool,
-    /// Revoke every certificate of a member or a client, and move its folder aside
+    /// Revoke the keys and certificates of a member or a client, and move its folder aside
     #[arg(long, value_name = "NAME")]
     pub(crate) revoke: Option<String>,
-    /// Revoke the certificates whose keys --new-keys has replaced
+    /// Revoke the keys that --new-keys has replaced
     #[arg(long)]
     pub(crate) revoke_replaced: bool,
     /// Replace both CAs without downtime. Without STEP, begin, or repeat the current step
     #[arg(long, value_name = "STEP")]
     pub(crate) replace_ca: Option<Option<Step>>,
+    /// Complete ca/issued from the certificates and revocation lists in the folder, if you have no intact copy of it
+    #[arg(long)]
+    pub(crate) repair: bool,
     /// How long certificates are valid, such as 90, 90d or 2y [default: as before, and at first 730]
     #[arg(long, value_parser = parse_days)]
     pub(crate) days: Option<u16>,

@@ -19,4 +19,7 @@ export ETCD_PEER_TRUSTED_CA_FILE="$PWD/peer-ca.crt"
 # Lists of your own take precedence.
 [ "${ETCD_CLIENT_CRL_FILE:=/etc/quorate/client.crl}" != /etc/quorate/client.crl ] || export ETCD_CLIENT_CRL_FILE="$PWD/client.crl"
 [ "${ETCD_PEER_CRL_FILE:=/etc/quorate/peer.crl}" != /etc/quorate/peer.crl ] || export ETCD_PEER_CRL_FILE="$PWD/peer.crl"
+if grep -qs '^# revoked' client.crl peer.crl && [ "$ETCD_CLIENT_CRL_FILE $ETCD_PEER_CRL_FILE" != "$PWD/client.crl $PWD/peer.crl" ]; then
+    echo "serve.sh: the settings name a revocation list of your own. Make sure that it includes client.crl or peer.crl." >&2
+fi
 exec quorate serve "$@"

@@ -4,6 +4,7 @@ use crate::member::Member;
 use age::secrecy::ExposeSecret;
 use anyhow::{Result, ensure};
 use quorate_base::shell::{setting, word};
+use std::collections::BTreeSet;
 
 pub(crate) const INSTALL_SCRIPT: &str = include_str!("install.sh");
 pub(crate) const SERVE_SCRIPT: &str = include_str!("serve.sh");
@@ -114,26 +115,135 @@ fn metrics(member: &Member) -> String {
     url.map_or_else(String::new, |it| setting("ETCD_LISTEN_METRICS_URLS", &it))
 }
 
-/// Whether a member with these settings reads the revocation lists from its first start.
-pub(crate) fn has_lists(settings: &str) -> bool {
-    settings
-        .lines()
-        .any(|it| it.starts_with("ETCD_PEER_CRL_FILE="))
+/// The name and the unquoted value in a line of settings.
+fn assignment(line: &str) -> Option<(&str, &str)> {
+    let line = line.trim();
+    let (name, value) = line
+        .strip_prefix("export ")
+        .unwrap_or(line)
+        .split_once('=')?;
+    Some((name.trim(), value.trim().trim_matches(['"', '\''])))
 }
 
-/// The part of a member's settings that a new member inherits, including any lines that the user has added.
-pub(crate) fn inherited(source: &Member, settings: &str) -> String {
-    let metrics = metrics(source);
-    let is_shared = |line: &&str| {
-        let name = line.split('=').next().unwrap_or_default().trim();
-        // A joining member must never inherit `ETCD_FORCE_NEW_CLUSTER`, which a recovery can leave behind.
-        !OWN.contains(&name)
-            && name != "ETCD_FORCE_NEW_CLUSTER"
-            && *line != HEADING.trim_end()
-            && (line.is_empty() || *line != metrics.trim_end())
+/// The last line for a name is the one that counts.
+fn value_of<'a>(settings: &'a str, name: &str) -> Option<&'a str> {
+    let mut all = settings.lines().filter_map(assignment);
+    all.rfind(|it| it.0 == name).map(|it| it.1)
+}
+
+/// Replaces the last line for this name and deletes the earlier ones, or else appends a line.
+fn with_value(settings: &str, name: &str, value: &str) -> String {
+    let is_it = |line: &String| assignment(line).is_some_and(|it| it.0 == name);
+    let mut lines = Vec::from_iter(settings.lines().map(|it| format!("{it}\n")));
+    let after = lines.split_off(
+        lines
+            .iter()
+            .rposition(is_it)
+            .map_or(lines.len(), |at| at + 1),
+    );
+    lines.retain(|it| !is_it(it));
+    lines.concat() + &setting(name, value) + &after.concat()
+}
+
+const LISTS: [(&str, &str); 2] = [
+    ("ETCD_CLIENT_CRL_FILE", "/etc/quorate/client.crl"),
+    ("ETCD_PEER_CRL_FILE", "/etc/quorate/peer.crl"),
+];
+
+/// Whether a member with these settings reads revocation lists from its first start.
+pub(crate) fn has_lists(settings: &str) -> bool {
+    LISTS.iter().all(|it| value_of(settings, it.0).is_some())
+}
+
+pub(crate) fn has_own_list(settings: &str) -> bool {
+    let is_own =
+        |&(name, ours): &(&str, &str)| value_of(settings, name).is_some_and(|it| it != ours);
+    LISTS.iter().any(is_own)
+}
+
+pub(crate) fn with_lists(settings: &str) -> String {
+    let missing = LISTS.iter().filter(|it| value_of(settings, it.0).is_none());
+    missing.fold(settings.to_owned(), |text, it| {
+        with_value(&text, it.0, it.1)
+    })
+}
+
+/// Updates the list of members, after the one named `changed` has joined `members` or left them. Other entries stay,
+/// because a member's folder may have been moved away, or its URL edited.
+///
+/// With the state `new`, the list defines the cluster's ID, so an empty member with another list could found a second
+/// cluster. Such a list therefore stays while all its members exist, and may still be needed for the first start. Once
+/// one of them is gone, the list changes together with the state.
+pub(crate) fn with_members(settings: &str, members: &[Member], changed: &str) -> String {
+    const LIST: &str = "ETCD_INITIAL_CLUSTER";
+    const STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
+    let is_literal = |it: &&str| !it.is_empty() && !it.contains(['$', '`', '\\', '"', '\'', ' ']);
+    let Some(before) = value_of(settings, LIST).filter(is_literal) else {
+        return settings.to_owned();
     };
-    let lines = settings.lines().filter(is_shared);
-    lines.flat_map(|line| [line, "\n"]).collect()
+    let new_url = members
+        .iter()
+        .find(|it| it.name == changed)
+        .map(Member::peer_url);
+    // An entry has no name if `member add` printed it before that member's first start.
+    let stays = |(name, url): &(&str, String)| {
+        !name.is_empty() && (*name == changed) == (Some(url) == new_url.as_ref())
+    };
+    let entries = before.split(',').filter_map(|it| it.split_once('='));
+    let (mut entries, gone): (Vec<_>, Vec<_>) =
+        entries.map(|it| (it.0, it.1.to_owned())).partition(stays);
+    let has_joined = value_of(settings, STATE) == Some("existing");
+    for member in members {
+        let url = member.peer_url();
+        if !entries.iter().any(|it| it.0 == member.name || it.1 == url) {
+            entries.push((&member.name, url));
+        }
+    }
+    let after = Vec::from_iter(entries.iter().map(|(name, url)| format!("{name}={url}"))).join(",");
+    match after == before || (gone.is_empty() && !has_joined) {
+        true => settings.to_owned(),
+        false => with_value(&with_value(settings, LIST, &after), STATE, "existing"),
+    }
+}
+
+/// Flags that describe one member, or that were set for one event in its life. Quorate's own flags can have either
+/// prefix, so these names have none.
+const NOT_INHERITED: [&str; 7] = [
+    "LEADER_PRIORITY",
+    "ARCHIVE_START_EMPTY",
+    "FORCE_NEW_CLUSTER",
+    "KEEP_OWN_DATA",
+    "TAKE_OVER_ETCD",
+    "WAL_DIR",
+    "PEER_DIAL",
+];
+
+/// The part of a member's settings that a new member inherits, including any lines that the user has added. Also
+/// returns the names of the user's settings that it leaves out.
+pub(crate) fn inherited(source: &Member, settings: &str) -> (String, BTreeSet<String>) {
+    let (metrics, host) = (metrics(source), format!("//{}:", source.host));
+    let (mut shared, mut left_out) = (String::new(), BTreeSet::new());
+    for line in settings.lines() {
+        let (name, value) = assignment(line).unwrap_or_default();
+        let flag = name.strip_prefix("ETCD_").or(name.strip_prefix("QUORATE_"));
+        let is_generated = OWN.contains(&name)
+            || line == HEADING.trim_end()
+            || (!line.is_empty() && line == metrics.trim_end());
+        if is_generated {
+            continue;
+        }
+        // Discovery finds only the members that found a cluster.
+        if flag.is_some_and(|it| {
+            NOT_INHERITED.contains(&it)
+                || it.starts_with("DISCOVERY")
+                || (it.starts_with("LISTEN_") && value.contains(&host))
+        }) {
+            left_out.insert(name.to_owned());
+        } else {
+            shared.extend([line, "\n"]);
+        }
+    }
+    (shared, left_out)
 }
 
 /// `state` is `new` or `existing`.

@@ -1,9 +1,10 @@
 //! The instructions that each action prints. As in the manual, `n1$` is a root shell on that machine.
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LEDGER, REVOKED};
 use crate::member::Member;
 use crate::options::Step;
-use crate::settings::{Archive, has_lists};
+use crate::settings::{Archive, has_lists, has_own_list};
+use anyhow::Result;
 use chrono::NaiveDate;
 use quorate_base::shell::{Target, command, word};
 use std::collections::BTreeSet;
@@ -24,7 +25,8 @@ fn install_commands(members: &[Member]) -> String {
     members.iter().map(command).collect()
 }
 
-const WITHOUT_PACKAGE: &str = "\n   Without the Debian package, run serve.sh instead, as any user.";
+const WITHOUT_PACKAGE: &str = "\n   Without the Debian package, run serve.sh instead, as any user. To update such a member later,\n   \
+    copy only server.*, peer*, client* and serve.sh into its folder.";
 
 fn load_root(dir: &str) -> String {
     format!("\n     $ . {}", path(dir, "clients/root/env"))
@@ -95,22 +97,57 @@ pub(crate) fn created(
     )
 }
 
+/// What became of a request for a new folder.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Added {
+    New,
+    /// The name had valid certificates, which are now revoked.
+    Again,
+    /// The folder was there already.
+    Before,
+}
+
+pub(crate) fn taken(cluster: &Cluster, owner: &str) -> String {
+    format!(
+        "{}/{owner} already exists. To renew its certificates, use --renew. To replace it, use --revoke first",
+        cluster.dir
+    )
+}
+
+fn added(cluster: &Cluster, owner: &str, added: Added, wrote: String, steps: &[String]) -> String {
+    let headline = match added {
+        Added::New => wrote,
+        Added::Again => format!(
+            "{wrote}\nRevoked the keys of the earlier {owner}. They work until the members have the new lists."
+        ),
+        Added::Before => {
+            taken(cluster, owner)
+                + ".\nIf the command that wrote it was interrupted, these steps remain:"
+        }
+    };
+    format!("{headline}\n{}", numbered(steps))
+}
+
+fn joined(names: impl IntoIterator<Item: AsRef<str>>) -> String {
+    Vec::from_iter(names.into_iter().map(|it| it.as_ref().to_owned())).join(", ")
+}
+
+/// The first of `others` has passed on its settings, except those that are `left_out`.
 pub(crate) fn added_member(
-    dir: &str,
+    cluster: &Cluster,
     member: &Member,
     others: &[Member],
-    source: &str,
-    expiry: NaiveDate,
-    replaced: Option<String>,
+    left_out: &BTreeSet<String>,
+    outcome: Added,
 ) -> String {
-    let name = &member.name;
-    let steps = [
+    let (dir, name) = (&cluster.dir, &member.name);
+    let mut steps = vec![
         format!(
             "Add it to the cluster. If it replaces a member, remove that one first:{}\n     \
              $ {} | grep '^ETCD_' >> {}    # repeat until accepted",
             load_root(dir),
             command(
-                &cluster(others),
+                &self::cluster(others),
                 ["member", "add", name, "--peer-urls", &member.peer_url()]
             ),
             path(dir, &format!("members/{name}/settings"))
@@ -119,29 +156,34 @@ pub(crate) fn added_member(
             "Copy the folder to its machine, and run this there as root:{}{WITHOUT_PACKAGE}",
             install_commands(std::slice::from_ref(member))
         ),
-        format!(
-            "Add {} to your clients' endpoints. Those in {dir}/clients are up to date. Then check the cluster:{}",
-            member.client_url(),
-            doctor(others)
-        ),
     ];
-    format!(
-        "Wrote {dir}/members/{name}, based on the settings of {source}. Its certificates expire on {expiry}.\n{}",
-        numbered(&Vec::from_iter(steps.into_iter().chain(replaced)))
-    )
+    steps.extend(
+        cluster
+            .must_install_lists()
+            .then(|| reinstall(cluster, others)),
+    );
+    steps.push(format!(
+        "Add {} to your clients' endpoints. Those in {dir}/clients are up to date. Then check the cluster:{}",
+        member.client_url(),
+        doctor(others)
+    ));
+    let source = others.first().map_or("", |it| &it.name);
+    let without = match left_out.is_empty() {
+        true => String::new(),
+        false => format!(", but without its {}", joined(left_out)),
+    };
+    let wrote = format!(
+        "Wrote {dir}/members/{name}, based on the settings of {source}{without}. Its certificates expire on {}.",
+        cluster.expiry()
+    );
+    added(cluster, &format!("members/{name}"), outcome, wrote, &steps)
 }
 
-pub(crate) fn added_client(
-    dir: &str,
-    name: &str,
-    members: &[Member],
-    is_user: bool,
-    expiry: NaiveDate,
-    replaced: Option<String>,
-) -> String {
+pub(crate) fn added_client(cluster: &Cluster, name: &str, is_user: bool, outcome: Added) -> String {
+    let (dir, members) = (&cluster.dir, &cluster.members);
     let mut steps = Vec::new();
     if is_user && name != "root" {
-        let (cluster, keys) = (cluster(members), format!("{name}/"));
+        let (cluster, keys) = (self::cluster(members), format!("{name}/"));
         let commands = [
             &["user", "add", name, "--no-password"][..],
             &["role", "add", name],
@@ -169,11 +211,14 @@ pub(crate) fn added_client(
     if !is_user {
         steps.push("Log in with a user's name and password, for example with --user.".to_owned());
     }
-    steps.extend(replaced);
-    format!(
-        "Wrote {dir}/clients/{name}. Its certificate expires on {expiry}.\n{}",
-        numbered(&steps)
-    )
+    if cluster.must_install_lists() {
+        steps.extend([reinstall(cluster, members), check(cluster)]);
+    }
+    let wrote = format!(
+        "Wrote {dir}/clients/{name}. Its certificate expires on {}.",
+        cluster.expiry()
+    );
+    added(cluster, &format!("clients/{name}"), outcome, wrote, &steps)
 }
 
 fn init(cluster: &Cluster, words: &[&str]) -> String {
@@ -182,8 +227,13 @@ fn init(cluster: &Cluster, words: &[&str]) -> String {
 }
 
 fn check(cluster: &Cluster) -> String {
+    // With the administrator's files from this folder, `doctor` also finds the folder's lists.
+    let what = match cluster.must_install_lists() {
+        true => "that every member has this folder's revocation lists",
+        false => "the cluster",
+    };
     format!(
-        "Check the cluster:{}{}",
+        "Check {what}:{}{}",
         load_root(&cluster.dir),
         doctor(&cluster.members)
     )
@@ -191,33 +241,59 @@ fn check(cluster: &Cluster) -> String {
 
 /// The step that brings new files to running members.
 fn reinstall(cluster: &Cluster, members: &[Member]) -> String {
-    let has_lists = |it| cluster.settings_of(it).is_ok_and(|it| has_lists(&it));
-    let restart = match members.iter().all(has_lists)
-        || cluster.ledger.0.iter().all(|it| it.revoked_at.is_none())
-    {
-        true => "Members need no restart.",
-        false => {
-            "\n   A member that was started without revocation lists needs one restart, so go one at a time, and wait until the \
-                  cluster is healthy.\n   install.sh does that restart. With serve.sh, do it yourself.\n   \
-                  Certificates that an earlier release has renewed were not recorded, and work until you use --replace-ca."
-        }
+    let those = |applies: fn(&str) -> bool| {
+        let chosen = members.iter().filter(|it| {
+            cluster.must_install_lists() && cluster.settings_of(it).is_ok_and(|it| applies(&it))
+        });
+        Some(joined(chosen.map(|it| &it.name))).filter(|it| !it.is_empty())
     };
+    let restart = those(|it| !has_lists(it)).map(|names| {
+        format!(
+            "\n   A member that was started without revocation lists needs one restart, which can apply to {names}.\n   \
+             install.sh does it. Go one at a time, and wait until each is back. With serve.sh, restart it yourself."
+        )
+    });
+    let own = those(has_own_list).map(|names| {
+        format!("\n   The settings of {names} name lists of your own. Append client.crl and peer.crl to those.")
+    });
     format!(
-        "Copy these folders in {}/members to their machines again, and run this there as root:{}\n   \
-         With serve.sh, copy only server.*, peer*, client* and serve.sh into the member's folder. {restart}",
+        "Copy these folders in {}/members to their machines again, and run this there as root:{}{}{}",
         cluster.dir,
-        install_commands(members)
+        install_commands(members),
+        restart.unwrap_or_default(),
+        own.unwrap_or_default()
     )
 }
 
-pub(crate) fn replaced(cluster: &Cluster, owner: &str) -> String {
-    let step = reinstall(cluster, &cluster.members);
-    format!("The certificates of the earlier {owner} are revoked, once the members know. {step}")
+pub(crate) fn repaired(cluster: &Cluster, was_damaged: bool) -> Result<String> {
+    let dir = &cluster.dir;
+    let done = match was_damaged {
+        true => format!(
+            "Completed {dir}/ca/{LEDGER} from the certificates and revocation lists in the folder.\n\
+             If it had lost a key that is no longer in the folder, only --replace-ca can lock that key out."
+        ),
+        false => format!("{dir}/ca/{LEDGER} already has everything that the folder shows."),
+    };
+    let mut revoked = cluster.all_held()?;
+    revoked.retain(|it| cluster.ledger.has_revoked_key_of(it));
+    let revoked = BTreeSet::from_iter(revoked.into_iter().map(|it| it.owner));
+    let mut steps = Vec::from_iter((!revoked.is_empty()).then(|| {
+        format!(
+            "These folders have revoked keys: {}. Bring back their newer files, or use --revoke NAME or --renew NAME --new-keys.",
+            joined(&revoked)
+        )
+    }));
+    if cluster.must_install_lists() {
+        steps.extend([reinstall(cluster, &cluster.members), check(cluster)]);
+    }
+    Ok(format!("{done}\n{}", numbered(&steps)))
 }
 
 pub(crate) fn renewed(cluster: &Cluster, owners: &BTreeSet<String>, has_new_keys: bool) -> String {
     let (dir, mut members) = (&cluster.dir, cluster.members.clone());
-    members.retain(|it| owners.contains(&format!("members/{}", it.name)));
+    members.retain(|it| {
+        cluster.must_install_lists() || owners.contains(&format!("members/{}", it.name))
+    });
     let clients = Vec::from_iter(owners.iter().filter_map(|it| it.strip_prefix("clients/")));
     let (what, files) = match has_new_keys {
         true => ("keys and certificates", "client.crt and client.key"),
@@ -240,7 +316,13 @@ pub(crate) fn renewed(cluster: &Cluster, owners: &BTreeSet<String>, has_new_keys
     )
 }
 
-pub(crate) fn revoked(cluster: &Cluster, owner: &str) -> String {
+/// `sharing` are the other owners who had a certificate with one of the revoked keys.
+pub(crate) fn revoked(
+    cluster: &Cluster,
+    owner: &str,
+    has_folder: bool,
+    sharing: &BTreeSet<String>,
+) -> String {
     let (dir, mut steps) = (&cluster.dir, Vec::new());
     if let Some(name) = owner.strip_prefix("members/") {
         steps.push(format!(
@@ -253,18 +335,31 @@ pub(crate) fn revoked(cluster: &Cluster, owner: &str) -> String {
         ));
     }
     steps.extend([reinstall(cluster, &cluster.members), check(cluster)]);
+    let mut done = match has_folder {
+        true => format!("Revoked {owner}, and moved its folder to {dir}/{REVOKED}."),
+        false => format!("Revoked {owner}."),
+    };
+    if !sharing.is_empty() {
+        done += &format!(
+            " That includes certificates of {} with the same key.",
+            joined(sharing)
+        );
+    }
     format!(
-        "Revoked {owner}, and moved its folder to {dir}/revoked. Its certificates work until you have done this:\n{}",
+        "{done} Its keys work until you have done this:\n{}",
         numbered(&steps)
     )
 }
 
-pub(crate) fn revoked_replaced(cluster: &Cluster, owners: &[String]) -> String {
-    let done = match owners {
-        [] => "All replaced keys were revoked already. If the members don't know yet:".to_owned(),
-        _ => format!(
+pub(crate) fn revoked_replaced(cluster: &Cluster, owners: &BTreeSet<String>) -> String {
+    if !cluster.must_install_lists() {
+        return "No key has been replaced, so nothing was revoked. To replace keys, use --renew --new-keys.\n".to_owned();
+    }
+    let done = match owners.is_empty() {
+        true => "All replaced keys were revoked already. If the members don't know yet:".to_owned(),
+        false => format!(
             "Revoked the earlier keys of {}. They work until you have done this:",
-            owners.join(", ")
+            joined(owners)
         ),
     };
     format!(

@@ -22,11 +22,11 @@ const AWKWARD: &str = r#"it's "$(echo a)" `echo b` \ $HOME; é*"#;
 pub(crate) struct Site {
     top: tempfile::TempDir,
     pub(crate) dir: PathBuf,
-    now: DateTime<Utc>,
+    pub(crate) now: DateTime<Utc>,
 }
 
 impl Site {
-    fn empty() -> Self {
+    pub(crate) fn empty() -> Self {
         let top = tempfile::tempdir().unwrap();
         let dir = top.path().join(AWKWARD);
         let now = "2030-01-01T12:00:00Z".parse().unwrap();
@@ -380,6 +380,60 @@ fn a_new_member_joins_and_inherits_edited_settings() {
 }
 
 #[test]
+fn a_new_member_inherits_nothing_that_was_meant_for_another() {
+    let site = Site::with(THREE);
+    let own = [
+        "QUORATE_LEADER_PRIORITY=1",
+        "export ETCD_LEADER_PRIORITY=2",
+        " QUORATE_ARCHIVE_START_EMPTY=true",
+        "ETCD_ARCHIVE_START_EMPTY=true",
+        "QUORATE_KEEP_OWN_DATA=1234",
+        "QUORATE_TAKE_OVER_ETCD=true",
+        "ETCD_DISCOVERY_SRV=example.com",
+        "ETCD_LISTEN_CLIENT_HTTP_URLS=https://10.0.0.1:2382",
+    ];
+    let shared = "AWS_ENDPOINT=http://10.0.0.1:9000\nETCD_LISTEN_METRICS_URLS=http://0.0.0.0:9\n";
+    let edited = site.read("members/n1/settings") + &own.join("\r\n") + "\n" + shared;
+    fs::write(site.dir.join("members/n1/settings"), edited).unwrap();
+    let printed = site.init("--add-member n4=10.0.0.4").unwrap();
+    let settings = site.read("members/n4/settings");
+    assert!(
+        settings.ends_with(&format!("RETENTION=1h\n{shared}")),
+        "{settings}"
+    );
+    assert!(printed.contains("QUORATE_LEADER_PRIORITY"), "{printed}");
+}
+
+#[test]
+fn the_lists_of_members_follow_a_replacement() {
+    let site = Site::with("a=h1 b=h2 c=h3");
+    let list = |member: &str| {
+        let [list, state] =
+            ["", "_STATE"].map(|it| site.setting(member, &format!("ETCD_INITIAL_CLUSTER{it}")));
+        list.replace("https://", "").replace(":2380", "") + " " + &state
+    };
+    // The first three may not have founded the cluster yet.
+    site.init("--add-member d=h4").unwrap();
+    assert_eq!(list("a"), "a=h1,b=h2,c=h3 new");
+    let joined = site.read("members/d/settings")
+        + "ETCD_INITIAL_CLUSTER=\"d=https://h4:2380,a=https://moved:2380,b=https://h2:2380,=https://h3:2380\"\n";
+    fs::write(site.dir.join("members/d/settings"), joined).unwrap();
+    site.init("--revoke b").unwrap();
+    assert_eq!(list("a"), "a=h1,c=h3,d=h4 existing");
+    // A folder that was moved to its machine is still a member's.
+    fs::remove_dir_all(site.dir.join("members/c")).unwrap();
+    site.init("--add-member e=h5").unwrap();
+    assert_eq!(list("a"), "a=h1,c=h3,d=h4,e=h5 existing");
+    assert_eq!(list("d"), "d=h4,a=moved,c=h3,e=h5 existing");
+    site.init("--add-member c=h6").unwrap();
+    assert_eq!(list("a"), "a=h1,d=h4,e=h5,c=h6 existing");
+    assert_eq!(
+        tree(&site.dir)[&site.dir.join("members/a/settings")].0,
+        0o600
+    );
+}
+
+#[test]
 fn renewal_changes_only_dates_and_serial_numbers() {
     let mut site = Site::with(THREE);
     site.init("--add-client browser --no-user").unwrap();
@@ -392,11 +446,11 @@ fn renewal_changes_only_dates_and_serial_numbers() {
     );
     let after = tree(&site.dir);
     assert!(before.keys().eq(after.keys()));
-    let changed = Vec::from_iter(before.iter().filter(|(path, old)| {
-        after[*path] != **old
-            && !path.ends_with("issued")
-            && path.extension() != Some("crl".as_ref())
-    }));
+    let changed = Vec::from_iter(
+        before
+            .iter()
+            .filter(|(path, old)| after[*path] != **old && !path.ends_with("issued")),
+    );
     assert_eq!(changed.len(), 3 * 2 + 2);
     for (path, (_, old)) in changed {
         let [old, new] = [old, &after[path].1].map(|it| Certificate::from_pem(it).unwrap());
