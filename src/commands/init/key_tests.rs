@@ -1,6 +1,7 @@
 //! Replacing keys and CAs, and revoking certificates.
 
 use crate::tests::{Site, THREE, install, tree};
+use quorate_base::tls::key_serial::key_serial;
 use std::fs;
 use std::path::Path;
 use x509_cert::Certificate;
@@ -11,8 +12,7 @@ use x509_cert::der::{DecodePem, Encode};
 /// The serial number by which a list revokes the certificate's key.
 pub(crate) fn key_entry(certificate: &Certificate) -> [u8; 20] {
     let key = certificate.tbs_certificate().subject_public_key_info();
-    let d = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &key.to_der().unwrap());
-    [&[0x4b], &d.as_ref()[..19]].concat().try_into().unwrap() // TEMP
+    key_serial(&key.to_der().unwrap())
 }
 
 /// Whether the files in n1's folder admit this certificate.
