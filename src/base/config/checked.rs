@@ -112,6 +112,8 @@ pub(super) fn config(
         archive_key_file: archive::key_file(given)?,
         archive_auto_restore: archive::auto_restore(given)?,
         archive_start_empty: given.is_on("archive-start-empty", false),
+        founds_unchecked: false,
+        starts_from_snapshot: false,
         keep_own_data: archive::keep_own_data(given),
         strict_reconfig_check: given.is_on("strict-reconfig-check", true),
         max_learners: size(given, "max-learners", LEARNERS)?,

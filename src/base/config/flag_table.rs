@@ -277,7 +277,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { form: Switch, default: "false", help: "get the bucket's credentials from the cloud's instance metadata service", ..own("archive-machine-role", "QUORATE_ARCHIVE_MACHINE_ROLE") },
     Flag { help: "encrypt the archive with the keys in this file, from 'age-keygen'", ..own("archive-key-file", "QUORATE_ARCHIVE_KEY_FILE") },
     Flag { form: Switch, default: "false", help: "restore the archive if every voting member starts without data", ..own("archive-auto-restore", "QUORATE_ARCHIVE_AUTO_RESTORE") },
-    Flag { form: Switch, default: "false", help: "found an empty cluster although the archive has data or cannot be written to", ..own("archive-start-empty", "QUORATE_ARCHIVE_START_EMPTY") },
+    Flag { form: Switch, default: "false", help: "found an empty cluster although the archive has data or cannot be written to; works once", ..own("archive-start-empty", "QUORATE_ARCHIVE_START_EMPTY") },
     Flag { help: "start although a restored cluster or the archive has newer data; takes the codes that the waiting member prints", ..own("keep-own-data", "QUORATE_KEEP_OWN_DATA") },
     Flag { form: Switch, default: "false", help: "replace the etcd member whose data is in --data-dir, keeping all its data", ..own("take-over-etcd", "QUORATE_TAKE_OVER_ETCD") },
     own("peer-dial", "QUORATE_PEER_DIAL"),

@@ -166,8 +166,14 @@ pub struct Config {
     pub archive_key_file: Option<PathBuf>,
     /// Whether the members restore the archive on their own if all of them start without data.
     pub archive_auto_restore: bool,
-    /// Whether an empty cluster is founded without checking that the archive is empty and writable.
+    /// Whether an empty cluster is founded although the archive has data or isn't writable. It has no effect if the
+    /// archive shows that it was left set after an earlier start.
     pub archive_start_empty: bool,
+    /// Whether a cluster is founded without any look at the archive. No flag sets this. The simulation does, because
+    /// its bucket would delay the start.
+    pub founds_unchecked: bool,
+    /// Whether a member without data restores a snapshot file. Only a container's environment sets this, not a flag.
+    pub starts_from_snapshot: bool,
     /// A member that finds newer data elsewhere waits, and prints a code that identifies that data. These are the codes
     /// of the data that the operator has chosen to give up.
     pub keep_own_data: Vec<String>,

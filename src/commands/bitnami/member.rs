@@ -69,6 +69,7 @@ impl MemberSettings {
         // A StatefulSet's pod finds its cluster through the StatefulSet, so it needs no other discovery.
         config.looks_for_cluster = self.stateful_set.is_none();
         config.stateful_set.clone_from(&self.stateful_set);
+        config.starts_from_snapshot = self.snapshot.is_some();
         // Replace a relative data directory, because the working directory isn't on the volume. A relative path can
         // come from a configuration file that sets no data directory.
         if config.data_dir.is_absolute() {

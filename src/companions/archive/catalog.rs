@@ -159,6 +159,19 @@ impl Bucket {
         Ok(None)
     }
 
+    /// Whether a timeline has a base, and no gap after its newest one.
+    pub async fn is_unbroken(&self, line: ArchiveLine) -> Result<bool> {
+        let mut logs = Vec::new();
+        for chapter in self.chapters(line).await?.into_iter().rev() {
+            logs.extend(self.logs(line, chapter, 0).await?);
+            if self.base(line, chapter).await?.is_some() {
+                let last = logs.iter().map(|it| it.end.index).max().unwrap_or(0);
+                return Ok(last <= chapter.index || coverage::holds(logs, chapter.index + 1, last));
+            }
+        }
+        Ok(false)
+    }
+
     /// Returns the first of `chapters` whose base backup exists.
     pub async fn first_with_base(
         &self,

@@ -9,6 +9,7 @@
 //! PREFIX/LINE/proof/TIME-OUTCOME.json              the result of `archive verify`
 //! PREFIX/LINE/request/REASON-ENTRY-RANDOM          a request for a new base or entry
 //! PREFIX/revisions/REVISION-GROUP-MEMBER           the revision at which a restored cluster began
+//! PREFIX/notices/KIND-HASH                         a removed member, or a setting that was left set
 //! ```
 //!
 //! A *timeline* is one continuous history. It has no gaps, because anything that would cause a gap starts a new
@@ -26,6 +27,7 @@
 //! | [`coverage`] [`choice`] | which points can be restored; which timeline to restore from |
 //! | [`origin`] [`descent`] [`clock`] | where a timeline came from; which timelines replace others; finding a time |
 //! | [`requests`] | asking the leader for a new base |
+//! | [`notices`] | what members without data need to know about the lost cluster |
 //! | [`revisions`] | the revision at which a restored cluster continues |
 //! | [`succession`] | whether a member's data was replaced by a restore, or is behind the archive |
 //! | [`retention`] | deleting old chapters |
@@ -42,6 +44,7 @@ pub mod descent;
 mod key_file;
 pub mod keys;
 pub mod names;
+pub mod notices;
 pub mod object;
 mod object_error;
 pub mod origin;

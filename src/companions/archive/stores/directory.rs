@@ -40,7 +40,10 @@ fn prepare_blocking(root: &Path, object: &str) -> Option<Handover> {
     // In these small folders, change the owner of the whole folder, not only of the new object. Commands that run as
     // root write to them, so root may still own one if an earlier command was killed.
     let is_in = |folder| path.parent().is_some_and(|it| it.ends_with(folder));
-    if ["proof", "request", "revisions"].into_iter().any(is_in) {
+    if ["notices", "proof", "request", "revisions"]
+        .into_iter()
+        .any(is_in)
+    {
         path.pop();
     }
     let (handover, folders) = match top {

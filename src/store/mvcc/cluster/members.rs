@@ -48,6 +48,10 @@ impl Members {
         self.claims.get(&node).copied()
     }
 
+    pub fn removed(&self) -> &BTreeSet<NodeId> {
+        &self.removed
+    }
+
     pub fn is_removed(&self, node: NodeId) -> bool {
         self.removed.contains(&node)
     }
