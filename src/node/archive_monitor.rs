@@ -28,6 +28,14 @@ pub struct ArchiveMonitor {
 pub struct ArchiveStatus {
     /// The age of the oldest change that is not known to be restorable.
     pub behind: Duration,
+    /// Whether the timeline waits for a base, other than its first, without which the newest moment can't be restored.
+    pub needs_base: bool,
+    /// This member's `--archive-interval`, or zero without `--archive URL`.
+    pub interval: Duration,
+    /// Whether this member's last requests to the bucket succeeded, and it has no problem with its key.
+    pub is_reachable: bool,
+    /// How long this member's checks of the bucket have been failing.
+    pub unreachable_for: Duration,
     /// When the current timeline was last verified successfully, in milliseconds since 1970.
     pub proven_ms: Option<u64>,
     /// Whether a later verification found the archive damaged.
@@ -41,7 +49,7 @@ pub struct ArchiveStatus {
     pub key_error: Option<String>,
     /// Whether the cluster has turned encryption on.
     pub is_encrypted: bool,
-    /// Whether this member has `--archive URL`. If not, only `behind` and `is_encrypted` are meaningful.
+    /// Whether this member has `--archive URL`. If not, only `behind`, `needs_base` and `is_encrypted` are meaningful.
     pub is_configured: bool,
 }
 
@@ -51,6 +59,12 @@ struct Known {
     marks: VecDeque<object::Mark>,
     /// The status reported by the archive task.
     status: ArchiveStatus,
+    is_checked: bool,
+    /// Since when this member's checks of the bucket have been failing, and why the last one did.
+    check_error: Option<(Instant, String)>,
+    /// Why this member's last request as the leader failed. A successful check doesn't clear it, because a check only
+    /// reads.
+    upload_error: Option<String>,
     /// Why the last base backup upload failed. It is kept separately because small log objects can succeed while large
     /// base backups fail, and their success must not clear this error.
     base_error: Option<String>,
@@ -83,23 +97,56 @@ impl ArchiveMonitor {
         let known = self.known.lock();
         let is_missing =
             |note: &&Note| Some(note.point.index) > sent && Some(note.changes) != restorable;
-        let base_error = known
-            .base_error
-            .clone()
-            .filter(|_| self.replica.is_leader());
+        let failed_check = known.check_error.as_ref();
+        let errors = [
+            known.upload_error.as_ref(),
+            failed_check.map(|it| &it.1),
+            known.base_error.as_ref(),
+            known.status.key_error.as_ref(),
+        ];
+        let error = errors.into_iter().flatten().next().cloned();
+        // A timeline is named after the time of its first chapter.
+        let is_past_first = archived.is_some_and(|it| it.chapter.unix_ms != it.line.started_ms);
         let oldest = known.notes.iter().find(is_missing);
         (self.is_wanted || archived.is_some()).then(|| ArchiveStatus {
             behind: oldest.map_or(Duration::ZERO, |note| note.taken.elapsed()),
             is_configured: self.is_wanted,
             is_encrypted: archived.is_some_and(|it| it.is_encrypted),
-            error: (known.status.error.clone().or(base_error))
-                .or_else(|| known.status.key_error.clone()),
+            needs_base: restorable.is_none() && is_past_first,
+            is_reachable: known.is_checked && error.is_none(),
+            unreachable_for: failed_check.map_or(Duration::ZERO, |it| it.0.elapsed()),
+            error,
             ..known.status.clone()
         })
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut ArchiveStatus)) {
         change(&mut self.known.lock().status);
+    }
+
+    /// Returns whether the previous check had failed.
+    pub(super) fn set_check_error(&self, error: Option<String>) -> bool {
+        let mut known = self.known.lock();
+        let since = known.check_error.take().map(|it| it.0);
+        known.check_error = error.map(|error| (since.unwrap_or_else(Instant::now), error));
+        known.is_checked = true;
+        since.is_some()
+    }
+
+    /// Returns whether the previous request had failed.
+    pub(super) fn set_upload_error(&self, error: Option<String>) -> bool {
+        std::mem::replace(&mut self.known.lock().upload_error, error).is_some()
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        let known = self.known.lock();
+        known.upload_error.is_some() || known.check_error.is_some()
+    }
+
+    /// Drops the errors of a member that no longer leads. No later upload would clear them.
+    pub(super) fn forget_uploads(&self) {
+        let mut known = self.known.lock();
+        (known.upload_error, known.base_error) = (None, None);
     }
 
     pub(super) fn set_base_error(&self, error: Option<String>) {

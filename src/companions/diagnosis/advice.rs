@@ -17,9 +17,22 @@ pub struct Advice {
     pub text: String,
 }
 
-/// Returns advice about this member's setup. Returns none if the member listens only on local addresses, because such a
-/// member is usually an experiment.
+/// Returns advice about this member's setup.
 pub(super) fn on_setup(config: &Config, frame: &Frame, has_users: bool) -> Vec<Advice> {
+    let mut advice = on_omissions(config, frame, has_users);
+    if config.archive_start_empty && matches!(config.archive, Archive::To(_)) {
+        advice.push(Advice {
+            kind: "start-empty-set".to_owned(),
+            text: "--archive-start-empty is still set. Remove it from every member, or they will start empty if they lose \
+                   their disks while the archive is unreachable."
+                .to_owned(),
+        });
+    }
+    advice
+}
+
+/// Returns no advice if the member listens only on local addresses, because such a member is usually an experiment.
+fn on_omissions(config: &Config, frame: &Frame, has_users: bool) -> Vec<Advice> {
     let clients = [&config.listen_client[..], &config.listen_client_http].concat();
     let is_open = |addresses: &[String]| addresses.iter().any(|it| is_reachable(it));
     let is_plain = |it: &String| is_reachable(it) && without_security(it).is_none();

@@ -55,6 +55,7 @@ kinds! {
     AuditLinesLost "audit-lines-lost",
     UndoShortened "undo-shortened",
     ArchiveBehind "archive-behind",
+    ArchiveUnreachable "archive-unreachable",
     ArchiveDamaged "archive-damaged",
     ArchiveUnverified "archive-unverified",
     RevocationListUnknown "revocation-list-unknown",

@@ -1,16 +1,18 @@
 //! State that the archive tasks share: the node, the bucket and error reporting.
 
 use super::key_file::KeyFile;
-use crate::Node;
+use crate::{Deployment, Node};
 use anyhow::ensure;
 use parking_lot::Mutex;
+use quorate_archive::notices::Override;
 use quorate_archive::{ArchiveLine, Bucket, CHAPTER_MS_MAX, Point};
-use quorate_base::config::{ArchiveSettings, Config};
+use quorate_base::config::{ArchiveSettings, BucketKind, Config};
 use quorate_base::env::Env;
 use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 use quorate_store::mvcc::{Archived, Head};
 use quorate_store::state_machine::{Caller, Command};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -18,9 +20,14 @@ use tokio::time::{Instant, sleep};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) const DAY: Duration = Duration::from_millis(CHAPTER_MS_MAX);
-/// Each member scans the bucket once per this many upload intervals: every five minutes by default.
+/// Each member scans the bucket once per this many upload intervals, and at least every five minutes.
 const SURVEY_INTERVALS: u32 = 300;
-const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Small checks are repeated once per this many upload intervals, within the limits below. A longer pause keeps
+/// operators waiting, and a shorter one makes an idle cluster pay for more requests.
+const CHECK_INTERVALS: u32 = 10;
+const CHECK_PAUSE_MIN: Duration = Duration::from_secs(1);
+const CHECK_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A persistent error is logged this often.
 const ERROR_PAUSE: Duration = Duration::from_secs(60);
 /// A stopping member that was the leader within this time uploads the remaining entries itself, because its successor
@@ -33,6 +40,10 @@ pub(super) struct Archiver {
     pub(super) settings: ArchiveSettings,
     /// The codes from `--keep-own-data`, which identify the histories that the operator has given up.
     pub(super) given_up: Vec<String>,
+    /// Whether this member has each of these settings.
+    pub(super) overrides: [(Override, bool); 2],
+    /// The peer URLs in `--initial-cluster`. `None` for a pod, whose list is never out of date.
+    pub(super) listed_peers: Option<BTreeSet<String>>,
     /// The timeout of a proposal.
     pub(super) time_limit: Duration,
     pub(super) key_file: Option<KeyFile>,
@@ -42,8 +53,9 @@ pub(super) struct Archiver {
     pub(super) locked_out: Mutex<Option<Instant>>,
     role: Mutex<Role>,
     held: Mutex<Option<Held>>,
-    /// When an archive error, a key problem and a failed deletion were last logged.
+    /// When a failed upload, a failed check, a key problem and a failed deletion were last logged.
     logged: Mutex<Option<Instant>>,
+    logged_check: Mutex<Option<Instant>>,
     logged_keys: Mutex<Option<Instant>>,
     logged_retention: Mutex<Option<Instant>>,
 }
@@ -106,11 +118,14 @@ impl Archiver {
         {
             bucket.set_keys(keys);
         }
+        let listed = config.initial_cluster.iter().flat_map(|it| it.1.clone());
         Ok(Self {
             node,
             bucket,
             settings: settings.clone(),
             given_up: config.keep_own_data.clone(),
+            overrides: Override::ALL.map(|it| (it, it.is_set(config))),
+            listed_peers: (Deployment::of(config).has_fixed_list()).then(|| listed.collect()),
             time_limit: config.request_timeout(),
             key_file,
             has_marker: AtomicBool::new(false),
@@ -118,6 +133,7 @@ impl Archiver {
             role: Mutex::default(),
             held: Mutex::default(),
             logged: Mutex::default(),
+            logged_check: Mutex::default(),
             logged_keys: Mutex::default(),
             logged_retention: Mutex::default(),
         })
@@ -140,6 +156,10 @@ impl Archiver {
 
     pub(super) fn set_held(&self, held: Held) {
         *self.held.lock() = Some(held);
+    }
+
+    pub(super) fn forget_held(&self) {
+        *self.held.lock() = None;
     }
 
     /// The chapter that starts with a base of the state at `head`. Announcing a chapter advances the log index, so
@@ -167,26 +187,42 @@ impl Archiver {
         (self.settings.interval * SURVEY_INTERVALS).min(SURVEY_PAUSE_MAX)
     }
 
-    /// Reports an error, and pauses before the next attempt.
+    pub(super) fn check_pause(&self) -> Duration {
+        (self.settings.interval * CHECK_INTERVALS).clamp(CHECK_PAUSE_MIN, CHECK_PAUSE_MAX)
+    }
+
+    pub(super) fn is_directory(&self) -> bool {
+        self.bucket.url.kind == BucketKind::Directory
+    }
+
+    /// Reports a failed upload, and pauses before the next attempt.
     pub(super) async fn failed(&self, error: &anyhow::Error) {
-        let error = format!("{error:#}");
-        self.node
-            .archive
-            .update(|status| status.error = Some(error.clone()));
-        if is_due(&self.logged, ERROR_PAUSE) {
-            tracing::warn!(archive = %self.bucket.url, error, "cannot write to the archive");
-        }
+        self.report_upload(Some(format!("{error:#}")));
         sleep(RETRY_PAUSE).await;
     }
 
-    pub(super) fn succeeded(&self) {
-        let mut had_error = false;
-        self.node
-            .archive
-            .update(|status| had_error = status.error.take().is_some());
-        if had_error {
-            reached("archive-reachable-again");
-            tracing::info!(archive = %self.bucket.url, "the archive is reachable again");
+    /// Reports the outcome of a request that this member has made as the leader.
+    pub(super) fn report_upload(&self, error: Option<String>) {
+        let had_error = self.node.archive.set_upload_error(error.clone());
+        self.log_outcome(error, had_error, &self.logged);
+    }
+
+    /// Reports the outcome of one of this member's [checks](super::checks).
+    pub(super) fn report_check(&self, error: Option<String>) {
+        let had_error = self.node.archive.set_check_error(error.clone());
+        self.log_outcome(error, had_error, &self.logged_check);
+    }
+
+    fn log_outcome(&self, error: Option<String>, had_error: bool, logged: &Mutex<Option<Instant>>) {
+        match error {
+            Some(error) if is_due(logged, ERROR_PAUSE) => {
+                tracing::warn!(archive = %self.bucket.url, error, "cannot write to the archive");
+            }
+            None if had_error && !self.node.archive.is_failing() => {
+                reached("archive-reachable-again");
+                tracing::info!(archive = %self.bucket.url, "the archive is reachable again");
+            }
+            _ => {}
         }
     }
 

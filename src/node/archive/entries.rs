@@ -68,7 +68,7 @@ pub(super) async fn upload(
         archiver.failed(&error.into()).await;
         ensure!(reaches_back(replica.log(), last), PURGED);
     }
-    archiver.succeeded();
+    archiver.report_upload(None);
     Ok(Uploaded {
         name,
         changes: notes.last().map(|note| note.changes),

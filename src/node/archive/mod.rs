@@ -3,7 +3,8 @@
 //! | file | contents |
 //! |---|---|
 //! | [`archiver`] | what the other files share |
-//! | [`task`] | the archive's own thread: checks the bucket, and sends while this member leads |
+//! | [`task`] | the archive's own thread, which sends while this member leads |
+//! | [`checks`] | what every member reads from the bucket, and records in it |
 //! | [`takeover`] | where a new leader continues |
 //! | [`sender`] | what a leader uploads, and when |
 //! | [`entries`] [`base`] | uploading log entries; uploading a backup |
@@ -15,6 +16,7 @@
 
 mod archiver;
 mod base;
+mod checks;
 mod encryption;
 mod entries;
 mod gaps;

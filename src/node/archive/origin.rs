@@ -6,6 +6,7 @@ use quorate_archive::descent::{self, EMPTY_REVISION, Timeline};
 use quorate_archive::origin::Source;
 use quorate_archive::requests::Reason;
 use quorate_archive::{ArchiveLine, Point, names, succession};
+use quorate_store::history::{Comparison, History, compare};
 use quorate_store::mvcc::RestoredFrom;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -26,6 +27,8 @@ pub(super) async fn record(
     let mut existing = bucket.timelines().await?;
     existing.retain(|timeline| timeline.line != line);
     let announced = replica.store().archived().map(|archived| archived.line);
+    let announced =
+        announced.map(|line| last_present(line, &replica.consensus.history(), &existing));
     let previous = unannounced::find(replica, &existing).or(announced);
     let source = match (previous, restored_from) {
         (Some(line), _) => Source::Continued { line },
@@ -95,6 +98,21 @@ pub(super) async fn record(
         }
     }
     Ok(())
+}
+
+/// `announced`, or this cluster's last timeline before it if the bucket lacks it. A leader may have started it on a
+/// bare mount point. Without a parent, the new timeline would look like another cluster's, and restores would have to
+/// choose between the two.
+fn last_present(announced: ArchiveLine, own: &History, existing: &[Timeline]) -> ArchiveLine {
+    if existing.iter().any(|it| it.line == announced) {
+        return announced;
+    }
+    let is_own = |timeline: &&Timeline| {
+        let began = timeline.origin.as_ref().and_then(|it| it.history.as_ref());
+        began.is_some_and(|it| matches!(compare(own, it), Comparison::Ahead | Comparison::Same))
+    };
+    let current = descent::current(existing).into_iter();
+    current.rev().find(is_own).map_or(announced, |it| it.line)
 }
 
 /// Whether the log shows that this cluster lacks the last entries of `parent`. Returns false on errors, because the

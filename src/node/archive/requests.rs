@@ -11,11 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The bucket is polled once per this many upload intervals, within the limits below. A longer pause keeps operators
-/// waiting, and a shorter one makes an idle cluster pay for more listings.
-const POLL_INTERVALS: u32 = 10;
-const POLL_PAUSE_MIN: Duration = Duration::from_secs(1);
-const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A failed `archive verify` triggers a new base. This is the longest pause between two such bases. It is short enough
 /// that a failure every night gets a base each time.
 const PROOF_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -39,9 +34,9 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(interval: Duration) -> Self {
+    pub(super) fn new(poll_pause: Duration) -> Self {
         Self {
-            poll_pause: (interval * POLL_INTERVALS).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX),
+            poll_pause,
             poll: TaskSet::new(),
             answered: BTreeSet::new(),
             last_proof: None,
@@ -64,7 +59,7 @@ impl Requests {
         match self.poll.join_next().await?.ok()? {
             Ok(listed) => self.accept(listed, Instant::now()),
             Err(error) => {
-                // No warning is needed, because uploads and surveys already report a bucket that is down.
+                // No warning is needed, because uploads and checks already report a bucket that is down.
                 tracing::debug!(%error, "cannot list the requests for a base");
                 None
             }
@@ -120,7 +115,7 @@ mod tests {
 
     #[test]
     fn request_that_stays_listed_gets_one_base() {
-        let (mut requests, now) = (Requests::new(Duration::from_secs(1)), Instant::now());
+        let (mut requests, now) = (Requests::new(Duration::from_secs(10)), Instant::now());
         let listed = BTreeSet::from(["operator-1-0".to_owned(), failed_proof(0)]);
         assert!(requests.accept(listed.clone(), now).is_some());
         assert_eq!(requests.accept(listed, now + DAY), None);
@@ -128,7 +123,7 @@ mod tests {
 
     #[test]
     fn proof_that_keeps_failing_gets_few_bases_and_does_not_delay_the_operator() {
-        let (mut requests, start) = (Requests::new(Duration::from_secs(1)), Instant::now());
+        let (mut requests, start) = (Requests::new(Duration::from_secs(10)), Instant::now());
         let at = |second| start + Duration::from_secs(second);
         let bases: Vec<u64> = (0..=33_000)
             .step_by(10)

@@ -3,12 +3,13 @@
 
 use super::archiver::{Archiver, DAY, Held, announce};
 use super::base::{self, Upload};
-use super::gaps::GapSearch;
+use super::gaps::{Found, Gaps};
 use super::requests::{Requests, Wanted};
 use super::takeover::{self, Continuation};
 use super::{entries, origin};
 use crate::{Backup, NodeError};
 use anyhow::{Context, ensure};
+use futures_util::FutureExt;
 use quorate_archive::{ArchiveLine, Keys, Point, retention};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::tasks::TaskSet;
@@ -21,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// The upload progress is committed to the Raft log once per this many upload intervals, or once per
-/// `ANNOUNCE_PAUSE_MAX` if that is shorter. A healthy archive's reported lag stays just below that period.
+/// `ANNOUNCE_PAUSE_MAX` if that is shorter. A healthy archive's reported lag stays below that period plus one interval.
 const ANNOUNCE_INTERVALS: u32 = 10;
 const ANNOUNCE_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// If the uploaded entries changed no data, progress is announced only after this many of them. It has to be announced
@@ -32,6 +33,10 @@ const IDLE_ENTRIES_MAX: u64 = 1000;
 const CHAPTER_BYTES_MIN: u64 = 256 << 20;
 /// Pause after a failed base upload. It doubles up to an hour.
 const BASE_PAUSE: Duration = Duration::from_secs(5);
+/// The pause between two bases that close a gap, in case something keeps deleting objects. It doubles up to the
+/// maximum, and starts over after an hour without a gap.
+const BRIDGE_PAUSE_MIN: Duration = Duration::from_secs(1);
+const BRIDGE_PAUSE_MAX: Duration = Duration::from_secs(300);
 /// If an upload interval overruns by this much, the leader's process may have been paused.
 const STALL: Duration = Duration::from_secs(1);
 
@@ -48,13 +53,19 @@ pub(super) struct Sender {
     /// recorded.
     changes: Option<u64>,
     is_restorable: bool,
+    /// The newest chapter whose base is known to have been uploaded. Gaps in earlier chapters are closed.
+    based: Option<Point>,
+    /// The newest chapter with a gap, until a later chapter has its base.
+    broken: Option<Point>,
+    /// When the last base that closes a gap was due, and the pause before the next one.
+    last_bridge: Option<(Instant, Duration)>,
     base: Base,
     /// The keys of the newest base that was started.
     base_keys: Keys,
     /// Whether the next base is urgent: it is the first one, was requested, or is needed for new keys.
     is_base_urgent: bool,
     requests: Requests,
-    gaps: GapSearch,
+    gaps: Gaps,
     retention: TaskSet<()>,
 }
 
@@ -102,11 +113,14 @@ impl Sender {
                 .map(|note| note.changes)
                 .or(archived.and_then(|it| it.restorable)),
             is_restorable: from.is_some_and(|it| it.is_restorable),
+            based: found.and(archived).map(|it| it.chapter),
+            broken: None,
+            last_bridge: None,
             base,
             base_keys: found.map_or_else(|| archiver.keys(), |it| it.keys.clone()),
             is_base_urgent: found.is_none(),
-            requests: Requests::new(archiver.settings.interval),
-            gaps: GapSearch::new(sent.index),
+            requests: Requests::new(archiver.check_pause()),
+            gaps: Gaps::new(archiver.clone(), from.and_then(|it| it.newest)),
             retention: TaskSet::new(),
             archiver,
         }
@@ -134,7 +148,7 @@ impl Sender {
             tokio::select! {
                 biased;
                 Some(uploaded) = upload.ended() => self.base_ended(uploaded).await,
-                Some(chapter) = self.gaps.found() => self.bridge_gap(chapter),
+                found = self.gaps.next(line) => self.looked(found).await,
                 wanted = self.requests.next(&self.archiver, line), if can_poll => match wanted {
                     Some(Wanted::Base(reason)) => self.want_base(reason),
                     Some(Wanted::Entry) => self.send_new_entry().await?,
@@ -158,12 +172,41 @@ impl Sender {
         (self.base.due, self.is_base_urgent) = (Instant::now(), true);
     }
 
-    /// Starts a base after a gap in `chapter`, unless a later chapter has begun meanwhile.
-    fn bridge_gap(&mut self, chapter: Point) {
-        if self.archived.is_some_and(|it| it.chapter == chapter) {
-            tracing::warn!("some entries that were uploaded are not in the archive");
-            self.want_base(takeover::MISSING);
+    async fn looked(&mut self, found: Found) {
+        match found {
+            Found::Objects => {
+                self.archiver.report_upload(None);
+                self.announce_if_due().await;
+            }
+            Found::Gap(chapter) => self.note_gap(chapter, takeover::MISSING).await,
+            Found::Error(error) => self.archiver.report_upload(Some(error.to_string())),
         }
+    }
+
+    /// Tells all members that the newest moment can't be restored, until a chapter after `chapter` has its base.
+    async fn note_gap(&mut self, chapter: Point, reason: &str) {
+        if Some(chapter) < self.based || Some(chapter) <= self.broken {
+            return;
+        }
+        tracing::warn!("some objects that were uploaded are not in the archive");
+        if self.broken.replace(chapter).is_none() {
+            self.want_bridge(reason);
+        }
+        (self.is_restorable, self.base.check) = (false, None);
+        self.archiver.forget_held();
+        self.announce_if_due().await;
+    }
+
+    /// Schedules a base that closes a gap.
+    fn want_bridge(&mut self, reason: &str) {
+        self.want_base(reason);
+        let mut pause = BRIDGE_PAUSE_MIN;
+        if let Some((at, last)) = self.last_bridge.filter(|it| self.base.due < it.0 + HOUR) {
+            self.base.due = self.base.due.max(at + last);
+            pause = BRIDGE_PAUSE_MAX.min(last * 2);
+        }
+        self.base.bytes_left = u64::MAX;
+        self.last_bridge = Some((self.base.due, pause));
     }
 
     async fn begin_chapter_if_due(&mut self, upload: &mut Upload) -> anyhow::Result<()> {
@@ -175,6 +218,10 @@ impl Sender {
         if Instant::now() >= self.base.due || self.base.bytes_left == 0 {
             self.base.check = None;
             self.requests.cancel();
+            if self.broken.is_some() {
+                // The record that the archive is encrypted may be gone too.
+                self.archiver.check_encryption().await?;
+            }
             self.begin_chapter(upload).await?;
         }
         Ok(())
@@ -184,16 +231,18 @@ impl Sender {
     /// a stopping member may have added a base. In both cases entries would still upload, but a restore wouldn't find
     /// them. Also starts a search for gaps.
     async fn check_base(&mut self) -> anyhow::Result<()> {
-        let is_due = self.base.check.is_some_and(|due| Instant::now() >= due);
+        let is_due =
+            (self.base.check).is_some_and(|due| Instant::now() >= due || self.gaps.wants_search());
         if let Some(Archived { line, chapter, .. }) = self.archived.filter(|_| is_due) {
             self.base.check = Some(Instant::now() + self.archiver.survey_pause());
-            let base = self.archiver.bucket.base(line, chapter).await;
-            ensure!(!matches!(base, Ok(None)), "the newest base was deleted");
+            if matches!(self.archiver.bucket.base(line, chapter).await, Ok(None)) {
+                self.note_gap(chapter, "the newest base was deleted").await;
+                return Ok(());
+            }
             let chapters = self.archiver.bucket.chapters(line).await;
             let is_ahead = chapters.is_ok_and(|all| all.last() > Some(&chapter));
             ensure!(!is_ahead, takeover::AHEAD);
-            self.gaps
-                .start(&self.archiver, (line, chapter), self.sent.index);
+            self.gaps.search(line, chapter, self.sent.index);
         }
         Ok(())
     }
@@ -209,10 +258,13 @@ impl Sender {
     async fn send_applied(&mut self) -> anyhow::Result<()> {
         let applied = self.applied().await?;
         while self.sent.index < applied {
-            self.send_object(applied).await?;
-            self.announce_if_due().await;
+            let line = self.send_object(applied).await?;
+            // Keep announcing progress during a long catch-up, so that the log can be purged.
+            if let Some(found) = self.gaps.next(line).now_or_never() {
+                self.looked(found).await;
+            }
         }
-        self.announce_if_due().await;
+        self.announce_if_checked().await;
         Ok(())
     }
 
@@ -257,14 +309,16 @@ impl Sender {
         Ok(())
     }
 
-    async fn send_object(&mut self, applied: u64) -> anyhow::Result<()> {
+    /// Returns the timeline.
+    async fn send_object(&mut self, applied: u64) -> anyhow::Result<ArchiveLine> {
         let Archived { line, chapter, .. } = self.archived.context("no timeline has begun")?;
         let uploaded = entries::upload(&self.archiver, line, chapter, self.sent, applied).await?;
         self.sent = uploaded.name.end;
         self.changes = uploaded.changes.or(self.changes);
         self.base.bytes_left = self.base.bytes_left.saturating_sub(uploaded.bytes);
+        self.gaps.note_upload(uploaded.name);
         self.note_held();
-        Ok(())
+        Ok(line)
     }
 
     fn note_held(&self) {
@@ -299,6 +353,14 @@ impl Sender {
         Ok(())
     }
 
+    /// An upload counts as progress only once it is known to continue the earlier ones. If that isn't known yet, the
+    /// lookup announces it.
+    async fn announce_if_checked(&mut self) {
+        if self.gaps.are_uploads_checked() {
+            self.announce_if_due().await;
+        }
+    }
+
     /// Announces progress if there is any. An announcement is itself a log entry, but it doesn't change the digest, so
     /// it doesn't trigger another announcement in an idle cluster.
     async fn announce_if_due(&mut self) {
@@ -306,9 +368,9 @@ impl Sender {
         let now = self.progress(last.line, last.chapter);
         let pause = (self.archiver.settings.interval * ANNOUNCE_INTERVALS).min(ANNOUNCE_PAUSE_MAX);
         let has_news = now.restorable != last.restorable || now.sent > last.sent + IDLE_ENTRIES_MAX;
-        let is_first = last.restorable.is_none() && now.restorable.is_some();
+        let is_urgent = last.restorable.is_some() != now.restorable.is_some();
         if has_news
-            && (is_first || self.announced.elapsed() >= pause)
+            && (is_urgent || self.announced.elapsed() >= pause)
             && let Err(error) = self.announce(now).await
         {
             tracing::debug!(%error, "cannot announce the archive's progress");
@@ -381,10 +443,15 @@ impl Sender {
             Ok(bytes) => {
                 reached("archive-base-uploaded");
                 tracing::info!(bytes, "uploaded a base to the archive");
-                (self.is_restorable, self.is_base_urgent) = (true, false);
+                self.based = self.archived.map(|it| it.chapter);
+                if self.broken >= self.based {
+                    return self.want_bridge(takeover::MISSING);
+                }
+                (self.is_restorable, self.is_base_urgent, self.broken) = (true, false, None);
+                self.gaps.note_base();
                 self.note_held();
                 self.start_retention();
-                self.announce_if_due().await;
+                self.announce_if_checked().await;
                 Base {
                     due: Instant::now() + chapter_length(&self.archiver),
                     bytes_left: CHAPTER_BYTES_MIN.max(bytes),

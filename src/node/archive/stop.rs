@@ -112,11 +112,12 @@ async fn attempt(archiver: &Archiver, upload: &mut Upload) -> anyhow::Result<()>
     };
     let line = archived.line;
     let chapters = bucket.chapters(line).await?;
-    let is_restorable = bucket.first_with_base(line, &chapters).await?.is_some();
+    let has_base = bucket.first_with_base(line, &chapters).await?.is_some();
+    let was_restorable = has_base && archived.restorable.is_some();
     match find_end(archiver, archived, &chapters, applied).await? {
         End::At { chapter, mut sent } => {
             while sent.index < applied {
-                if is_restorable {
+                if was_restorable {
                     archiver.set_held(Held {
                         revision: sent.revision,
                         changes: None,
@@ -133,15 +134,22 @@ async fn attempt(archiver: &Archiver, upload: &mut Upload) -> anyhow::Result<()>
             return upload_base(archiver, None).await;
         }
     }
-    if is_restorable {
-        holds_everything(archiver);
+    // The leader may have found a gap, or may have uploaded a base without announcing it.
+    let is_restorable = was_restorable || bucket.is_unbroken(line).await?;
+    match is_restorable {
+        true => holds_everything(archiver),
+        false => archiver.forget_held(),
     }
     if (upload.is_urgent() || !is_restorable)
         && let Some(Ok(bytes)) = upload.ended().await
     {
         tracing::info!(bytes, "uploaded a base to the archive");
-        holds_everything(archiver);
-    } else if !is_restorable {
+        if is_restorable || bucket.is_unbroken(line).await? {
+            holds_everything(archiver);
+            return Ok(());
+        }
+    }
+    if !is_restorable {
         upload_base(archiver, Some(line)).await?;
     }
     Ok(())
@@ -220,7 +228,7 @@ async fn find_end(
 /// so a later leader that finds it at the end of its timeline starts a new timeline.
 async fn upload_base(archiver: &Archiver, line: Option<ArchiveLine>) -> anyhow::Result<()> {
     let Archiver { node, bucket, .. } = archiver;
-    ensure!(archiver.role().has_led(), "the timeline has no base yet");
+    ensure!(archiver.role().has_led(), "the timeline needs a new base");
     let (backup, head) = node.backups.for_archive().await?;
     let chapter = archiver.chapter_at(&head);
     let line = match line {

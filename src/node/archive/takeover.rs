@@ -33,9 +33,11 @@ pub(super) struct Continuation {
     pub(super) archived: Archived,
     /// The bucket holds the timeline's entries up to this point.
     pub(super) sent: Point,
-    /// The current chapter's base, unless it is missing or encrypted to other keys than this member's.
+    /// The object that ends there, if the current chapter has one.
+    pub(super) newest: Option<LogName>,
+    /// The current chapter's base, unless it is missing, followed by a gap, or encrypted to other keys than this member's.
     pub(super) base: Option<FoundBase>,
-    /// Whether the base backup of at least one chapter is in the bucket.
+    /// Whether the bucket has a base, and no known gap after it.
     pub(super) is_restorable: bool,
 }
 
@@ -96,8 +98,12 @@ pub(super) async fn position(
         return Ok(None);
     }
     sent.index += u64::from(planted(Canary::ArchiveSkipsAtTakeover));
-    let is_restorable = base.is_some() || bucket.first_with_base(line, &chapters).await?.is_some();
-    let base = match base.zip(newest) {
+    let is_restorable = match archived.restorable {
+        Some(_) => base.is_some() || bucket.first_with_base(line, &chapters).await?.is_some(),
+        // The previous leader may have found a gap.
+        None => bucket.is_unbroken(line).await?,
+    };
+    let base = match base.zip(newest).filter(|_| is_restorable) {
         Some((base, newest)) if archiver.base_has_keys(line, chapter, &keys).await? => {
             let newest = bucket.head(&newest.path(line)).await?;
             let written_ms = newest.map_or(0, |it| it.modified_ms.saturating_sub(base.modified_ms));
@@ -112,6 +118,7 @@ pub(super) async fn position(
     Ok(Some(Continuation {
         archived,
         sent,
+        newest,
         base,
         is_restorable,
     }))

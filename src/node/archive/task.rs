@@ -7,7 +7,6 @@ use super::{stop, takeover};
 use crate::lifecycle::ArchiveCheck;
 use crate::{Node, NodeError, Running};
 use anyhow::Context;
-use quorate_archive::BucketError;
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
@@ -16,11 +15,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// How often a member checks whether it leads.
 const TICK: Duration = Duration::from_millis(100);
-const SURVEY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Runs until it is dropped. It must outlive consensus, because it uploads the last entries after that has stopped.
 pub struct ArchiveTask {
@@ -51,6 +49,10 @@ impl ArchiveTask {
             Archive::To(to) => Some(Arc::new(Archiver::new(node.clone(), to, config, env)?)),
         };
         if let Some(archiver) = archiver.clone() {
+            (node.archive).update(|status| status.interval = archiver.settings.interval);
+            if config.archive_start_empty {
+                tracing::warn!("remove --archive-start-empty, because the cluster has started");
+            }
             let last_call = running.last_call.subscribe();
             let check = running.archive_check.clone();
             let work = async move {
@@ -131,17 +133,12 @@ impl Archiver {
     }
 
     async fn work(self: &Arc<Self>, upload: &mut Upload, check: &ArchiveCheck) {
-        // Followers probe the bucket too, so that wrong credentials are noticed before one of them becomes the leader.
-        let random = self.node.replica.randomness.next_u64();
-        while let Err(error) = self.bucket.probe(random).await {
-            self.failed(&error.into()).await;
-        }
-        self.succeeded();
+        self.check_access().await;
         let send = async {
             check.cleared().await;
             self.send_while_leading(upload).await;
         };
-        tokio::join!(send, self.survey_regularly());
+        tokio::join!(send, self.check_regularly());
     }
 
     async fn send_while_leading(self: &Arc<Self>, upload: &mut Upload) {
@@ -179,61 +176,9 @@ impl Archiver {
                 },
                 _ => *self.locked_out.lock() = None,
             }
-        }
-    }
-
-    async fn survey_regularly(&self) {
-        let pause = self.survey_pause();
-        let restorable_line = || {
-            let archived = self.node.replica.store().archived();
-            archived
-                .filter(|it| it.restorable.is_some())
-                .map(|it| it.line)
-        };
-        let mut has_failed = false;
-        loop {
-            let (line, mut due) = (restorable_line(), Instant::now() + pause);
-            let surveyed = self.survey().await;
-            let had_failed = std::mem::replace(&mut has_failed, surveyed.is_err());
-            match surveyed {
-                // On the leader, only a successful upload clears an upload error.
-                Ok(()) if self.node.replica.is_leader() && !had_failed => {}
-                Ok(()) => self.succeeded(),
-                Err(error) => {
-                    self.failed(&error.into()).await;
-                    due = due.min(Instant::now() + SURVEY_RETRY_PAUSE);
-                }
-            }
-            while Instant::now() < due && restorable_line() == line {
-                sleep(RETRY_PAUSE.min(pause)).await;
+            if !replica.consensus.leads(term) {
+                self.node.archive.forget_uploads();
             }
         }
-    }
-
-    /// Reads the verification results for the current timeline, and finds the oldest base backup of any timeline.
-    async fn survey(&self) -> Result<(), BucketError> {
-        let bucket = &self.bucket;
-        if self.key_file.is_none() {
-            self.read_marker().await?;
-        }
-        let proofs = match self.node.replica.store().archived() {
-            Some(archived) => bucket.proofs(archived.line).await?,
-            None => [].into(),
-        };
-        let mut oldest = None;
-        for line in bucket.lines().await? {
-            oldest = bucket
-                .first_with_base(line, &bucket.chapters(line).await?)
-                .await?;
-            if oldest.is_some() {
-                break;
-            }
-        }
-        self.node.archive.update(|status| {
-            status.proven_ms = proofs.iter().rfind(|proof| proof.1).map(|proof| proof.0);
-            status.has_failed_proof = proofs.last().is_some_and(|proof| !proof.1);
-            status.oldest_ms = oldest.map(|base| base.unix_ms);
-        });
-        Ok(())
     }
 }

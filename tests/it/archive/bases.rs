@@ -12,8 +12,9 @@ async fn failed_proof_gets_a_new_base_that_makes_later_writes_restorable() {
         member.text(&["put", "k", "v"]);
         caught_up(&member).await;
     }
+    // The leader would notice by itself if the objects were deleted.
     for object in archive.objects(|name| name.contains("-r3-")) {
-        std::fs::remove_file(object).unwrap();
+        std::fs::write(object, "damaged").unwrap();
     }
     assert_eq!(archive.verify(&[]).status.code(), Some(2));
     member.wait_for_log("a proof failed");

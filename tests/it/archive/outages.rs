@@ -231,13 +231,12 @@ async fn missing_directory_is_an_outage_and_leaves_no_gap() {
 #[tokio::test]
 async fn entries_that_went_to_a_bare_mount_point_are_replaced_by_a_new_base() {
     let (archive, bare) = (Archive::in_directory(), tempfile::tempdir().unwrap());
-    let swap = || renameat_with(CWD, &archive.files, CWD, bare.path(), RenameFlags::EXCHANGE);
     let member = Server::start(archive.member(), &["--archive-interval=10ms"]);
     at_rest(&archive, &member).await;
-    swap().unwrap();
+    swap(&archive, &bare);
     member.text(&["put", "k", "v"]);
     at_rest(&archive, &member).await;
-    swap().unwrap();
+    swap(&archive, &bare);
     // The cluster is idle, so no later object shows the gap.
     eventually("a second base", async || {
         (archive.objects(|name| name == "base").len() > 1).then_some(())
@@ -245,6 +244,105 @@ async fn entries_that_went_to_a_bare_mount_point_are_replaced_by_a_new_base() {
     .await;
     let report = succeeded(archive.try_restore(&[]));
     assert!(report.starts_with("restored revision 2 "), "{report}");
+}
+
+/// Exchanges the archive's directory with `other`, like a share that is unmounted or mounted again.
+fn swap(archive: &Archive, other: &tempfile::TempDir) {
+    renameat_with(
+        CWD,
+        &archive.files,
+        CWD,
+        other.path(),
+        RenameFlags::EXCHANGE,
+    )
+    .unwrap();
+}
+
+#[tokio::test]
+async fn archive_is_behind_from_the_upload_after_a_gap_until_a_restore_works() {
+    let (archive, bare) = (Archive::in_directory(), tempfile::tempdir().unwrap());
+    // The periodic search is 90 s away.
+    let member = Server::start(archive.member(), &["--archive-interval=300ms"]);
+    at_rest(&archive, &member).await;
+    for _ in 0..2 {
+        swap(&archive, &bare);
+        member.text(&["put", "k", "v"]);
+        at_rest(&archive, &member).await;
+    }
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.starts_with("restored revision 3 "), "{report}");
+}
+
+#[tokio::test]
+async fn next_upload_shows_that_an_older_object_was_deleted_from_a_directory() {
+    let archive = Archive::in_directory();
+    let member = Server::start(archive.member(), &["--archive-interval=300ms"]);
+    member.wait_for_log("uploaded a base");
+    for revision in ["-r2-", "-r3-", "-r4-"] {
+        member.text(&["put", "k", "v"]);
+        let is_uploaded = |name: &str| name.contains(revision) && !name.contains('#');
+        eventually("the upload", async || archive.objects(is_uploaded).pop()).await;
+    }
+    for object in archive.objects(|name| name.contains("-r2-")) {
+        std::fs::remove_file(object).unwrap();
+    }
+    member.text(&["put", "k", "v"]);
+    member.wait_for_log("entries are missing from the bucket");
+    caught_up(&member).await;
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.starts_with("restored revision 5 "), "{report}");
+}
+
+#[tokio::test]
+async fn timeline_that_began_on_a_bare_mount_point_leaves_no_rival() {
+    let (archive, bare) = (Archive::in_directory(), tempfile::tempdir().unwrap());
+    let mut member = Server::start(archive.member(), &[QUICK]);
+    member.text(&["put", "k", "v"]);
+    for _ in 0..2 {
+        caught_up(&member).await;
+        member.kill();
+        swap(&archive, &bare);
+        member.spawn_again(archive.member(), &[QUICK]);
+        member.wait_for_log("starting a new archive timeline");
+        member.becomes_ready();
+        member.text(&["put", "k", "v"]);
+    }
+    caught_up(&member).await;
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.starts_with("restored revision 4 "), "{report}");
+}
+
+#[tokio::test]
+async fn followers_and_a_former_leader_report_what_the_bucket_does_now() {
+    let archive = Archive::in_directory();
+    let (members, _) = Server::three(|| {
+        let mut member = archive.member();
+        // The periodic survey is 90 s away.
+        member.arg("--archive-interval=300ms");
+        member
+    });
+    let all_report = async |value: f64| {
+        for member in &members {
+            wait_for_metric(member, "quorate_archive_reachable", |it| it == value).await;
+        }
+    };
+    for member in &members {
+        wait_for_metric(member, "quorate_archive_oldest_timestamp_seconds", |it| {
+            it > 0.0
+        })
+        .await;
+    }
+    let away = archive.files.with_extension("away");
+    std::fs::rename(&archive.files, &away).unwrap();
+    members[0].text(&["put", "k", "v"]);
+    all_report(0.0).await;
+    let old = eventually("a leader", async || members.iter().position(leads)).await;
+    let status = members[(old + 1) % 3].text(&["endpoint", "status", "-w", "json"]);
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let next = status[0]["Status"]["header"]["member_id"].as_u64().unwrap();
+    members[old].text(&["move-leader", &format!("{next:x}")]);
+    std::fs::rename(&away, &archive.files).unwrap();
+    all_report(1.0).await;
 }
 
 #[tokio::test]

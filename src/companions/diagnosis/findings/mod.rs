@@ -59,6 +59,7 @@ const RULES: &[Rule] = &[
     revocations::kept,
     revocations::unsaved,
     archive::behind,
+    archive::unreachable,
     archive::unverified,
 ];
 /// These rules are skipped for the page of `quorate dev`, whose members share one busy machine and are paused and

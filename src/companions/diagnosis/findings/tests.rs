@@ -688,3 +688,25 @@ fn leader_that_does_not_serve_yet_is_not_catching_up_with_itself() {
     );
     assert_eq!(verdict.detail, "");
 }
+
+#[test]
+fn archive_with_a_gap_or_a_silent_bucket_is_not_healthy() {
+    // Whether it needs a base, and in seconds: its lag, its interval and how long it has been unreachable.
+    for (needs_base, behind, interval, unreachable, kinds) in [
+        (false, 11, 1, 5, ""),
+        (true, 0, 1, 0, "archive-behind"),
+        (false, 61, 1, 61, "archive-behind"),
+        (false, 310, 300, 0, ""),
+        (false, 0, 1, 61, "archive-unreachable"),
+    ] {
+        let mut frame = healthy(3);
+        frame.archive = Some(crate::archive::ArchiveState {
+            needs_base,
+            behind: behind * 1000,
+            interval: interval * 1000,
+            unreachable: unreachable * 1000,
+            ..Default::default()
+        });
+        assert_eq!(frame.kinds().join(" "), kinds);
+    }
+}

@@ -38,8 +38,8 @@ pub(super) fn write(page: &mut Page, node: &Node) {
     );
     page.gauge(
         "quorate_archive_reachable",
-        "0 if this member's last request to the bucket failed, or it has a problem with its key.",
-        u8::from(status.error.is_none()),
+        "1 if this member's last check of the bucket succeeded, and it has no problem with its uploads or its key.",
+        u8::from(status.is_reachable),
     );
     page.gauge(
         "quorate_archive_key_failed",
