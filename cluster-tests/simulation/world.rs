@@ -149,8 +149,6 @@ fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
 impl World {
     /// Creates the world, and starts the cluster's initial members.
     pub fn new(mut setup: Setup, set_clock: fn(u64)) -> Result<Self> {
-        // Don't let members check the bucket before they start. The bucket is unreliable from the first moment, so it
-        // could delay the cluster's start, from which a run's faults are timed.
         setup
             .flags
             .extend(setup.archive.map(|_| "--archive-start-empty".to_owned()));
@@ -574,7 +572,11 @@ impl World {
         words.extend(priority.map(|it| format!("--leader-priority={}", it.1)));
         words.extend(self.setup.flags.iter().cloned());
         words.extend(self.setup.archive.iter().flat_map(ArchiveSettings::flags));
-        config_of(&words)
+        let mut config = config_of(&words)?;
+        // Don't let members that start empty check the bucket first. The bucket is unreliable from the first moment, so
+        // it could delay the cluster's start, from which a run's faults are timed.
+        config.founds_unchecked = config.archive_start_empty;
+        Ok(config)
     }
 
     /// The member's next start runs the current release.

@@ -9,7 +9,7 @@
 //! | etcd's data | `--take-over-etcd` | converts the data and bootstraps a cluster |
 //! | nothing | the cluster is running | joins it, and gets its data from the leader |
 //! | nothing | `--archive-auto-restore`, and the archive has data | [restores it](super::auto_restore) with the others, or waits |
-//! | nothing | `startFromSnapshot` | restores the file and bootstraps a cluster |
+//! | nothing | `startFromSnapshot` | restores the file and bootstraps a cluster, unless that was [left set](super::empty_start) |
 //! | nothing | a member's files are elsewhere in it | says where, and exits |
 //! | nothing | the archive has data, or cannot be written to | [waits](super::empty_start) |
 //! | nothing | | bootstraps an empty cluster |
@@ -189,13 +189,13 @@ async fn without_data(
             }
         };
         let mode = join_or_bootstrap(start, &initial, state, running).await?;
-        if let StartMode::Bootstrap(new) = &mode
-            && start.snapshot.is_none()
-            && running.is_none()
-        {
+        if let StartMode::Bootstrap(new) = &mode {
             let next = empty_start::wait(start, &initial, new.cluster, can_restore, peers);
-            if Box::pin(next).await? == Next::DecideAgain {
+            if running.is_none() && Box::pin(next).await? == Next::DecideAgain {
                 continue;
+            }
+            if let Some(snapshot) = start.snapshot {
+                restore::at_start(start, snapshot, new).await?;
             }
         }
         return Ok(mode);
@@ -232,14 +232,11 @@ async fn join_or_bootstrap(
             HexId(running)
         );
     }
-    match start.snapshot {
-        Some(snapshot) => restore::at_start(start, snapshot, &new_cluster).await?,
-        None => ensure!(
-            !config.take_over_etcd,
-            "--take-over-etcd is set, but {} has no data: is the volume mounted?",
-            config.data_dir.display()
-        ),
-    }
+    ensure!(
+        start.snapshot.is_some() || !config.take_over_etcd,
+        "--take-over-etcd is set, but {} has no data: is the volume mounted?",
+        config.data_dir.display()
+    );
     Ok(StartMode::Bootstrap(new_cluster))
 }
 

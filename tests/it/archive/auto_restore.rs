@@ -5,9 +5,11 @@ use super::s3::S3;
 use super::{Archive, BEHIND, between, caught_up, succeeded};
 use crate::harness::pods::Pods;
 use crate::harness::process::{BINARY, Server, command};
-use crate::harness::{Cluster, auth, eventually, http};
+use crate::harness::{Cluster, Member, auth, eventually, http};
 use quorate::config::{self, ArchiveSettings, Config, Secret};
-use quorate::proto::etcdserverpb::{MemberAddRequest, PutRequest, RangeRequest};
+use quorate::proto::etcdserverpb::{
+    MemberAddRequest, MemberRemoveRequest, PutRequest, RangeRequest,
+};
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -118,7 +120,9 @@ impl Site {
         let entries = fs::read_dir(&self.archive.files).unwrap();
         let paths = entries.map(|entry| entry.unwrap().path());
         paths
-            .filter(|path| path.is_dir() && !path.ends_with("revisions"))
+            .filter(|path| {
+                path.is_dir() && !path.ends_with("revisions") && !path.ends_with("notices")
+            })
             .collect()
     }
 
@@ -233,6 +237,109 @@ async fn a_voter_that_only_the_archive_names_must_be_empty_too() {
     site.start_with(1, site.cluster.joining(1, &[0]));
     assert_eq!(site.has(0, "later").await, site.has(1, "later").await);
     assert_eq!(site.cluster.inspect(0).await.unwrap().voters.len(), 2);
+}
+
+/// n1 of three was replaced with n3, and the others' flags weren't changed.
+async fn with_replaced_member() -> (Site, [(usize, Config); 3]) {
+    let mut site = Site::new(3, 4);
+    site.start(&[0, 1, 2]);
+    site.put_and_archive("k").await;
+    let remove = MemberRemoveRequest {
+        id: site.cluster.member_id(1).await,
+    };
+    site.lose(&[1]);
+    let mut api = site.cluster.cluster_api(0);
+    eventually("the removal", async || api.member_remove(remove).await.ok()).await;
+    let add = MemberAddRequest {
+        peer_ur_ls: vec![site.cluster.peer_url(3)],
+        is_learner: false,
+    };
+    eventually("the addition", async || {
+        api.member_add(add.clone()).await.ok()
+    })
+    .await;
+    let configs = [
+        (0, site.cluster.config(0)),
+        (2, site.cluster.config(2)),
+        (3, site.cluster.joining(3, &[0, 2])),
+    ];
+    site.start_with(3, configs[2].1.clone());
+    site.has(3, "k").await;
+    site.put_and_archive("later").await;
+    (site, configs)
+}
+
+#[tokio::test]
+async fn outdated_flags_delay_no_restore_even_of_a_restored_cluster() {
+    let (mut site, configs) = with_replaced_member().await;
+    // Release 0.2.0 posted no notices.
+    let notices = site.archive.files.join("notices");
+    let is_posted = || fs::read_dir(&notices).ok()?.next().map(drop);
+    eventually("a notice", async || is_posted()).await;
+    site.lose(&[0, 2, 3]);
+    fs::remove_dir_all(&notices).unwrap();
+    // The first restored cluster has never had n1, so the second restore needs the notice.
+    for key in ["second", "third"] {
+        for (number, config) in configs.clone() {
+            site.start_with(number, config);
+        }
+        assert_eq!(site.has(0, "later").await, site.has(3, "later").await);
+        assert_eq!(site.cluster.inspect(0).await.unwrap().voters.len(), 3);
+        site.put_and_archive(key).await;
+        eventually("a notice", async || is_posted()).await;
+        site.lose(&[0, 2, 3]);
+    }
+}
+
+#[tokio::test]
+async fn members_with_different_flags_suggest_the_same_cluster() {
+    let (mut site, [first, _, last]) = with_replaced_member().await;
+    site.lose(&[0, 2, 3]);
+    site.start_with(first.0, first.1);
+    site.start_with(last.0, last.1);
+    let expected = [0, 2, 3].map(|it| format!("n{it}={}", site.cluster.peer_url(it)));
+    for number in [0, 3] {
+        eventually("the archive's members in the command", async || {
+            let page = site
+                .waits(number, "n2 at http://peer-2:2380 has not confirmed")
+                .await;
+            (page.contains(&format!("--initial-cluster={} ", expected.join(",")))
+                && !page.contains("peer-1"))
+            .then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn snapshot_that_was_left_set_does_not_replace_newer_writes() {
+    let source = Server::started(&[]);
+    source.text(&["put", "k", "v"]);
+    let file = source.place.data_dir.with_extension("db");
+    source.text(&["snapshot", "save", file.to_str().unwrap()]);
+    let site = Site::new(1, 1);
+    let start = || {
+        let config = Config {
+            starts_from_snapshot: true,
+            archive_auto_restore: false,
+            ..site.with_setting(site.cluster.config(0))
+        };
+        let (file, env) = (Some(file.clone()), site.cluster.env(0));
+        Member::spawn(|stopping| quorate_server::serve_with_snapshot(config, file, env, stopping))
+    };
+    let member = start();
+    site.has(0, "k").await;
+    site.put_and_archive("newer").await;
+    member.stop().unwrap();
+    fs::remove_dir_all(site.cluster.data_dir(0)).unwrap();
+    let member = start();
+    eventually("the member to wait", async || {
+        let page = http::get(&site.cluster, 0, "/readyz").await.body;
+        page.contains("startFromSnapshot works only once")
+            .then_some(())
+    })
+    .await;
+    member.stop().unwrap();
 }
 
 #[tokio::test]

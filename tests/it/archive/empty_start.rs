@@ -1,6 +1,6 @@
 //! A new cluster doesn't start empty while its archive has data, or while the archive can't be written to.
 
-use super::{Archive, QUICK, START_EMPTY, caught_up};
+use super::{Archive, QUICK, START_EMPTY, between, caught_up};
 use crate::harness::process::{Place, Server};
 use std::fs;
 
@@ -40,6 +40,50 @@ async fn member_that_lost_its_disk_waits_until_it_is_told_to_start_empty() {
 }
 
 #[tokio::test]
+async fn flag_that_was_left_set_starts_no_second_empty_cluster() {
+    let archive = Archive::in_directory();
+    let lose = async |member: &mut Server| {
+        assert_eq!(member.text(&["get", "k"]), "");
+        member.text(&["put", "k", "v"]);
+        caught_up(member).await;
+        member.kill();
+        fs::remove_dir_all(&member.place.data_dir).unwrap();
+    };
+    let code_for = |member: &Server| {
+        let line = waits(member, "was left set");
+        format!(
+            "--keep-own-data={}",
+            between(&line, "--keep-own-data=", "\"")
+        )
+    };
+    let mut member = Server::start(archive.member(), &[QUICK, START_EMPTY]);
+    let doctor = member.client().arg("doctor").output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&doctor.stdout).contains(START_EMPTY),
+        "{doctor:?}"
+    );
+    lose(&mut member).await;
+    member.spawn_again(archive.member(), &[QUICK, START_EMPTY]);
+    let code = code_for(&member);
+    member.restart_with(archive.member(), &[QUICK, START_EMPTY, &code]);
+    member.becomes_ready();
+    lose(&mut member).await;
+
+    // The code works once too.
+    member.spawn_again(archive.member(), &[QUICK, START_EMPTY, &code]);
+    let code = code_for(&member);
+    member.restart_with(archive.member(), &[QUICK, START_EMPTY, &code]);
+    member.becomes_ready();
+
+    // After a start without the flag, the next accident needs no code.
+    member.restart_with(archive.member(), &[QUICK]);
+    member.becomes_ready();
+    lose(&mut member).await;
+    member.spawn_again(archive.member(), &[QUICK, START_EMPTY]);
+    member.becomes_ready();
+}
+
+#[tokio::test]
 async fn archive_of_a_cluster_that_was_never_used_holds_nothing_back() {
     let archive = Archive::in_directory();
     let mut member = lost_after(&archive, &["get", "k"]).await;
@@ -53,8 +97,9 @@ async fn new_cluster_starts_by_itself_once_its_archive_is_there() {
     archive.url += "/share";
     let member = Server::spawn(archive.member(), Place::new(), &[QUICK]);
     waits(&member, "create or mount it");
-    for flags in [&[START_EMPTY][..], &[START_EMPTY, "--archive-auto-restore"]] {
-        Server::start(archive.member(), flags);
+    let flags = [&[START_EMPTY][..], &[START_EMPTY, "--archive-auto-restore"]];
+    for other in flags.map(|flags| Server::spawn(archive.member(), Place::new(), flags)) {
+        other.becomes_ready();
     }
     fs::create_dir(archive.files.join("share")).unwrap();
     member.becomes_ready();

@@ -2,11 +2,14 @@
 
 use super::manual;
 use super::plan::{Peer, Plan, Tip};
-use super::protocol::{self, Answer, Status};
+use super::protocol::{self, Answer, Listed, Status};
+use super::roll::{self, Record, Roll};
 use super::source::{Rebuilt, Source};
 use super::workspace::Workspace;
 use crate::start::{Start, empty_start, stateful_set};
 use anyhow::{Context, ensure};
+use quorate_archive::ArchiveLine;
+use quorate_archive::notices::Notices;
 use quorate_base::config::ArchiveSettings;
 use quorate_base::telemetry::time_text;
 use quorate_base::types::{ClusterId, HexId, Revision};
@@ -58,10 +61,13 @@ pub(super) struct Attempt<'a> {
     source: Source<'a>,
     workspace: Workspace,
     me: Peer,
-    /// The members according to the flags or the StatefulSet, including this one.
-    listed: Vec<Peer>,
     status: watch::Sender<Status>,
+    record: Record,
+    /// The other members' answers in the last round without a plan.
+    answers: Vec<(Peer, Answer)>,
     rebuilt: Option<Rebuilt>,
+    /// The archive's tip when this member last looked while another one was silent.
+    tip_in_doubt: Option<Tip>,
     /// The archive's tip when this member, as the picker, asked whether a cluster still writes to it.
     probed: Option<Tip>,
     failure: Option<Failure>,
@@ -86,15 +92,18 @@ impl<'a> Attempt<'a> {
             member: me.clone(),
             archive: archive.url.to_string(),
             plan,
+            listed: listed_in(initial)?,
         });
         Ok(Self {
             start,
             source: Source { start, archive },
             workspace,
             me,
-            listed: peers_of(initial),
             status,
+            record: Record::default(),
+            answers: Vec::new(),
             rebuilt: None,
+            tip_in_doubt: None,
             probed: None,
             failure: None,
             archive_checked: None,
@@ -142,9 +151,13 @@ impl<'a> Attempt<'a> {
                 && listed_at.elapsed() >= REFRESH
             {
                 let (initial, _) = Box::pin(stateful_set::arrive(start, set, None)).await?;
-                (self.listed, listed_at) = (peers_of(&initial), Instant::now());
+                let listed = listed_in(&initial)?;
+                self.status.send_modify(|status| status.listed = listed);
+                listed_at = Instant::now();
             }
-            let advice = manual::advice(start.config, self.source.archive, &self.me, &self.listed);
+            let plan = self.status.borrow().plan.clone();
+            let members = plan.map_or_else(|| self.roll().members, |plan| plan.members);
+            let advice = manual::advice(start.config, self.source.archive, &self.me, &members);
             let stage = format!("waiting to restore the archive: {cause}");
             let is_stuck = self.recent_failure().is_some() || stuck_since.elapsed() >= ADVISE_AFTER;
             start
@@ -195,20 +208,26 @@ impl<'a> Attempt<'a> {
         Box::pin(protocol::ask_all(self.start, &archive, others, decisive)).await
     }
 
-    /// Asks the members in `listed` and the members of the archived cluster. A learner that doesn't answer is left out
-    /// of the result, unless it is in `listed`.
-    async fn ask_everyone(&self) -> Vec<(Peer, Answer)> {
-        let (voters, learners) = match &self.rebuilt {
-            Some(rebuilt) => (&rebuilt.voters[..], &rebuilt.learners[..]),
-            None => (&[][..], &[][..]),
+    fn has_fixed_list(&self) -> bool {
+        Deployment::of(self.start.config).has_fixed_list()
+    }
+
+    fn roll(&self) -> Roll {
+        roll::call(&self.record, &self.status.borrow(), &self.answers)
+    }
+
+    /// Asks the members of the roll. Returns this member's cluster, if that is running.
+    async fn ask_everyone(&mut self) -> Option<ClusterId> {
+        let roll = self.roll();
+        self.answers = self.ask(&roll.asked, &roll.decisive).await;
+        let [(peer, Answer::Running(cluster))] = &self.answers[..] else {
+            return None;
         };
-        let required = [voters, &self.listed].concat();
-        let everyone = [&required, learners].concat();
-        let mut answers = self.ask(&everyone, &self.listed).await;
-        answers.retain(|(peer, answer)| {
-            peer.is_among(&required) || !matches!(answer, Answer::Silent(_))
-        });
-        answers
+        if self.has_fixed_list() && self.record.voters.is_empty() && peer.is_among(&roll.decisive) {
+            // A removed member's machine may serve another cluster by now.
+            self.record.notices = self.source.notices_if_quick().await;
+        }
+        peer.is_among(&self.roll().decisive).then_some(*cluster)
     }
 
     /// With `--archive-start-empty`, an archive that was never readable counts as empty.
@@ -229,12 +248,12 @@ impl<'a> Attempt<'a> {
 
     /// One round of a member that holds no plan.
     async fn find_plan(&mut self) -> anyhow::Result<Step> {
-        let answers = self.ask_everyone().await;
-        if let [(peer, Answer::Running(cluster))] = &answers[..]
-            && peer.is_among(&self.listed)
-        {
-            return Ok(Step::Done(Outcome::Running(*cluster)));
+        if let Some(cluster) = self.ask_everyone().await {
+            return Ok(Step::Done(Outcome::Running(cluster)));
         }
+        let Roll {
+            members, answers, ..
+        } = self.roll();
         if let Some(wait) = self.recent_failure() {
             return Ok(wait);
         }
@@ -258,9 +277,17 @@ impl<'a> Attempt<'a> {
         let planned = offered.as_ref().map(|plan| plan.new_cluster(&self.me));
         let planned = planned.transpose()?.map(|planned| planned.cluster);
         if let Some(doubts) = doubts(&answers, planned) {
-            return Ok(Step::Wait(doubts));
+            let has_read = is_due
+                && Box::pin(self.read_in_doubt())
+                    .await
+                    .context(doubts.clone())?;
+            return Ok(if has_read {
+                Step::Again
+            } else {
+                Step::Wait(doubts)
+            });
         }
-        let picker = self.rebuilt.as_ref().and_then(|it| it.voters.first());
+        let picker = self.rebuilt.as_ref().and(self.record.voters.first());
         if offered.is_none() && self.probed.is_none() && picker.is_some_and(|it| it.is(&self.me)) {
             let stage = "checking that no other cluster writes to the archive";
             self.start.progress.set_stage(stage);
@@ -281,35 +308,68 @@ impl<'a> Attempt<'a> {
              be running elsewhere (if none is, restart this member)"
         );
         if self.rebuilt.as_ref().is_none_or(|it| it.tip != tip) {
-            self.rebuilt = None;
-            tracing::info!(timeline = %line, "all listed members are empty; reading the archive");
-            let stage = format!("restoring timeline {line} from the archive");
-            self.start.progress.set_stage(&stage);
-            match self.source.rebuild(line, tip, &mut self.workspace).await {
-                Ok(rebuilt) => (self.rebuilt, self.failure) = (Some(rebuilt), None),
-                Err(error) => return self.workspace.discard().await.and(Err(error)),
-            }
+            Box::pin(self.rebuild(line, tip)).await?;
             return Ok(Step::Again);
         }
         match wait {
             Some(wait) => Ok(Step::Expect(wait)),
-            None => self.stage(offered, &answers).await,
+            None => self.stage(offered, members).await,
         }
     }
 
+    /// Reads the archive although not everyone is empty, because only the archive shows which of them were removed.
+    /// Returns whether it has.
+    async fn read_in_doubt(&mut self) -> anyhow::Result<bool> {
+        let Roll {
+            answers, decisive, ..
+        } = self.roll();
+        let has_data = |(peer, answer): &(Peer, Answer)| {
+            peer.is_among(&decisive) && matches!(answer, Answer::Starting(_) | Answer::Running(_))
+        };
+        if !self.has_fixed_list() || answers.iter().any(has_data) {
+            return Ok(false);
+        }
+        let (line, tip) = self.source.tip().await?;
+        // Don't chase a cluster that is still uploading.
+        let is_still = self.tip_in_doubt.replace(tip.clone()).as_ref() == Some(&tip);
+        let is_needed = (self.rebuilt.as_ref()).is_none_or(|it| it.tip != tip && is_still);
+        if is_needed {
+            self.rebuild(line, tip).await?;
+        }
+        Ok(is_needed)
+    }
+
+    async fn rebuild(&mut self, line: ArchiveLine, tip: Tip) -> anyhow::Result<()> {
+        self.rebuilt = None;
+        tracing::info!(timeline = %line, "no listed member has shown any data; reading the archive");
+        let stage = format!("restoring timeline {line} from the archive");
+        self.start.progress.set_stage(&stage);
+        match self.source.rebuild(line, tip, &mut self.workspace).await {
+            Ok((rebuilt, record)) => (self.rebuilt, self.record) = (Some(rebuilt), record),
+            Err(error) => return self.workspace.discard().await.and(Err(error)),
+        }
+        self.failure = None;
+        if !self.has_fixed_list() {
+            // A StatefulSet's list is current, so a pod that it names is wanted even if it was once removed.
+            self.record.ids.clear();
+            self.record.notices = Notices::default();
+        }
+        Ok(())
+    }
+
     /// Stages the offered plan, or a new one if there is none.
-    async fn stage(&mut self, offered: Option<Plan>, answers: &Answers) -> anyhow::Result<Step> {
+    async fn stage(&mut self, offered: Option<Plan>, members: Vec<Peer>) -> anyhow::Result<Step> {
         let rebuilt = self.rebuilt.as_ref().context("nothing is rebuilt")?;
         let plan = match offered {
             Some(plan) => plan,
             None => {
                 let bump = Box::pin(self.source.reserve(rebuilt.filled.what.point)).await?;
-                self.pick(rebuilt, answers, bump)
+                self.pick(rebuilt, members, bump)
             }
         };
         ensure!(
             (&plan.tip, plan.entry) == (&rebuilt.tip, rebuilt.filled.what.point.index)
-                && (rebuilt.voters.iter()).all(|voter| voter.is_among(&plan.members)),
+                && (self.record.voters.iter()).all(|voter| voter.is_among(&plan.members)),
             "another member has restored entry {} of timeline {}, which is not the archive's newest state",
             plan.entry,
             plan.tip.timeline
@@ -333,18 +393,8 @@ impl<'a> Attempt<'a> {
         Ok(Step::Again)
     }
 
-    fn pick(&self, rebuilt: &Rebuilt, answers: &Answers, bump: Revision) -> Plan {
+    fn pick(&self, rebuilt: &Rebuilt, members: Vec<Peer>, bump: Revision) -> Plan {
         let (env, point) = (self.start.env, rebuilt.filled.what.point);
-        let mut members = vec![self.me.clone()];
-        for (peer, answer) in answers {
-            // Use the name and URLs that each member reports, because the archive and the flags can be outdated.
-            if let Answer::Empty(status) = answer
-                && !peer.is_among(&rebuilt.learners)
-                && !status.member.is_among(&members)
-            {
-                members.push(status.member.clone());
-            }
-        }
         let random = env.randomness.next_u64();
         Plan {
             tip: rebuilt.tip.clone(),
@@ -404,9 +454,16 @@ impl<'a> Attempt<'a> {
     }
 }
 
-fn peers_of(initial: &InitialCluster) -> Vec<Peer> {
-    let members = initial.members.iter().cloned();
-    members.map(|(name, urls)| Peer { name, urls }).collect()
+fn listed_in(initial: &InitialCluster) -> anyhow::Result<Vec<Listed>> {
+    let founders = NewCluster::of(initial)?.members.into_iter();
+    let listed = founders.map(|(id, member)| Listed {
+        peer: Peer {
+            name: member.name,
+            urls: member.peer_urls,
+        },
+        id,
+    });
+    Ok(listed.collect())
 }
 
 fn are_all_empty(answers: &Answers) -> bool {

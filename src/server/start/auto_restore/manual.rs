@@ -13,10 +13,17 @@ pub(super) fn advice(
     config: &Config,
     archive: &ArchiveSettings,
     me: &Peer,
-    listed: &[Peer],
+    members: &[Peer],
 ) -> String {
+    if !me.is_among(members) {
+        return ". The restored cluster won't include this member. Once it runs, add this one with `quorate member add`"
+            .to_owned();
+    }
+    // Every member must suggest the same list.
+    let mut members = Vec::from_iter(members);
+    members.sort_by_key(|it| &it.name);
     let mut cluster = Vec::new();
-    for Peer { name, urls } in listed {
+    for Peer { name, urls } in members {
         cluster.extend(urls.iter().map(|url| format!("{name}={url}")));
     }
     let mut words = vec![
@@ -38,7 +45,7 @@ pub(super) fn advice(
     }
     format!(
         ". If the old cluster is gone for good, you can stop all members and restore each one by hand. Leave any \
-         machine that won't return out of --initial-cluster, here and in the members' flags. For this member, \
+         machine that won't return out of --initial-cluster, and use that list in the members' flags too. For this member, \
          put its cluster token in ETCD_INITIAL_CLUSTER_TOKEN, and run: {} {TOKEN_FLAG}",
         command(&Target::NONE, words)
     )

@@ -3,13 +3,14 @@
 //! A member without data serves its [status](protocol) on the peer port, and repeats these [steps](attempt):
 //!
 //! 1. It asks the members that its flags list. If one is running, the member starts as it would without the setting,
-//!    and never reads the bucket. It does the same if the archive has no timeline.
-//! 2. Once all listed members are empty, it [rebuilds](source) the archive's newest state. That state names the voters
-//!    of the lost cluster, and the member asks them too.
+//!    and doesn't need the bucket. It does the same if the archive has no timeline.
+//! 2. If none has data, it [rebuilds](source) the archive's newest state. That shows the lost cluster's voters, and the
+//!    members that it had removed. The [roll] is the voters and everyone whom a member's flags list, except for those
+//!    that were removed.
 //! 3. The voter with the lowest peer URL is the *picker*. Once everyone is empty, it writes a request for a new base
 //!    to the bucket, which any live leader would answer. If the archive stays unchanged, the picker makes a [plan]: the
-//!    timeline, the entry, the revision bump, the members and a random cluster token. The members are the old voters
-//!    and the others that the picker's flags list, except for learners.
+//!    timeline, the entry, the revision bump, the members and a random cluster token. The members are those of the
+//!    roll, except for learners.
 //! 4. Each member of the plan checks it against its own rebuilt state, [stages](workspace) the result together with the
 //!    plan, and shows the plan in its status.
 //! 5. A member that sees the same plan on all members moves its data into place, and bootstraps the new cluster.
@@ -31,8 +32,8 @@
 //!   the usual check of a first start also requires a majority of directories with the same cluster ID and data.
 //! * **One membership change that the bucket missed is harmless**, because the old voters are still at least half of
 //!   the new ones. After several, a majority could consist of members that neither the archive nor any flag names. No
-//!   member can detect that. To make it less likely, all listed members must answer too, and a learner with data
-//!   blocks the restore.
+//!   member can detect that. To make it less likely, all listed members must answer too, unless they were removed. A
+//!   learner or a removed member that has the old cluster's data blocks the restore.
 //!
 //! # Crashes
 //!
@@ -44,6 +45,7 @@ mod attempt;
 mod manual;
 mod plan;
 mod protocol;
+mod roll;
 mod source;
 mod workspace;
 

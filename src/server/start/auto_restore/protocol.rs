@@ -10,7 +10,7 @@ use anyhow::ensure;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::{StatusCode, Uri};
-use quorate_base::types::ClusterId;
+use quorate_base::types::{ClusterId, NodeId};
 use quorate_proto::peer::InspectRequest;
 use serde::{Deserialize, Serialize};
 use std::future::ready;
@@ -27,6 +27,16 @@ pub(super) struct Status {
     pub archive: String,
     /// The plan that it has staged.
     pub plan: Option<Plan>,
+    /// The members according to its flags or its StatefulSet. 0.2.0 doesn't show them.
+    #[serde(default)]
+    pub listed: Vec<Listed>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Listed {
+    pub peer: Peer,
+    /// The ID that it had, if the lost cluster was founded with the same URLs and token.
+    pub id: NodeId,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,18 +1,20 @@
 //! Reads the archive.
 
 use super::plan::{Peer, Tip};
+use super::roll::Record;
 use super::workspace::Workspace;
 use crate::start::Start;
 use crate::start::from_archive::{self, Reached};
 use crate::start::staging::Filled;
 use anyhow::{Context, ensure};
+use quorate_archive::notices::Notices;
 use quorate_archive::requests::Reason;
 use quorate_archive::revisions::Restorer;
 use quorate_archive::{ArchiveLine, Bucket, Goal, Keys, Point};
 use quorate_base::config::ArchiveSettings;
 use quorate_base::env::Env;
 use quorate_base::env::network::BoxFuture;
-use quorate_base::types::Revision;
+use quorate_base::types::{HexId, Revision};
 use quorate_raft::{members_of, voters_of};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use quorate_store::storage::BackgroundWork;
@@ -25,10 +27,12 @@ use tokio::time::{Instant, sleep, timeout};
 /// A member doesn't poll the other members while it lists the timelines, so a stalled bucket must not block it for
 /// long.
 const LIST_TIMEOUT: Duration = Duration::from_secs(20);
+/// A member whose cluster is running must be able to join it while the bucket is down.
+const NOTICES_TIMEOUT: Duration = Duration::from_secs(2);
 /// A leader gets this many upload intervals to answer a request for a base, but at least `PROBE_MIN` and at most
 /// `PROBE_MAX`.
 ///
-/// A leader polls for requests every ten intervals, and at least every ten seconds (`src/node/archive/requests.rs`).
+/// A leader polls for requests every ten intervals, and at least every ten seconds (`src/node/archive/archiver.rs`).
 const PROBE_INTERVALS: u32 = 15;
 const PROBE_MIN: Duration = Duration::from_secs(3);
 const PROBE_MAX: Duration = Duration::from_secs(15);
@@ -39,9 +43,6 @@ pub(super) struct Rebuilt {
     pub tip: Tip,
     pub state: PathBuf,
     pub filled: Filled<Reached>,
-    /// Sorted by peer URL, so the picker is the first.
-    pub voters: Vec<Peer>,
-    pub learners: Vec<Peer>,
 }
 
 pub(super) struct Source<'a> {
@@ -70,6 +71,13 @@ impl Source<'_> {
             .ok()
             .context("cannot read the archive: no response")?;
         Ok(!listed.context("cannot read the archive")?.is_empty())
+    }
+
+    /// The archive's notices, or none if the bucket doesn't answer at once.
+    pub(super) async fn notices_if_quick(&self) -> Notices {
+        let read = async { self.open().ok()?.notices().await.ok() };
+        let read = timeout(NOTICES_TIMEOUT, Box::pin(read)).await;
+        read.ok().flatten().unwrap_or_default()
     }
 
     /// Fails unless exactly one timeline is the newest.
@@ -129,7 +137,7 @@ impl Source<'_> {
         line: ArchiveLine,
         tip: Tip,
         workspace: &mut Workspace,
-    ) -> anyhow::Result<Rebuilt> {
+    ) -> anyhow::Result<(Rebuilt, Record)> {
         let bucket = self.with_keys(self.open()?.patient())?;
         let state = workspace.begin().await?;
         let (lock, env) = (workspace.lock()?, self.start.env.clone());
@@ -144,24 +152,23 @@ impl Source<'_> {
             let filled =
                 from_archive::fill_reporting(&bucket, line, Goal::Newest, &state, &env, &report);
             let filled = Box::pin(filled).await?;
-            let (voters, learners) = membership(&state, &env)?;
-            Ok(Rebuilt {
-                tip,
-                state,
-                filled,
-                voters,
-                learners,
-            })
+            let notices = Box::pin(bucket.notices()).await;
+            let record = Record {
+                notices: notices.context("cannot read the archive")?,
+                cluster: filled.what.cluster,
+                ..membership(&state, &env)?
+            };
+            Ok((Rebuilt { tip, state, filled }, record))
         };
         self.on_own_thread(Box::pin(work)).await
     }
 
     /// Runs a rebuild on a separate thread, because it blocks on the disk between its requests. On the current thread,
     /// it would stall the peer port, the health checks and shutdown. Dropping the returned future cancels the work.
-    async fn on_own_thread(
+    async fn on_own_thread<T: Send + 'static>(
         &self,
-        work: BoxFuture<'static, anyhow::Result<Rebuilt>>,
-    ) -> anyhow::Result<Rebuilt> {
+        work: BoxFuture<'static, anyhow::Result<T>>,
+    ) -> anyhow::Result<T> {
         let threads = &self.start.env.threads;
         if threads.is_inline() {
             return work.await;
@@ -187,8 +194,8 @@ impl Source<'_> {
     }
 }
 
-/// The voters and the learners of a rebuilt state. Blocking.
-fn membership(state: &Path, env: &Env) -> anyhow::Result<(Vec<Peer>, Vec<Peer>)> {
+/// The members of a rebuilt state. Blocking.
+fn membership(state: &Path, env: &Env) -> anyhow::Result<Record> {
     let mut options = StateOptions::default();
     if env.threads.is_inline() {
         options.engine.background = BackgroundWork::Awaited;
@@ -196,9 +203,20 @@ fn membership(state: &Path, env: &Env) -> anyhow::Result<(Vec<Peer>, Vec<Peer>)>
     let machine = StateMachine::open(state, &options)?;
     let voter_ids = voters_of(&machine)?;
     let (mut voters, mut learners) = (Vec::new(), Vec::new());
+    let roster = machine.store().members();
+    let mut ids = roster.removed().clone();
     for (id, member) in members_of(&machine)? {
+        ids.insert(id);
+        // Only founders have a name in Raft's membership, and a member that has never started has none at all.
+        let name = roster
+            .attributes(id)
+            .map_or(member.name, |it| it.name.clone());
         let peer = Peer {
-            name: member.name,
+            name: if name.is_empty() {
+                HexId(id).to_string()
+            } else {
+                name
+            },
             urls: member.peer_urls,
         };
         // A member that is added as a voter becomes a Raft voter only after it has caught up. The archive may lack the
@@ -210,5 +228,10 @@ fn membership(state: &Path, env: &Env) -> anyhow::Result<(Vec<Peer>, Vec<Peer>)>
     }
     ensure!(!voters.is_empty(), "the archive names no voters");
     voters.sort_by(|one, other| one.urls.cmp(&other.urls));
-    Ok((voters, learners))
+    Ok(Record {
+        voters,
+        learners,
+        ids,
+        ..Record::default()
+    })
 }

@@ -55,7 +55,7 @@ pub(super) struct Workspace {
     env: Env,
     worker: Worker,
     data_dir: PathBuf,
-    /// Opened on first use, so that a member that only waits writes nothing.
+    /// Opened on first use, so that a member that finds its cluster running writes nothing.
     staging: Option<Arc<Staging>>,
 }
 
