@@ -27,6 +27,8 @@ const UNCONFIRMED: &str = "the proof is incomplete: no leader has confirmed that
     cluster is running, check that it still archives to this URL, or compare with it by passing --endpoints";
 /// How long the archive gets to catch up with the cluster, unless `--command-timeout` says otherwise.
 const WAIT: Duration = Duration::from_secs(120);
+/// How long to wait for the leader's next regular upload, before asking for one. `--archive-interval` can be an hour.
+const ASK_AFTER: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(500);
 /// The maximum number of attempts per endpoint. A retry is needed if a compaction happens between two of the calls,
 /// because their responses are then inconsistent.
@@ -100,10 +102,10 @@ pub(super) async fn run(
         .map(|error| format!("cannot save the outcome in the bucket: {error}"));
     Ok(match outcome {
         Ok(Proof { text, gaps }) => Done {
-            stderr: rivals(line, &all) + left.as_str() + lost.as_str(),
+            stderr: left + lost.as_str(),
             failure: unsaved
                 .map(Failure::error)
-                .or_else(|| shortcoming(is_newest, &gaps)),
+                .or_else(|| shortcoming(is_newest, &gaps, rivals(line, &all))),
             ..Done::text(match is_newest {
                 true => format!("proven: {text}\n"),
                 false => format!("{text}\n"),
@@ -159,26 +161,25 @@ async fn check_has_base(bucket: &Bucket, line: ArchiveLine) -> Result<(), Restor
 }
 
 /// Why a successful restore is only a partial proof.
-fn shortcoming(is_newest: bool, gaps: &[Gap]) -> Option<Failure> {
+fn shortcoming(is_newest: bool, gaps: &[Gap], rivals: Option<String>) -> Option<Failure> {
     let gaps = gaps.iter();
     let gaps = gaps.map(|gap| format!("an earlier gap remains: {gap}"));
     let unconfirmed = (!is_newest).then(|| UNCONFIRMED.to_owned());
-    let all = Vec::from_iter(unconfirmed.into_iter().chain(gaps));
+    let all = Vec::from_iter(unconfirmed.into_iter().chain(gaps).chain(rivals));
     (!all.is_empty()).then(|| Failure::partial(all.join("; ")))
 }
 
-/// A warning if a restore would have to choose between `line` and other timelines.
-fn rivals(line: ArchiveLine, all: &[Timeline]) -> String {
-    let mut text = String::new();
+/// Says so if a restore would have to choose between `line` and other timelines. An automatic one can't.
+fn rivals(line: ArchiveLine, all: &[Timeline]) -> Option<String> {
     let mut others = descent::current(all);
     others.retain(|it| it.line != line);
-    if !others.is_empty() {
-        text += &format!(
-            "warning: restore this cluster with --line {line}, because another timeline could also be the current one: {}\n",
+    (!others.is_empty()).then(|| {
+        format!(
+            "a restore of this cluster needs --line {line}, and an automatic one would wait, because another timeline \
+             could also be the current one: {}. Delete that timeline's folder, or pass --line to accept this",
             choice::described(others)
-        );
-    }
-    text
+        )
+    })
 }
 
 /// A warning for each older timeline that has writes which a restore or `--force-new-cluster` left behind.
@@ -281,7 +282,7 @@ async fn prove_cluster(
         .into());
     };
     let attempt = async |line: ArchiveLine, limit: Duration| {
-        wait_for(bucket, line, cluster_state.applied, limit).await?;
+        wait_for(bucket, line, cluster_state.applied, limit, env).await?;
         Box::pin(prove(bucket, line, Some(cluster_state), env)).await
     };
     let outcome = attempt(likeliest.line, limit).await;
@@ -353,8 +354,9 @@ async fn wait_for(
     line: ArchiveLine,
     index: u64,
     limit: Duration,
+    env: &Env,
 ) -> Result<(), RestoreError> {
-    let deadline = Instant::now() + limit;
+    let (began, deadline) = (Instant::now(), Instant::now() + limit);
     loop {
         if let Some(&chapter) = bucket.chapters(line).await?.last()
             && !bucket.logs(line, chapter, index).await?.is_empty()
@@ -368,6 +370,10 @@ async fn wait_for(
             .into());
         }
         sleep(POLL).await;
+        if began.elapsed() >= ASK_AFTER {
+            let left = deadline.saturating_duration_since(Instant::now());
+            verify_newest::is_confirmed(bucket, line, left, env).await?;
+        }
     }
 }
 

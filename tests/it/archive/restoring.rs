@@ -297,12 +297,16 @@ async fn restore_names_both_timelines_if_the_cluster_has_restarted_empty() {
     assert!(sentence.ends_with("which began empty"), "{sentence}");
     assert_eq!(failure(&archive.verify(&[NO_LEADER])).1, 1);
     let proof = archive.verify(&["--endpoints", &empty.place.endpoint]);
-    let warning = String::from_utf8_lossy(&proof.stderr).into_owned();
+    let (partial, code) = failure(&proof);
     assert!(
-        warning.contains("another timeline could also be"),
-        "{warning}"
+        partial.contains("another timeline could also be") && code == 6,
+        "{partial}"
     );
-    assert!(succeeded(proof).contains(": 0 keys"));
+    assert!(
+        String::from_utf8(proof.stdout)
+            .unwrap()
+            .contains(": 0 keys")
+    );
     let line = between(&sentence, ": --line ", " ");
     let report = succeeded(archive.try_restore(&["--line", line]));
     assert!(report.starts_with("restored revision 5 "), "{report}");
@@ -408,8 +412,14 @@ async fn drill_does_not_replace_an_idle_cluster_and_each_is_verified_by_its_endp
         sentence.contains("choose one with --line") && code == 1,
         "{sentence}"
     );
-    archive.assert_matches(&production);
-    archive.assert_matches(&drill);
+    for member in [&production, &drill] {
+        let proof = archive.verify(&["--endpoints", &member.place.endpoint]);
+        let (sentence, code) = failure(&proof);
+        assert_eq!(code, 6, "{sentence}");
+        assert!(proof.stdout.ends_with(b"as in the cluster\n"), "{proof:?}");
+        let line = between(&sentence, "needs --line ", ",");
+        succeeded(archive.verify(&["--endpoints", &member.place.endpoint, "--line", line]));
+    }
 }
 
 #[tokio::test]
@@ -417,10 +427,10 @@ async fn proof_is_partial_after_a_new_base_and_names_the_remaining_gap() {
     let archive = Archive::in_directory();
     let mut member = four_keys(&archive).await;
     let is_lost = |name: &str| name.starts_with("000") && name.contains("-r3-");
+    member.kill();
     for lost in archive.objects(is_lost) {
         std::fs::remove_file(lost).unwrap();
     }
-    member.kill();
     assert_eq!(failure(&archive.verify(&[NO_LEADER])).1, 2);
     let unanswered = archive.run(&["archive", "base"], &["--command-timeout=1ms"]);
     let (sentence, _) = failure(&unanswered);

@@ -126,6 +126,15 @@ async fn member_with_a_dead_bucket_stops_and_names_the_missing_revisions() {
 }
 
 #[test]
+fn proof_does_not_wait_for_the_next_interval() {
+    let archive = Archive::in_directory();
+    let member = Server::start(slow_member(&archive), &[]);
+    member.wait_for_log("uploaded a base");
+    member.text(&["put", "k", "v"]);
+    archive.assert_matches(&member);
+}
+
+#[test]
 fn cold_start_logs_no_archive_error() {
     let archive = Archive::in_directory();
     let mut member = [Server::spawn(archive.member(), Place::new(), &[])];
