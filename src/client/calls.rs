@@ -104,6 +104,8 @@ calls! {
     insight: InsightClient in quorate;
     /// One page of the keys and folders directly under a prefix, from the member's own state.
     children(ChildrenRequest) -> ChildrenResponse, WhileUnavailable;
+    /// Describes the cluster's history.
+    lineage(LineageRequest) -> LineageResponse, WhileUnavailable;
     /// Changes of a range, newest first.
     changes(ChangesRequest) -> ChangesResponse, WhileUnavailable;
     /// Mass deletions in a range, newest first.

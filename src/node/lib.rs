@@ -110,6 +110,8 @@ pub use read::{
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times, write_times};
-pub use upgrade::{MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus};
+pub use upgrade::{
+    MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus, store_hold, stored_hold,
+};
 pub use upkeep::Compactor;
 pub use watch::{EventReader, WatchStream, Watches};

@@ -223,6 +223,11 @@ impl Replica {
         self.store().keys()
     }
 
+    /// This member's history, up to the last applied entry.
+    pub fn history(&self) -> History {
+        self.consensus.history()
+    }
+
     pub fn store_meters(&self) -> Arc<StoreMeters> {
         self.store().meters().clone()
     }

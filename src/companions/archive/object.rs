@@ -52,6 +52,9 @@ pub struct LogObject {
     pub mark_format: u32,
     #[prost(message, repeated, tag = "9")]
     pub marks: Vec<Mark>,
+    /// The feature level that `upgrade hold` kept the cluster from rising to.
+    #[prost(uint32, optional, tag = "10")]
+    pub held_level: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -8,7 +8,7 @@ use quorate_base::env::DiskFile;
 use quorate_base::types::{Lease, Revision};
 use quorate_store::auth::AuthStore;
 use quorate_store::mvcc::hash::etcd_record::REVISION_MAX;
-use quorate_store::mvcc::{Alarm, AlarmKind, Lineage, Parent, Quota, Quotas};
+use quorate_store::mvcc::{Alarm, AlarmKind, FeatureLevel, Lineage, Parent, Quota, Quotas};
 use quorate_store::storage::varint::Input;
 
 /// Quorate's rows in the `meta` bucket. etcd ignores them. They must be written in key order together with the
@@ -16,6 +16,7 @@ use quorate_store::storage::varint::Input;
 pub(super) const QUOTAS_KEY: &[u8] = b"prefixQuotas";
 pub(super) const LINEAGE_KEY: &[u8] = b"sourceHistory";
 pub(super) const UNKNOWN_AUTH_KEY: &[u8] = b"unknownAuth";
+pub(super) const HOLD_KEY: &[u8] = b"upgradeHold";
 const APPLIED_KEY: &[u8] = b"consistent_index";
 
 /// `leasepb.Lease`.
@@ -59,6 +60,8 @@ pub struct Contents {
     pub parent: Option<Parent>,
     /// The quotas of a backup that Quorate took, without their usage. etcd doesn't enforce them, so its files have none.
     pub quotas: Quotas,
+    /// For a backup that Quorate took, the feature level that `upgrade hold` kept the cluster from rising to.
+    pub held_level: Option<FeatureLevel>,
 }
 
 impl Contents {
@@ -73,6 +76,7 @@ impl Contents {
             alarms: Vec::new(),
             parent: None,
             quotas: Quotas::default(),
+            held_level: None,
         };
         let mut is_from_etcd = false;
         each(database, b"meta", |rows| {
@@ -91,6 +95,7 @@ impl Contents {
                     contents.quotas =
                         quotas(value).ok_or_else(|| damaged(rows, "invalid quotas"))?;
                 }
+                HOLD_KEY => contents.held_level = number(rows)?.try_into().ok(),
                 APPLIED_KEY => (contents.applied, is_from_etcd) = (number(rows)?, true),
                 b"storageVersion" => contents.version = String::from_utf8_lossy(value).into_owned(),
                 _ => {}
@@ -98,7 +103,7 @@ impl Contents {
             Ok(())
         })?;
         if is_from_etcd {
-            contents.quotas = Quotas::default();
+            (contents.quotas, contents.held_level) = (Quotas::default(), None);
         }
         each(database, b"lease", |rows| {
             let lease = LeaseRow::decode(rows.value())

@@ -11,7 +11,7 @@
 //! Members, alarms and cluster versions are omitted, because etcd would misread them or mistake them for those of the
 //! restored cluster.
 
-use super::contents::{LINEAGE_KEY, LeaseRow, QUOTAS_KEY, UNKNOWN_AUTH_KEY};
+use super::contents::{HOLD_KEY, LINEAGE_KEY, LeaseRow, QUOTAS_KEY, UNKNOWN_AUTH_KEY};
 use super::row::{BUCKET, Place};
 use super::sort::{Entry, Merge, Sorted, Sorter};
 use crate::bbolt::write::Measure;
@@ -28,7 +28,7 @@ use quorate_store::backup::write::{PIECE_BYTES, Piece};
 use quorate_store::mvcc::Lineage;
 use quorate_store::mvcc::hash::etcd_record::{put_change, put_deletion, put_pair, put_place};
 use quorate_store::mvcc::hash::hash_kv::Abandoned;
-use quorate_store::mvcc::{self, Change, HeldView, Meta, ReadView};
+use quorate_store::mvcc::{self, Change, FeatureLevel, HeldView, Meta, ReadView};
 use quorate_store::storage::varint::{put_bytes, put_u64};
 use std::io;
 use std::path::Path;
@@ -36,6 +36,15 @@ use std::sync::Arc;
 
 /// The number of rows to process between checks for cancellation.
 const ROWS_A_STEP: usize = 1000;
+
+/// What a backup records that the state doesn't have.
+#[derive(Clone, Copy, Default)]
+pub struct Remarks {
+    /// See [`is_auth_unknown`](super::contents::is_auth_unknown).
+    pub is_auth_unknown: bool,
+    /// See [`Contents::held_level`](super::contents::Contents::held_level).
+    pub held_level: Option<FeatureLevel>,
+}
 
 /// An export in progress. All methods block.
 pub struct Export {
@@ -59,23 +68,23 @@ impl Export {
         budget: Budget,
         abandoned: &Abandoned,
     ) -> io::Result<Option<Self>> {
-        Self::begin_marked(view, disk, path, budget, abandoned, false)
+        Self::begin_marked(view, disk, path, budget, abandoned, Remarks::default())
     }
 
-    /// Like [`Self::begin`], but can add the mark for [`is_auth_unknown`](super::contents::is_auth_unknown).
+    /// Like [`Self::begin`], with remarks.
     pub fn begin_marked(
         view: HeldView,
         disk: Arc<dyn Disk>,
         path: &Path,
         budget: Budget,
         abandoned: &Abandoned,
-        is_auth_unknown: bool,
+        remarks: Remarks,
     ) -> io::Result<Option<Self>> {
         let state = view.view();
         let kept = sorted(state, Sorter::new(disk, path, budget), abandoned)?;
         let leases: Arc<[Lease]> = state.leases().map_err(failed)?.into();
         let mut measure = Layout::measure();
-        let mut walk = Walk::new(&kept, &leases, is_auth_unknown)?;
+        let mut walk = Walk::new(&kept, &leases, remarks)?;
         while !abandoned.is_set() && walk.step(state, &mut Target::Measure(&mut measure))? {}
         if abandoned.is_set() {
             return Ok(None);
@@ -87,7 +96,7 @@ impl Export {
             Ok(())
         })?;
         Ok(Some(Self {
-            walk: Walk::new(&kept, &leases, is_auth_unknown)?,
+            walk: Walk::new(&kept, &leases, remarks)?,
             view,
             writer: Some(writer),
             ready,
@@ -231,18 +240,18 @@ struct Walk {
     stage: Stage,
     kept: Merge,
     leases: Arc<[Lease]>,
-    is_auth_unknown: bool,
+    remarks: Remarks,
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl Walk {
-    fn new(kept: &Sorted, leases: &Arc<[Lease]>, is_auth_unknown: bool) -> io::Result<Self> {
+    fn new(kept: &Sorted, leases: &Arc<[Lease]>, remarks: Remarks) -> io::Result<Self> {
         Ok(Self {
             stage: Stage::Auth,
             kept: kept.merge()?,
             leases: Arc::clone(leases),
-            is_auth_unknown,
+            remarks,
             key: Vec::new(),
             value: Vec::new(),
         })
@@ -290,8 +299,11 @@ impl Walk {
             }
             Stage::Marks => {
                 marks(state, target)?;
-                if self.is_auth_unknown {
+                if self.remarks.is_auth_unknown {
                     target.row(UNKNOWN_AUTH_KEY, &[1])?;
+                }
+                if let Some(level) = self.remarks.held_level {
+                    target.row(HOLD_KEY, &u64::from(level).to_be_bytes())?;
                 }
                 return Ok(false);
             }

@@ -10,6 +10,7 @@
 //! * [`import`](mod@import): turns a database into a member's state.
 //! * [`hash`]: computes etcd's `HashKV` directly from a file.
 //! * [`export`]: streams a member's state as an etcd snapshot, using `sort` to order versions by revision.
+//! * [`past`]: whether one database is from the past of another.
 //! * [`mod@summary`]: the output of `etcdutl snapshot status`.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
@@ -20,11 +21,12 @@ pub mod export;
 pub mod hash;
 pub mod import;
 pub mod log;
+pub mod past;
 pub mod row;
 mod sort;
 pub mod summary;
 
-pub use export::Export;
+pub use export::{Export, Remarks};
 pub use hash::{HashKv, hash_kv};
 pub use import::{Imported, empty_store, import};
 pub use summary::summary;

@@ -52,6 +52,7 @@ pub(super) async fn upload(
         notes: notes.iter().map(|note| note.point.into()).collect(),
         mark_format: MARK_FORMAT,
         marks,
+        held_level: node.upgrade.held_level(),
     };
     let end = Point {
         index: last,

@@ -7,21 +7,24 @@ use crate::disk_budget::DiskBudget;
 use crate::replica::Replica;
 use quorate_base::env::Worker;
 use quorate_base::types::Revision;
-use quorate_etcd_files::Export;
+use quorate_etcd_files::{Export, Remarks};
 use quorate_raft::{RateLimit, Snapshots, StateCopy};
 use quorate_store::backup::write::{BackupWriter, Piece};
 use quorate_store::backup::{FileEntry, Manifest};
 use quorate_store::mvcc::hash::hash_kv::Waiting;
-use quorate_store::mvcc::{Head, HeldView};
+use quorate_store::mvcc::{FeatureLevel, Head, HeldView};
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 /// Maximum number of concurrent backups. Each keeps the files of its state on disk until it ends.
 const BACKUPS_MAX: usize = 4;
 /// The read rate limit of one backup. Backups are not urgent, and requests need the disk.
 const BYTES_PER_SECOND: u64 = 256 << 20;
+/// How long a backup waits for the leader's signature. A member without a quorum can't get one.
+const SIGNING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a backup could not start.
 #[derive(Debug, thiserror::Error)]
@@ -101,19 +104,29 @@ impl Backups {
         (BACKUPS_MAX - self.permits.available_permits(), BACKUPS_MAX)
     }
 
-    /// Starts a backup of the current state.
-    pub async fn begin(&self, format: BackupFormat) -> Result<Backup, BackupFailure> {
+    /// Starts a backup of the current state. `held_level` is from `Upgrade::held_level`.
+    pub async fn begin(
+        &self,
+        format: BackupFormat,
+        held_level: Option<FeatureLevel>,
+    ) -> Result<Backup, BackupFailure> {
         self.availability.readable().await?;
         let under_way = self.permits.clone().try_acquire_owned();
         let under_way = under_way.map_err(|_| {
             self.replica.meters.rejected.increment();
             NodeError::TooManyRequests
         })?;
+        if self.replica.history_root().is_none() {
+            // A cluster that is only seconds old has no signed term yet, so nothing would tell its backup from another's.
+            timeout(SIGNING_TIMEOUT, self.replica.consensus.sign_term())
+                .await
+                .ok();
+        }
         let (source, revision, worker) = if format == BackupFormat::Etcd {
-            let (source, revision) = self.etcd_export().await?;
+            let (source, revision) = self.etcd_export(held_level).await?;
             (source, revision, self.hasher.clone())
         } else {
-            let (writer, copy) = self.own().await?;
+            let (writer, copy) = self.own(held_level).await?;
             let (revision, worker) = (copy.head.revision, copy.worker().clone());
             log_start(revision, writer.remaining());
             (Source::Own(Box::new((writer, copy))), revision, worker)
@@ -124,13 +137,17 @@ impl Backups {
     /// Starts a base backup for the archive, and returns the head of its state. It is exempt from the limit on clients'
     /// backups.
     pub(crate) async fn for_archive(&self) -> Result<(Backup, Head), BackupFailure> {
-        let (writer, copy) = self.own().await?;
+        // The archive's log objects record a hold, because it can begin after the base.
+        let (writer, copy) = self.own(None).await?;
         let (worker, head) = (copy.worker().clone(), copy.head.clone());
         let source = Source::Own(Box::new((writer, copy)));
         Ok((Backup::new(source, head.revision, worker, None), head))
     }
 
-    async fn own(&self) -> Result<(BackupWriter, StateCopy), BackupFailure> {
+    async fn own(
+        &self,
+        held_level: Option<FeatureLevel>,
+    ) -> Result<(BackupWriter, StateCopy), BackupFailure> {
         let store = self.replica.consensus.store().clone();
         // The copy begins with a flush, and a flush that fails on a full disk stops the member.
         let disk_budget = self.disk_budget.clone();
@@ -141,27 +158,36 @@ impl Backups {
             bytes: file.bytes,
         });
         let identity = &self.replica.identity;
-        let manifest = Manifest::new(
+        let mut manifest = Manifest::new(
             identity.cluster_id,
             identity.member_id,
             &copy.head,
             files.collect(),
         );
+        manifest.set_history(&copy.history);
+        manifest.held_level = held_level;
         let writer = BackupWriter::new(copy.disk().clone(), copy.data_dir(), &manifest, &copy.sums);
         Ok((writer?, copy))
     }
 
     /// Runs on the hashing thread, because an export also reads the whole state.
-    async fn etcd_export(&self) -> Result<(Source, Revision), BackupFailure> {
+    async fn etcd_export(
+        &self,
+        held_level: Option<FeatureLevel>,
+    ) -> Result<(Source, Revision), BackupFailure> {
         let waiting = Waiting::default();
         let abandoned = waiting.abandoned();
         let snapshots = &self.snapshots;
         let (store, disk) = (self.replica.store(), snapshots.disk().clone());
         let (path, budget) = (snapshots.temporary(), self.replica.memory.budget());
+        let remarks = Remarks {
+            held_level,
+            ..Remarks::default()
+        };
         let begin = move || {
             let view = HeldView::of(store).map_err(io::Error::other)?;
             let revision = view.view().revision();
-            let export = Export::begin(view, disk, &path, budget, &abandoned)?;
+            let export = Export::begin_marked(view, disk, &path, budget, &abandoned, remarks)?;
             io::Result::Ok(export.map(|export| (revision, export)))
         };
         let begun = self.hasher.run(begin).await??;

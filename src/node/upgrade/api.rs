@@ -117,6 +117,14 @@ impl Upgrade {
         self.with_view(UpgradeStatus::of)
     }
 
+    /// The level that a hold keeps the cluster from rising to. Backups record it, so that a restore keeps the hold.
+    pub fn held_level(&self) -> Option<FeatureLevel> {
+        let (level, top) = (self.replica.store().level(), supported_level());
+        let own = self.notes.get().is_held.then_some(top);
+        let inherited = self.notes.was_held.then_some(feature_level::PREVIOUS);
+        own.or(inherited).filter(|it| level < *it)
+    }
+
     /// Polls the members, and returns the highest level of each one that responds.
     pub async fn supported_levels(&self) -> BTreeMap<NodeId, FeatureLevel> {
         self.poll(COMMAND_POLL_TIMEOUT).await;

@@ -14,4 +14,5 @@ mod status;
 
 pub use api::{Upgrade, UpgradeError};
 pub(crate) use notes::UpgradeNotes;
+pub use notes::{store_hold, stored_hold};
 pub use status::{MemberBuild, UpgradeOverview, UpgradeStatus};

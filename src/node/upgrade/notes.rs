@@ -157,6 +157,24 @@ impl UpgradeNotes {
     }
 }
 
+/// The level that a hold in a stopped member's directory keeps a cluster at `level` from rising to. Blocks.
+pub fn stored_hold(
+    disk: &dyn Disk,
+    member_dir: &Path,
+    level: FeatureLevel,
+) -> Option<FeatureLevel> {
+    [supported_level(), PREVIOUS].into_iter().find(|held| {
+        let notes = read(disk, &member_dir.join(file_name(*held)), *held);
+        level < *held && notes.is_ok_and(|it| it.is_held)
+    })
+}
+
+/// Puts the rise to `level` on hold, in the directory of a member that is being restored. Blocks.
+pub fn store_hold(disk: &dyn Disk, member_dir: &Path, level: FeatureLevel) -> io::Result<()> {
+    let (path, notes) = (member_dir.join(file_name(level)), Notes::HELD);
+    mirrored_file::write(disk, &path, &Stored { level, notes })
+}
+
 fn read(disk: &dyn Disk, path: &Path, level: FeatureLevel) -> io::Result<Notes> {
     let Some(bytes) = mirrored_file::read::<Stored>(disk, path)? else {
         return Ok(Notes::default());

@@ -7,7 +7,8 @@ use super::file::{DATA, SnapshotFile};
 use super::snapshots::Snapshots;
 use crate::apply::handles::SharedStore;
 use quorate_base::env::{Disk, Worker};
-use quorate_store::mvcc::{Head, Store};
+use quorate_store::history::History;
+use quorate_store::mvcc::{CheckpointInfo, Head, Store};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ pub struct StateCopy {
     disk: Arc<dyn Disk>,
     /// The revision and other metadata of the copied state, read from the copy itself.
     pub head: Head,
+    pub history: History,
     /// CRC-32C of each file as it was written, in order.
     pub sums: Vec<u32>,
 }
@@ -82,25 +84,28 @@ impl Snapshots {
             // The next startup removes the partial copy.
             tracing::debug!(%error, "cannot remove partial state copy");
         }
-        let (head, files) = copied?;
+        let (info, files) = copied?;
         let dir = SnapshotDir::new(id, dir, files, self.resources().clone());
         dir.retire();
         let sums = dir.checksums()?.to_vec();
         Ok(StateCopy {
             dir,
             disk,
-            head,
+            history: History::of_checkpoint(&info),
+            head: info.head,
             sums,
         })
     }
 }
 
-fn copy_into(store: &Store, disk: &dyn Disk, dir: &Path) -> io::Result<(Head, Vec<SnapshotFile>)> {
+fn copy_into(
+    store: &Store,
+    disk: &dyn Disk,
+    dir: &Path,
+) -> io::Result<(CheckpointInfo, Vec<SnapshotFile>)> {
     disk.create_dir_all(dir)?;
     let data = dir.join(DATA);
     store.checkpoint(&data).map_err(io::Error::other)?;
-    let head = Store::read_checkpoint(&data)
-        .map_err(io::Error::other)?
-        .head;
-    Ok((head, SnapshotFile::list(disk, &data)?))
+    let info = Store::read_checkpoint(&data).map_err(io::Error::other)?;
+    Ok((info, SnapshotFile::list(disk, &data)?))
 }

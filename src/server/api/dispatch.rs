@@ -133,6 +133,7 @@ rpcs! {
 
     "/quorate.adoption.v1.Adoption/Fill" Unary        adoption::fill     Never  Root      nothing [];
     "/quorate.v1.Insight/Times"          Unary        insight::times     Itself Named     nothing [];
+    "/quorate.v1.Insight/Lineage"        Unary        insight::lineage   Never  Named     nothing [];
     "/quorate.v1.Insight/Children"       Unary        insight::children  Itself ByContent prefix  [];
     "/quorate.v1.Insight/Changes"        Unary        insight::changes   Itself ByContent keys    [];
     "/quorate.v1.Insight/Past"           Unary        insight::past      Never  ByContent keys    [];

@@ -7,13 +7,13 @@ use quorate_base::env::{Disk, Env};
 use quorate_base::memory::Budget;
 use quorate_base::shell::{self, Target};
 use quorate_base::types::{NodeId, Revision};
-use quorate_etcd_files::Export;
+use quorate_etcd_files::{Export, Remarks};
 use quorate_node::data_dir::{LOCK, is_etcds, mixture, read_identity, sync_parent};
-use quorate_node::surveyed_history;
+use quorate_node::{stored_hold, surveyed_history};
 use quorate_raft::{Rescued, RestoreAttempt, Survey};
 use quorate_store::history::{Account, Fork, rules};
-use quorate_store::mvcc::HeldView;
 use quorate_store::mvcc::hash::hash_kv::Waiting;
+use quorate_store::mvcc::{FeatureLevel, HeldView};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -109,7 +109,11 @@ pub fn rescue(
             result.about_users.push(note);
         }
         rescued.state.finish(root).with_context(failed)?;
-        export(&rescued, is_auth_unknown, disk, &work, backup)
+        let remarks = Remarks {
+            is_auth_unknown,
+            held_level: held_level(&**disk, data_dirs, &rescued),
+        };
+        export(&rescued, remarks, disk, &work, backup)
             .with_context(|| format!("cannot write {shown}"))?;
         result.revision = Some(rescued.state.machine.store().revision());
         Ok(result)
@@ -283,9 +287,16 @@ fn check_histories(
     Ok(doubt)
 }
 
+/// A hold counts if any of the members knew of it.
+fn held_level(disk: &dyn Disk, data_dirs: &[PathBuf], rescued: &Rescued) -> Option<FeatureLevel> {
+    let level = rescued.state.machine.store().level();
+    let hold = |dir: &PathBuf| stored_hold(disk, &dir.join("member"), level);
+    data_dirs.iter().filter_map(hold).max()
+}
+
 fn export(
     rescued: &Rescued,
-    is_auth_unknown: bool,
+    remarks: Remarks,
     disk: &Arc<dyn Disk>,
     work: &Path,
     backup: &Path,
@@ -300,7 +311,7 @@ fn export(
         &work.join("sorted"),
         Budget { limit: None },
         &waiting.abandoned(),
-        is_auth_unknown,
+        remarks,
     )?;
     let mut export = export.context("the export was canceled")?;
     let (file, mut at) = (disk.create(&work.join("backup"))?, 0);

@@ -13,7 +13,7 @@ use quorate_base::types::Revision;
 use quorate_etcd_files::{self as etcd, EtcdError, Export, HashKv, Imported};
 use quorate_node::data_dir::{RESTORING, sync_parent};
 use quorate_node::{InitialCluster, NewCluster};
-use quorate_store::backup::read::{self, BackupError, Sink};
+use quorate_store::backup::read::{self, BackupError, Sink, Verified};
 use quorate_store::backup::{Report, Summary};
 use quorate_store::mvcc::HeldView;
 use quorate_store::mvcc::hash::hash_kv::Abandoned;
@@ -203,31 +203,34 @@ fn fill(
 ) -> anyhow::Result<Filled<Option<Imported>>> {
     let mut read = || {
         if read::is_ours(disk, backup)? {
-            return anyhow::Ok((None, unpack(disk, backup, check_hash, state, report)?));
+            let verified = unpack(disk, backup, check_hash, state, report)?;
+            return anyhow::Ok((None, verified.sha256, verified.manifest.held_level));
         }
         let file = disk.open_to_read(backup)?;
         let mut writer = etcd::empty_store(state)?;
         let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
-        Ok((Some(imported), sha256))
+        let held_level = imported.contents.held_level;
+        Ok((Some(imported), sha256, held_level))
     };
-    let (what, contents) = read().with_context(|| backup.display().to_string())?;
+    let (what, contents, held_level) = read().with_context(|| backup.display().to_string())?;
     Ok(Filled {
         contents,
         is_from_etcd: what.is_some(),
         as_of_ms: None,
         previous_ms: None,
+        held_level,
         what,
     })
 }
 
-/// Copies the files of a backup in Quorate's format into a state directory, and returns the backup's SHA-256.
+/// Copies the files of a backup in Quorate's format into a state directory.
 pub(super) fn unpack(
     disk: &dyn Disk,
     backup: &Path,
     check_hash: bool,
     state: &Path,
     report: Report<'_>,
-) -> Result<[u8; 32], BackupError> {
+) -> Result<Verified, BackupError> {
     let mut files = Files {
         disk,
         dir: state.to_owned(),
@@ -236,7 +239,7 @@ pub(super) fn unpack(
         total: disk.open_to_read(backup)?.len()?,
         report,
     };
-    Ok(read::read(disk, backup, check_hash, &mut files)?.sha256)
+    read::read(disk, backup, check_hash, &mut files)
 }
 
 /// Writes a backup's files into a directory. It syncs the files, but not the directory.

@@ -11,7 +11,7 @@ use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_node::NewCluster;
 use quorate_node::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
 use quorate_raft::{StateDir, bootstrap_entry, supported_level};
-use quorate_store::mvcc::{Restoration, feature_level};
+use quorate_store::mvcc::{FeatureLevel, Restoration, feature_level};
 use quorate_store::state_machine::{StateOptions, reset_cluster};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,6 +26,8 @@ pub struct Filled<T> {
     pub as_of_ms: Option<u64>,
     /// The ordering time (`Restoration::order_ms`) of the last restore that the source's archive records.
     pub previous_ms: Option<u64>,
+    /// The feature level that `upgrade hold` kept the old cluster from rising to.
+    pub held_level: Option<FeatureLevel>,
     pub what: T,
 }
 
@@ -153,6 +155,9 @@ impl Staging {
             restoration,
         )?;
         self.env.disk.sync_dir(state)?;
+        if let Some(level) = filled.held_level {
+            quorate_node::store_hold(self.env.disk.as_ref(), &self.dir, level)?;
+        }
         self.seal(new_cluster, origin, filled.is_from_etcd, etcd_log_end)?;
         Ok(Made {
             revision: head.revision,

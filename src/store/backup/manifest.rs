@@ -1,6 +1,8 @@
 //! The manifest, which describes a backup.
 
-use crate::mvcc::Head;
+use crate::history::History;
+use crate::mvcc::{FeatureLevel, Head};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +29,12 @@ pub struct Manifest {
     /// The term and index of the last log entry that the backup includes.
     pub applied: Option<(u64, u64)>,
     pub files: Vec<FileEntry>,
+    /// The encoded [`History`] of the state, in base64. Older releases don't record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    history: Option<String>,
+    /// The feature level that `upgrade hold` kept the cluster from rising to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub held_level: Option<FeatureLevel>,
 }
 
 impl Manifest {
@@ -41,6 +49,16 @@ impl Manifest {
             live_keys: head.digest.keys,
             applied: head.applied.map(|last| (last.term, last.index)),
             files,
+            history: None,
+            held_level: None,
         }
+    }
+
+    pub fn set_history(&mut self, history: &History) {
+        self.history = Some(BASE64_STANDARD.encode(history.encode()));
+    }
+
+    pub fn history(&self) -> Option<History> {
+        History::decode(&BASE64_STANDARD.decode(self.history.as_ref()?).ok()?)
     }
 }

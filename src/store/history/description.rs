@@ -1,6 +1,6 @@
 //! What a data directory, a backup or a peer says about its history.
 
-use crate::mvcc::{CheckpointInfo, Lineage, Restoration, Store};
+use crate::mvcc::{CheckpointInfo, Lineage, Parent, Restoration, Store};
 use crate::storage::varint::{Input, Malformed, put_bytes, put_i64, put_u64};
 use quorate_base::types::{ClusterId, Position, Revision};
 use std::sync::Arc;
@@ -57,6 +57,19 @@ impl History {
             lineage: info.lineage.clone(),
             end: info.applied,
             revision: info.head.revision,
+            ..Self::default()
+        }
+    }
+
+    /// A history of which only the source is known, as for a backup in etcd's format.
+    pub fn descending_from(parent: Option<Parent>, revision: Revision) -> Self {
+        let lineage = Lineage {
+            parent,
+            ..Lineage::default()
+        };
+        Self {
+            lineage: Arc::new(lineage),
+            revision,
             ..Self::default()
         }
     }

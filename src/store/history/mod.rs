@@ -7,9 +7,11 @@
 //! |---|---|
 //! | [`description`] | a [`History`], and its encoding |
 //! | [`mod@compare`] | same, behind, ahead, forked or unknown |
+//! | [`mod@ancestry`] | whether a backup's data is from a cluster's past |
 //! | [`fork`] | what each side of a fork has that the other lacks |
 //! | [`rules`] | the decisions that follow from a comparison |
 
+mod ancestry;
 mod compare;
 mod description;
 mod fork;
@@ -19,6 +21,7 @@ pub mod rules;
 #[cfg(test)]
 mod tests;
 
+pub use ancestry::{Ancestry, ancestry};
 pub use compare::{Comparison, compare};
 pub use description::{Account, History};
 pub use fork::Fork;

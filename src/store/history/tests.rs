@@ -1,7 +1,7 @@
 //! Tests of the comparison, and of what a state records.
 
 use super::Comparison::{Ahead, Behind, Forked, Same, Unknown};
-use super::{Account, Fork, History, compare, rules};
+use super::{Account, Ancestry, Fork, History, ancestry, compare, rules};
 use crate::mvcc::{Lineage, Restoration, feature_level};
 use crate::state_machine::codec::Stamp;
 use crate::state_machine::{BatchBuilder, Command, Entry, EntryBody, StateMachine, StateOptions};
@@ -69,6 +69,37 @@ fn member_that_only_lags_is_behind() {
         assert_eq!(compare(&later, &later), Same);
         assert_eq!(compare(&History::default(), &later), Behind);
     }
+}
+
+#[test]
+fn backup_is_from_the_past_only_of_histories_that_have_its_last_write() {
+    let backup = led(first(), 2, 2, 4);
+    let heir = |of: &History| led(restored(of, 7), 1, 9, 50);
+    let in_etcds_format =
+        |it: &History| History::descending_from(it.lineage.as_parent(it.revision), it.revision);
+    let from_etcd = History::descending_from(None, 99);
+    for (later, expected) in [
+        (backup.clone(), Ancestry::Past),
+        (led(written(backup.clone(), 3), 3, 3, 9), Ancestry::Past),
+        (heir(&backup), Ancestry::Past),
+        (heir(&led(backup.clone(), 3, 3, 9)), Ancestry::Past),
+        (in_etcds_format(&written(backup.clone(), 1)), Ancestry::Past),
+        // Another cluster, a clone, and two that have lost some of the backup's writes.
+        (led(History::default(), 1, 5, 99), Ancestry::Foreign),
+        (led(first(), 2, 3, 99), Ancestry::Foreign),
+        (led(led(first(), 2, 2, 3), 3, 3, 99), Ancestry::Foreign),
+        (heir(&first()), Ancestry::Foreign),
+        (first(), Ancestry::Foreign),
+        (from_etcd.clone(), Ancestry::Unknown),
+    ] {
+        for earlier in [backup.clone(), in_etcds_format(&backup)] {
+            assert_eq!(ancestry(&earlier, &later), expected, "{later:?}");
+        }
+    }
+    // A copy for staging has writes of its own, which the original never had.
+    let original = written(backup.clone(), 200);
+    assert_eq!(ancestry(&heir(&backup), &original), Ancestry::Foreign);
+    assert_eq!(ancestry(&from_etcd, &original), Ancestry::Unknown);
 }
 
 #[test]

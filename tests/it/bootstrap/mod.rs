@@ -4,6 +4,7 @@ mod container;
 mod discovery;
 mod first_start;
 mod force_new_cluster;
+mod held_restore;
 mod interrupted;
 mod last_release;
 mod membership;

@@ -59,6 +59,18 @@ pub(in crate::api) async fn times(
     })
 }
 
+pub(in crate::api) async fn lineage(
+    call: Call,
+    _request: wire::LineageRequest,
+) -> Result<wire::LineageResponse, Status> {
+    let node = call.node();
+    let caught_up = node.reads.barrier(call.deadline.at).await;
+    caught_up.map_err(|error| status::failed(error, call.deadline))?;
+    Ok(wire::LineageResponse {
+        history: node.replica.history().encode().into(),
+    })
+}
+
 pub(in crate::api) async fn children(
     call: Call,
     request: wire::ChildrenRequest,

@@ -30,7 +30,9 @@ pub(in crate::api) async fn snapshot(
     call.check_backup_is_current().await?;
     // The first check avoids starting a useless backup. The second catches an import that began in between.
     call.check_not_filling()?;
-    let mut backup = call.node().backups.begin(format).await.map_err(failed)?;
+    let held_level = call.node().upgrade.held_level();
+    let begun = call.node().backups.begin(format, held_level).await;
+    let mut backup = begun.map_err(failed)?;
     call.check_not_filling()?;
     // In etcd's API, the first header gives the backup's point in time. Later messages have none, as in etcd 3.7.
     let mut first_header = Some(header::at(call.node(), backup.revision()));

@@ -28,8 +28,9 @@ use quorate_archive::{
 use quorate_base::env::Env;
 use quorate_base::sha256::Sha256;
 use quorate_node::{Note, write_times};
+use quorate_raft::supported_level;
 use quorate_store::backup::read::BackupError;
-use quorate_store::mvcc::{Restoration, RestoredFrom};
+use quorate_store::mvcc::{FeatureLevel, Restoration, RestoredFrom};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use quorate_store::storage::BackgroundWork;
 use replay::Replay;
@@ -231,6 +232,20 @@ async fn last_restore_ms(bucket: &Bucket) -> Result<Option<u64>, BucketError> {
     Ok(last)
 }
 
+/// The hold on the upgrade at the end of a timeline. It also applies to a restore of an earlier moment, because the
+/// operator hasn't lifted it.
+async fn last_hold(
+    bucket: &Bucket,
+    line: ArchiveLine,
+) -> Result<Option<FeatureLevel>, BucketError> {
+    let Some(name) = bucket.timeline(line).await?.and_then(|it| it.last_log) else {
+        return Ok(None);
+    };
+    // Damage after the goal must not stop the restore.
+    let object = bucket.log(line, name).await?.ok();
+    Ok(object.and_then(|it| it.held_level))
+}
+
 /// Rebuilds the state of a new member, for [`make`](super::restore::make).
 pub async fn fill(
     bucket: &Bucket,
@@ -260,6 +275,10 @@ pub async fn fill_reporting(
             None
         });
     let (machine, reached) = rebuild_reporting(bucket, line, goal, state, env, report).await?;
+    let mut held_level = reached.held_level;
+    if held_level.is_none() && machine.store().level() < supported_level() {
+        held_level = Box::pin(last_hold(bucket, line)).await?;
+    }
     let source = RestoredFrom {
         line,
         entry: matches!(reached.exact, Goal::Entry(_)).then_some(reached.point.index),
@@ -288,6 +307,7 @@ pub async fn fill_reporting(
         is_from_etcd: false,
         as_of_ms: Some(reached.point.unix_ms),
         previous_ms,
+        held_level,
         what: reached,
     })
 }

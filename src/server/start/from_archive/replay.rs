@@ -10,6 +10,7 @@ use quorate_archive::{ArchiveLine, Bucket, Goal, LogName, LogObject, Point};
 use quorate_base::types::{ClusterId, Position};
 use quorate_raft::log::LogEntry;
 use quorate_raft::state_entries;
+use quorate_store::mvcc::FeatureLevel;
 use quorate_store::mvcc::hash::digest::{MARK_FORMAT, Mark};
 use quorate_store::state_machine::{self, StateMachine};
 use std::collections::{BTreeMap, VecDeque};
@@ -40,6 +41,8 @@ pub struct Reached {
     /// Objects that were unreadable, but whose contents other objects covered.
     pub damage: Vec<String>,
     pub(super) notes: Vec<Point>,
+    /// The hold on the upgrade that the replayed objects record.
+    pub(super) held_level: Option<FeatureLevel>,
 }
 
 pub(super) struct Replay<'p> {
@@ -80,6 +83,7 @@ impl<'p> Replay<'p> {
             marks: 0,
             damage,
             notes: vec![base],
+            held_level: None,
         };
         Ok(Self {
             machine,
@@ -162,6 +166,7 @@ impl<'p> Replay<'p> {
     fn take(&mut self, object: LogObject) -> Result<(), RestoreError> {
         let (target, fetched) = (self.plan.target, self.fetched);
         self.reached.cluster = Some(object.cluster);
+        self.reached.held_level = self.reached.held_level.max(object.held_level);
         let is_new = |point: &Point| point.index > fetched;
         let notes: Vec<_> = object.points().filter(is_new).collect();
         if object.mark_format == MARK_FORMAT {

@@ -163,6 +163,7 @@ impl EtcdDataDir {
             is_from_etcd: true,
             as_of_ms: None,
             previous_ms: None,
+            held_level: None,
             what: Moved { imported, tail },
         })
     }

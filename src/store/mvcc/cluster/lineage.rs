@@ -76,6 +76,11 @@ impl Lineage {
         self.runs[..count].last()
     }
 
+    /// The run that wrote this revision, provided that the history reaches that far.
+    pub fn run_that_wrote(&self, revision: Revision) -> Option<&Run> {
+        self.runs.iter().rfind(|it| it.revision < revision)
+    }
+
     /// The `Parent` that a cluster gets if it is restored from a backup of this state at `revision`.
     ///
     /// It names the run of the last write, and ignores later elections. So all backups of one revision give the same
@@ -84,10 +89,9 @@ impl Lineage {
         let Some(root) = self.root else {
             return self.parent.filter(|it| it.revision == revision);
         };
-        let last_write = self.runs.iter().rfind(|it| it.revision < revision);
         Some(Parent {
             root,
-            tag: last_write.map_or(root, |it| it.tag),
+            tag: self.run_that_wrote(revision).map_or(root, |it| it.tag),
             revision,
         })
     }
