@@ -54,3 +54,25 @@ fn snapshots_with_a_higher_revision_are_never_removed() {
     assert!(job(&full).status.success());
     assert_eq!(files().len(), 1);
 }
+
+#[test]
+fn snapshot_of_another_history_is_kept_although_its_revision_is_lower() {
+    let dir = tempfile::tempdir().unwrap();
+    let (script, good) = (
+        dir.path().join("snapshot.sh"),
+        dir.path().join("db-2001-01-01_00-00"),
+    );
+    std::os::unix::fs::symlink(BINARY, &script).unwrap();
+    let (lost, new) = (Server::started(&[]), Server::started(&[]));
+    lost.run(&["put", "config", "v"]);
+    lost.run(&["snapshot", "save", "--format=etcd", good.to_str().unwrap()]);
+    for beat in ["1", "2"] {
+        new.run(&["put", "heartbeat", beat]);
+    }
+    let mut job = command(&script);
+    job.env("ETCD_ADVERTISE_CLIENT_URLS", &new.place.endpoint)
+        .env("ETCD_SNAPSHOTS_DIR", dir.path())
+        .env("ETCD_SNAPSHOT_HISTORY_LIMIT", "0");
+    let output = job.output().unwrap();
+    assert!(output.status.success() && good.exists(), "{output:?}");
+}

@@ -354,7 +354,7 @@ fn revert_takes_the_snapshot_of_another_cluster_only_if_told_to() {
         server.text(&["put", "a/own", "w"]);
     }
     let (error, _) = server.fails(&revert);
-    assert!(error.contains("disagrees about a/own"), "{error}");
+    assert!(error.contains("disagrees about a/1"), "{error}");
     server.text(&[&revert[..], &["--other-cluster"]].concat());
     assert_eq!(server.text(&["get", "--prefix", ""]), "a/1\nthird\n");
 }

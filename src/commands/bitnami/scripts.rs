@@ -118,8 +118,8 @@ fn name_at(unix_ms: u64) -> String {
     time.format("db-%Y-%m-%d_%H-%M").to_string()
 }
 
-/// Renames the new snapshot to its final name, and keeps only `kept` of the others. A snapshot with a higher revision
-/// than the new one is never removed, because the cluster may have lost data since it was taken.
+/// Renames the new snapshot to its final name, and keeps only `kept` of the others. A snapshot that the new one doesn't
+/// continue is never removed, because the cluster may have lost data since it was taken.
 fn rotate(
     directory: &Path,
     newest: &str,
@@ -151,9 +151,12 @@ fn rotate(
     let kept = kept.min(names.iter().filter(|name| is_snapshot(name)).count());
     for name in names.iter().skip(kept) {
         let old = directory.join(name);
-        match revision_of(&old)? > Some(revision) {
-            true => better.push(name),
-            false => env.disk.remove_file(&old).map_err(failed)?,
+        if revision_of(&old)? > Some(revision) {
+            better.push(name);
+        } else if let Some(reason) = ctl::reason_to_keep_backup(&old, &path, env) {
+            ctl::outcome::complain(&format!("Kept {name}, because {reason}"));
+        } else {
+            env.disk.remove_file(&old).map_err(failed)?;
         }
     }
     match better.is_empty() {

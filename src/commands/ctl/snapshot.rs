@@ -2,10 +2,10 @@
 
 use super::go;
 use super::kv::is_serializable;
-use super::newer_backup;
 use super::options::{SnapshotCommand, SnapshotFormat};
 use super::outcome::{Done, Failure};
 use super::partial_file::{Partial, part};
+use super::replaced_backup;
 use super::session::{Session, input};
 use super::signal::fatal_signal;
 use super::terminal::own_name;
@@ -156,7 +156,7 @@ pub(super) async fn fetch(session: &Session, path: &Path, wanted: Wanted) -> Res
     write(session, &worker, Sink::File(file), wanted).await?;
     let (path, env) = (path.to_owned(), session.env.clone());
     let rename = move || {
-        newer_backup::keep(&path, &partial.path, &env)?;
+        replaced_backup::keep(&path, &partial.path, &env)?;
         partial.keep_as(&path).map_err(|error| {
             let (from, to, why) = (
                 partial.path.display(),

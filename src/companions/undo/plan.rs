@@ -103,6 +103,8 @@ pub struct Preview {
     /// [`Plan::include_locks`].
     pub locks: u64,
     pub lock_rows: Vec<Row>,
+    /// The number of keys that will be listed in [`Written::to_check`](super::Written::to_check).
+    pub to_check: u64,
 }
 
 impl Kind {
@@ -153,6 +155,7 @@ impl Plan {
             preview.differing.add(kind);
             if fate == Fate::Reverted {
                 preview.reverted.add(kind);
+                preview.to_check += u64::from(self.needs_check(&difference));
                 list(&mut preview.rows);
             }
             if matches!(fate, Fate::Reverted | Fate::Lock) && self.may_be_lock(&difference) {
@@ -193,6 +196,12 @@ impl Plan {
             self.target,
             self.swept.contains(key_of(difference)),
         )
+    }
+
+    /// Whether restoring this key can bring back a lock whose holder has finished since the sweep. The holder's own
+    /// delete then found nothing, so it left no trace in the history.
+    pub(super) fn needs_check(&self, difference: &Difference) -> bool {
+        !self.include_locks && !difference.lease_ended && self.swept.contains(key_of(difference))
     }
 
     /// How many keys of `preview` the undo leaves out, although the user hasn't deselected them.

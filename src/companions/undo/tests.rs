@@ -98,7 +98,8 @@ impl Emptied {
     async fn undo(&self, plan: &Plan) -> (Written, Checked, bool) {
         let written = self.write(plan).await;
         let checked = plan.check(self).await.unwrap();
-        (written, checked, checked.is_complete(KEYS.into(), &written))
+        let is_complete = checked.is_complete(KEYS.into(), &written);
+        (written, checked, is_complete)
     }
 }
 
@@ -157,6 +158,7 @@ async fn lost_responses_and_low_limits_do_not_stop_an_undo() {
     };
     let (written, checked, is_complete) = cluster.undo(&plan()).await;
     assert_eq!((written.keys, written.overtaken), (100, 0));
+    assert_eq!(written.to_check, [vec![LEASED]]);
     assert_eq!((checked, is_complete), (Checked::default(), true));
 }
 

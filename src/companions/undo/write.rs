@@ -5,6 +5,7 @@
 
 use super::cluster::{Cluster, key_of};
 use super::plan::{Fate, Plan};
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate_base::types::{LeaseId, Revision};
 use quorate_client::{ClientError, Reason};
@@ -24,11 +25,14 @@ const KEYS_PER_STEP: usize = 64;
 const BYTES_PER_STEP: usize = 512 << 10;
 
 /// What an undo has done so far.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Written {
     pub keys: u64,
     /// Those of `keys` that were restored without their lease.
     pub without_lease: u64,
+    /// Those of `keys` that got their lease back after a sweep. The user must check that none is a released lock, so the
+    /// undo isn't a full success. [`Plan::swept`] bounds this list.
+    pub to_check: Vec<Bytes>,
     /// Keys that were skipped because another client changed them after the preview.
     pub overtaken: u64,
     /// Keys that were skipped because even a transaction of one key exceeds the cluster's request limit.
@@ -119,7 +123,7 @@ impl Plan {
             }
             let error = match cluster.txn(transaction(&part)).await {
                 Ok(answer) => {
-                    waiting.push(written.record(part, &answer)?);
+                    waiting.push(written.record(self, part, &answer)?);
                     continue;
                 }
                 Err(error) => error,
@@ -157,6 +161,7 @@ impl Written {
     /// Counts the outcome of a transaction. Returns the keys that must be sent again, which are fewer than before.
     fn record(
         &mut self,
+        plan: &Plan,
         part: Vec<Difference>,
         answer: &TxnResponse,
     ) -> Result<Vec<Difference>, ClientError> {
@@ -186,6 +191,11 @@ impl Written {
             }
             self.keys += 1;
             self.without_lease += u64::from(difference.lease_ended);
+            if plan.needs_check(&difference) {
+                // Copy the key, so that the rest of the response can be freed.
+                self.to_check
+                    .push(Bytes::copy_from_slice(key_of(&difference)));
+            }
         }
         match again.len() < sent {
             true => Ok(again),

@@ -10,6 +10,7 @@ mod file_systems;
 mod histories;
 mod lost_directory;
 mod lost_log;
+mod other_cluster;
 mod partial_restore;
 mod past;
 mod past_insight;

@@ -139,6 +139,23 @@ fn revert_restores_leased_keys_that_were_swept_away_but_no_released_lock() {
 }
 
 #[test]
+fn revert_names_the_swept_keys_that_got_their_lease_back_unless_locks_are_included() {
+    let server = Server::started(&[]);
+    server.text(&["put", "a/config", "v"]);
+    for key in ["a/lock", "a/worker"] {
+        server.text(&["put", key, "v", "--lease", &grant(&server)]);
+    }
+    server.text(&["del", "--prefix", "a/"]);
+    let revert = ["revert", "--prefix", "a/", "--yes", "--to"];
+    let said = partly(&server, &[&revert[..], &["4"]].concat());
+    let named = said.lines().filter_map(|it| it.strip_prefix("? "));
+    assert_eq!(Vec::from_iter(named), ["a/lock", "a/worker"], "{said}");
+    assert!(said.lines().last().unwrap().starts_with("reverted 3 keys"));
+    server.text(&["del", "--prefix", "a/"]);
+    server.text(&[&revert[..], &["6", "--include-locks"]].concat());
+}
+
+#[test]
 fn revert_changes_the_holder_of_a_lock_only_on_request() {
     let server = Server::started(&[]);
     let (first, second) = (grant(&server), grant(&server));

@@ -103,7 +103,7 @@ pub(crate) struct Revert {
     /// Also revert locks, elections, and leased keys that are new or were deleted singly. A lock can get two holders
     #[arg(long)]
     pub(crate) include_locks: bool,
-    /// Accept an archive or a snapshot that is not from this cluster's past
+    /// Accept an archive or a snapshot that isn't known to be from this cluster's past
     #[arg(long)]
     pub(crate) other_cluster: bool,
     /// Don't ask for confirmation

@@ -168,33 +168,39 @@ impl<'c> Compared<'c> {
 
     /// The next key that has different values or leases at the two revisions, or exists at only one.
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
-        if !self.has_begun {
-            self.has_begun = true;
-            self.waiting = (self.then.next().await?, self.now.next().await?);
-        }
-        loop {
-            let order = match &self.waiting {
-                (None, None) => return Ok(None),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(then), Some(now)) => then.key.cmp(&now.key),
-            };
-            let mut found = Difference::default();
-            if order.is_le() {
-                let next = self.then.next().await?;
-                found.then = std::mem::replace(&mut self.waiting.0, next);
-            }
-            if order.is_ge() {
-                let next = self.now.next().await?;
-                found.now = std::mem::replace(&mut self.waiting.1, next);
-            }
-            let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
+        while let Some(found) = self.next_key().await? {
             let lease = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.lease);
-            found.same_value = value(&found.then) == value(&found.now);
             if !found.same_value || lease(&found.then) != lease(&found.now) {
                 return Ok(Some(found));
             }
         }
+        Ok(None)
+    }
+
+    /// The next key that exists at either revision, even if it is the same at both.
+    pub(super) async fn next_key(&mut self) -> Result<Option<Difference>, ClientError> {
+        if !self.has_begun {
+            self.has_begun = true;
+            self.waiting = (self.then.next().await?, self.now.next().await?);
+        }
+        let order = match &self.waiting {
+            (None, None) => return Ok(None),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(then), Some(now)) => then.key.cmp(&now.key),
+        };
+        let mut found = Difference::default();
+        if order.is_le() {
+            let next = self.then.next().await?;
+            found.then = std::mem::replace(&mut self.waiting.0, next);
+        }
+        if order.is_ge() {
+            let next = self.now.next().await?;
+            found.now = std::mem::replace(&mut self.waiting.1, next);
+        }
+        let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
+        found.same_value = value(&found.then) == value(&found.now);
+        Ok(Some(found))
     }
 }
 

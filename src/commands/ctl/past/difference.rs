@@ -2,6 +2,7 @@
 
 use super::compared::Compared;
 use super::older::{Older, cleaning_up};
+use super::origin::{self, Origin};
 use super::times::Times;
 use super::{
     advise_older, current_revision, is_unimplemented, json, load_older, shown, warn_unless_text,
@@ -154,6 +155,13 @@ async fn print_diff(session: &Session, options: &Diff) -> Result<Done, Failure> 
             "comparing with revision {}{}",
             older.revision, older.remark
         ));
+        let now = current_revision(client, &range.0).await?;
+        let origin = origin::of(client, older, (&range.0, &range.1), now).await?;
+        if let Origin::Foreign(evidence) = origin {
+            complain(&format!(
+                "Warning: that state is not from this cluster's past: {evidence}"
+            ));
+        }
     }
     if session.format == Format::Json {
         return diff_as_json(client, older.as_ref(), range, revisions).await;

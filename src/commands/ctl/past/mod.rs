@@ -2,6 +2,7 @@
 //!
 //! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the client-side fallback for etcd.
 //! * [`older`]: the older of the two, from the archive or a snapshot file.
+//! * [`origin`]: whether that state is from this cluster's past.
 //! * [`times`]: which revision was current at a given time.
 //! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: the watch-based fallback for etcd.
 //! * [`json`]: the output of `history` and `diff` for programs.
@@ -12,6 +13,7 @@ mod difference;
 mod history;
 mod json;
 mod older;
+mod origin;
 mod remote;
 mod revert;
 mod times;

@@ -18,6 +18,7 @@ use quorate_base::types::{KeyRange, KeyValue, Revision};
 use quorate_proto::mvccpb;
 use quorate_proto::quorate::PastResponse;
 use quorate_server::start::{from_archive, restore};
+use quorate_store::history::History;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, Waiting};
 use quorate_store::mvcc::{Refusal, RequestError, Store};
 use std::io;
@@ -32,7 +33,11 @@ pub(super) struct Older {
     pub(super) revision: Revision,
     /// Where the state comes from, as text that follows its revision number in a message.
     pub(super) remark: String,
-    pub(super) keys: usize,
+    /// The history up to `revision`.
+    pub(super) history: History,
+    /// For a state from the archive, the history with which each timeline began.
+    pub(super) timelines: Vec<History>,
+    keys: usize,
     file: Box<dyn DiskFile>,
     /// The offset and the size of each page in the file.
     pages: Vec<(u64, usize)>,
@@ -120,7 +125,10 @@ impl Older {
             dir.close()?;
             copied
         };
-        Ok(in_background(copy).await?.with_remark(remark + ")"))
+        Ok(Self {
+            timelines: Vec::from_iter(all.into_iter().filter_map(|it| it.origin?.history)),
+            ..in_background(copy).await?.with_remark(remark + ")")
+        })
     }
 
     async fn from_snapshot(
@@ -170,12 +178,18 @@ impl Older {
         abandoned: &Abandoned,
     ) -> anyhow::Result<Self> {
         let (view, meter) = (store.view()?, Meter::start());
+        let revision = if revision > 0 {
+            revision
+        } else {
+            view.revision()
+        };
         let mut older = Self {
-            revision: if revision > 0 {
-                revision
-            } else {
-                view.revision()
+            revision,
+            history: History {
+                revision,
+                ..History::of(store)
             },
+            timelines: Vec::new(),
             remark: String::new(),
             keys: 0,
             file: disk.create(path)?,

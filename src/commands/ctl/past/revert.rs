@@ -1,7 +1,7 @@
 //! `revert`: shows the preview of an undo, asks, and reports the result. [`quorate_undo`] does the work.
 
-use super::compared::Compared;
 use super::older::{Older, cleaning_up};
+use super::origin::{self, Origin};
 use super::remote::Remote;
 use super::times::Times;
 use super::{advise_older, counted, current_header, load_older, range, shown, warn_unless_text};
@@ -12,7 +12,6 @@ use crate::session::Session;
 use crate::session::password::read_word;
 use bytes::Bytes;
 use quorate_client::{Client, Reason};
-use quorate_proto::quorate::DiffRequest;
 use quorate_undo::{Checked, Kind, Plan, Preview, Row, Written};
 use std::os::unix::ffi::OsStrExt;
 use tokio::sync::oneshot;
@@ -85,41 +84,20 @@ async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Fai
     carry_out(session, options, &plan, &cluster, &preview).await
 }
 
-/// Rejects an older state that contradicts the cluster's revisions. Comparing cluster IDs wouldn't work, because a
-/// restore changes them.
+/// Rejects an older state unless it is known to be from the cluster's own past.
 async fn check_origin(client: &Client, older: &Older, plan: &Plan) -> Result<(), Failure> {
-    let foreign = |evidence: String| {
-        Err(Failure::error(format!(
-            "revision {}{} is not from this cluster's past: {evidence}. To use it anyway, add --other-cluster",
-            older.revision, older.remark
-        )))
+    let state = format!("revision {}{}", older.revision, older.remark);
+    let problem = match origin::of(client, older, (&plan.key, &plan.range_end), plan.seen).await? {
+        Origin::Own => return Ok(()),
+        Origin::Foreign(evidence) => format!("{state} is not from this cluster's past: {evidence}"),
+        Origin::Unproven => format!(
+            "cannot tell whether {state} is from this cluster's past, because one of the two doesn't record its \
+             history, and they have no unchanged key in common"
+        ),
     };
-    if older.revision > plan.seen {
-        return foreign(format!("the cluster is only at revision {}", plan.seen));
-    }
-    let request = DiffRequest {
-        key: plan.key.clone(),
-        range_end: plan.range_end.clone(),
-        to: plan.seen,
-        ..DiffRequest::default()
-    };
-    let mut differences = Compared::new(client, Some(older), &request, true);
-    while let Some(difference) = differences.next().await? {
-        let Some(now) = difference.now else { continue };
-        let created = difference.then.map(|it| it.create_revision);
-        let is_another_key =
-            now.create_revision <= older.revision && created != Some(now.create_revision);
-        if is_another_key || now.mod_revision <= older.revision {
-            return foreign(format!(
-                "it disagrees about {}, which the cluster already had then",
-                shown(&now.key)
-            ));
-        }
-    }
-    if older.keys == 0 {
-        complain("Warning: the older state has no key in this range. Is it from this cluster?");
-    }
-    Ok(())
+    Err(Failure::error(format!(
+        "{problem}. Check it with `diff`. To use it anyway, add --other-cluster"
+    )))
 }
 
 async fn carry_out(
@@ -133,6 +111,8 @@ async fn carry_out(
     let show = |keys| meter.show(format_args!("reverted {keys} of {announced} keys"));
     let mut written = Written::default();
     let outcome = plan.write(cluster, &mut written, &show).await;
+    // Print these first, because an error or a second run would not mention them again.
+    write_out(to_check_text(&written.to_check).as_bytes())?;
     let progress = format!("{} of {}", written.keys, counted(announced, "key"));
     let failed = |failure: Failure, context: String| Failure {
         text: format!("{context}: {}", failure.text),
@@ -164,7 +144,8 @@ async fn carry_out(
                 let text = format!("revert is incomplete: it wrote {progress}{again}");
                 done.failure = Some(Failure::partial(text));
             } else {
-                done.failure = skipped_keys(plan.skipped(preview));
+                done.failure =
+                    skipped_keys(plan.skipped(preview)).or_else(|| keys_to_check(&written));
             }
         }
         Err(error) => {
@@ -204,6 +185,25 @@ fn skipped_keys(keys: u64) -> Option<Failure> {
         counted(keys, "key")
     );
     (keys > 0).then(|| Failure::partial(text))
+}
+
+fn keys_to_check(written: &Written) -> Option<Failure> {
+    let text = format!(
+        "revert restored {} with a lease, marked with ? above: check that none is a released lock",
+        counted(written.to_check.len() as u64, "key")
+    );
+    (!written.to_check.is_empty()).then(|| Failure::partial(text))
+}
+
+fn to_check_text(keys: &[Bytes]) -> String {
+    if keys.is_empty() {
+        return String::new();
+    }
+    let lines = String::from_iter(keys.iter().map(|key| format!("? {}\n", shown(key))));
+    format!(
+        "these keys have their lease again. If one is a lock whose holder has finished, delete it, or it blocks others \
+         until its lease ends:\n{lines}"
+    )
 }
 
 fn are(keys: u64) -> String {
@@ -253,6 +253,12 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
             ),
         });
         text.push_str(&listed(&preview.lock_rows, preview.locks, |_| '!'));
+    }
+    if preview.to_check > 0 {
+        let keys = counted(preview.to_check, "key");
+        text.push_str(&format!(
+            "{keys} will come back with a lease, and could be a lock whose holder has finished\n"
+        ));
     }
     let actions = [
         ("restore", reverted.deleted, "deleted key"),

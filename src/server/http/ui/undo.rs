@@ -270,8 +270,9 @@ async fn undo(
             "without_lease": written.without_lease,
             "overtaken": written.overtaken,
             "too_large": written.too_large,
+            "to_check": Vec::from_iter(written.to_check.iter().take(ROWS_MAX).map(|key| text(key))),
             "checked": {
-                "complete": checked.is_complete(announced, &written),
+                "complete": checked.is_complete(announced, &written) && written.to_check.is_empty(),
                 "differing": checked.differing.total(),
                 "missing": checked.differing.deleted,
                 "lease_gone": checked.lease_gone,
