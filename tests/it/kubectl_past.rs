@@ -525,6 +525,6 @@ fn plugin_source_uses_the_client_in_one_file_and_only_for_reads() {
             assert_eq!(found, None, "{}", path.display());
         }
     }
-    let reading = "changes oldest_revision past range replay times";
+    let reading = "changes lineage oldest_revision past range replay times";
     assert_eq!(Vec::from_iter(calls).join(" "), reading);
 }

@@ -48,3 +48,26 @@ fn another_prefix_is_found_in_a_server_and_in_a_packed_snapshot() {
     let screen = read("--live");
     assert!(screen.contains("/clusters/a or /clusters/b"), "{screen}");
 }
+
+#[test]
+fn snapshot_of_another_cluster_is_not_read_as_the_past() {
+    let [mut own, mut other] = [(); 2].map(|()| Kubernetes::on(Server::started(&[])));
+    own.create("v1 Namespace", "namespaces/kube-system", json!({}));
+    other.create(
+        "v1 Namespace",
+        "namespaces/kube-system",
+        json!({"spec": {}}),
+    );
+    other.save(own.dir.path().join("other.db").to_str().unwrap(), "etcd");
+    own.save("own.db", "etcd");
+    own.create("v1 ConfigMap", "configmaps/shop/a", json!({}));
+    own.create("v1 ConfigMap", "configmaps/shop/b", json!({}));
+    // Leave a gap after the snapshots, so that no revision is in two sources.
+    own.server.text(&["compaction", "4"]);
+    own.save("later.db", "etcd");
+    for later in ["--live", "-f later.db"] {
+        let screen = |file| own.screen(&format!("kubectl past diff -n shop -f {file} {later}"));
+        assert!(screen("other.db").contains("does not continue other.db"));
+        assert!(!screen("own.db").contains("exit status"));
+    }
+}

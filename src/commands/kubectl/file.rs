@@ -14,6 +14,7 @@ use quorate_etcd_files::contents::Contents;
 use quorate_etcd_files::row::{self, EtcdRecord};
 use quorate_etcd_files::{self as etcd, EtcdError};
 use quorate_proto::mvccpb::KeyValue;
+use quorate_store::history::History;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -21,6 +22,7 @@ use std::path::Path;
 pub(super) struct SnapshotFile {
     file: Box<dyn DiskFile>,
     rows: BTreeMap<Location, Vec<Row>>,
+    pub(super) lineage: History,
 }
 
 struct Row {
@@ -48,7 +50,8 @@ impl SnapshotFile {
     ) -> Result<(Self, RangeInclusive<Revision>), EtcdError> {
         let database = etcd::open(file.as_ref())?;
         etcd::check_sum_if_present(file.as_ref(), &database)?;
-        let oldest = Contents::read(&database)?.compacted.max(1);
+        let contents = Contents::read(&database)?;
+        let oldest = contents.compacted.max(1);
         let (mut by_key, mut newest) = (BTreeMap::<Vec<u8>, Vec<Row>>::new(), oldest);
         if let Some(mut bucket) = database.bucket(row::BUCKET)? {
             while bucket.advance()? {
@@ -66,7 +69,15 @@ impl SnapshotFile {
             .into_iter()
             .filter_map(|(key, rows)| Some((Location::of(&key, &access.prefix)?, rows)))
             .collect();
-        Ok((Self { file, rows }, oldest..=newest))
+        let lineage = History::descending_from(contents.parent, newest);
+        Ok((
+            Self {
+                file,
+                rows,
+                lineage,
+            },
+            oldest..=newest,
+        ))
     }
 
     pub(super) fn state(&self, selection: &Selection, at: Revision) -> Result<Versions, Failure> {

@@ -17,7 +17,8 @@ use quorate_ctl::session::Session;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
-use quorate_proto::quorate::{ChangesRequest, PastRequest, TimesResponse};
+use quorate_proto::quorate::{ChangesRequest, LineageRequest, PastRequest, TimesResponse};
+use quorate_store::history::History;
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -81,6 +82,14 @@ impl<'s> Live<'s> {
 
     pub(super) fn now(&self) -> u64 {
         self.session.env.clock.unix_ms()
+    }
+
+    /// Quorate describes its history. etcd doesn't.
+    pub(super) async fn lineage(&self) -> Result<Option<History>, Failure> {
+        match self.client.lineage(LineageRequest {}).await {
+            Err(error) if is_unimplemented(&error) => Ok(None),
+            answer => Ok(History::decode(&answer?.history)),
+        }
     }
 
     /// Quorate records when revisions were written. etcd doesn't.

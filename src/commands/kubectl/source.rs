@@ -4,8 +4,11 @@ use super::file::SnapshotFile;
 use super::history::Versions;
 use super::live::Live;
 use crate::kubernetes::Selection;
+use crate::kubernetes::location::NAMESPACES;
 use quorate_base::types::Revision;
 use quorate_ctl::outcome::Failure;
+use quorate_store::history::{Ancestry, ancestry};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 pub(super) struct Source<'s> {
@@ -30,6 +33,30 @@ impl<'s> Source<'s> {
             newest,
             store,
         }
+    }
+
+    /// Whether anything shows that this source doesn't continue `earlier`.
+    pub(super) async fn contradicts(&self, earlier: &Self) -> Result<bool, Failure> {
+        if earlier.newest > self.newest {
+            return Ok(true);
+        }
+        // Only a live cluster tells what it was restored from.
+        if let (Store::File(file), Store::Live(live)) = (&earlier.store, &self.store)
+            && let Some(lineage) = live.lineage().await?
+            && ancestry(&file.lineage, &lineage) == Ancestry::Foreign
+        {
+            return Ok(true);
+        }
+        // Every cluster creates some namespaces at its start, with random UIDs, and hardly ever changes them.
+        let namespaces = Selection::folder(NAMESPACES);
+        let then = earlier.state(&namespaces, earlier.newest).await?;
+        let then = BTreeMap::from_iter(
+            then.into_iter()
+                .map(|(at, it)| (at, (it.revision, it.value))),
+        );
+        let now = self.state(&namespaces, self.newest).await?.into_iter();
+        let mut unchanged = now.filter(|(_, it)| it.revision <= earlier.newest);
+        Ok(unchanged.any(|(at, it)| then.get(&at) != Some(&(it.revision, it.value))))
     }
 
     /// The selected objects that existed at a revision.

@@ -56,11 +56,13 @@ impl<'s> Timeline<'s> {
                 None => session.global.endpoints.join(","),
             };
             let live = Source::new(name, revisions, Store::Live(live));
-            if let Some(file) = sources.last().filter(|file| file.newest > live.newest) {
-                return Err(unrelated(file, &live));
-            }
             flags += if sources.is_empty() { "" } else { " --live" };
             sources.push(live);
+        }
+        for [earlier, later] in sources.array_windows() {
+            if later.contradicts(earlier).await? {
+                return Err(unrelated(earlier, later));
+            }
         }
         let mut timeline = Self {
             sources,
@@ -365,7 +367,7 @@ impl<'s> Timeline<'s> {
 
 fn unrelated(earlier: &Source<'_>, later: &Source<'_>) -> Failure {
     Failure::error(format!(
-        "{} does not continue {}: they are from different clusters, or the cluster was restored in between",
+        "{} does not continue {}: they are from different clusters, or the cluster was restored in between. Use only one of them",
         later.name, earlier.name
     ))
 }
