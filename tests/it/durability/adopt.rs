@@ -1,7 +1,7 @@
 //! `adopt`: how the new cluster takes over the old cluster's leases and users, and how two runs keep apart.
 
 use crate::harness::authority::Authority;
-use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, serve, signal};
+use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, etcd, serve, signal};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -490,6 +490,70 @@ fn partly_filled_cluster_serves_no_data_even_after_a_restart() {
     assert_serves_no_data(&new, &lease, "until `adopt` has filled it");
     assert_succeeds(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
     assert_eq!(new.text(&["get", "password"]), "password\nhunter2\n");
+    // The lease came after its key, and still owns it.
+    new.text(&["lease", "revoke", &lease]);
+    assert_eq!(new.text(&["get", "password"]), "");
+}
+
+#[test]
+fn resumed_adopt_never_clears_the_alarm_of_a_partly_filled_cluster() {
+    let ((old, _), new) = (too_large_to_copy(), Server::started(&[]));
+    let other = Server::started(&[]);
+    assert!(!adopt(&old, &new, &[]).output().unwrap().status.success());
+    let leases = new.text(&["lease", "list"]);
+    // Users that appear meanwhile have to be copied under the alarm too.
+    old.text(&["user", "add", "bob:first"]);
+    let mut resumed = adopt(&old, &new, &[]).spawn().unwrap();
+    wait_until(|| {
+        let read = new.post("/v3/kv/range", r#"{"key":"cGFzc3dvcmQ="}"#);
+        assert!(read.contains("until `adopt` has filled it"), "{read}");
+        std::thread::sleep(Duration::from_millis(5));
+        resumed.try_wait().unwrap().is_some()
+    });
+    let said = String::from_utf8(resumed.wait_with_output().unwrap().stderr).unwrap();
+    assert!(said.contains("--max-request-bytes"), "{said}");
+    assert_eq!(new.text(&["user", "list"]), "bob\n");
+    // No lease can come or go while the alarm is active, so this also shows a gap that the reads have missed.
+    assert_eq!(new.text(&["lease", "list"]), leases);
+    let (refusal, _) = new.fails(&["adopt", "--from", &other.place.endpoint]);
+    assert!(refusal.contains("another cluster's data"), "{refusal}");
+}
+
+fn set_quota(server: &Server, prefix: &str, size: &str) {
+    let output = server
+        .client()
+        .args(["quota", "set", prefix, size])
+        .output();
+    assert!(output.unwrap().status.success());
+}
+
+#[test]
+fn cutover_copies_the_quotas() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    old.text(&["put", "shop/price", "10"]);
+    set_quota(&old, "shop/", "1kB");
+    set_quota(&old, "search/", "1MB");
+    set_quota(&new, "search/", "5MB");
+    set_quota(&new, "shop/old/", "5MB");
+    assert_succeeds(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
+    assert_eq!(new.text(&["quota", "list"]), old.text(&["quota", "list"]));
+    let (refusal, _) = new.fails(&["put", "shop/large", &"v".repeat(2000)]);
+    assert!(refusal.contains("prefix quota exceeded"), "{refusal}");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn cutover_to_etcd_names_the_quotas_that_it_leaves_behind() {
+    let old = Server::started(&[]);
+    let new = Server::start(command(&etcd()), &[]);
+    set_quota(&old, "shop/", "1kB");
+    let output = adopt(&old, &new, &["--cut-over"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(
+        said.contains("except the quotas") && said.contains("shop/ 1000 bytes"),
+        "{said}"
+    );
 }
 
 #[test]

@@ -37,8 +37,9 @@ pub(super) async fn revision(client: &Client) -> Result<Revision, Failure> {
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
-/// Checks that the new cluster's history is a prefix of the old one's, and returns the last revision that both have.
-pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, Failure> {
+/// Checks quickly that the new cluster's history can be a prefix of the old one's, and returns the last revision that both
+/// have. Call this before [`hash`], which compacts the new cluster. That would destroy its history if it holds unrelated data.
+pub(super) async fn check_keys(old: &Side, new: &Side) -> Result<Revision, Failure> {
     let (there, here) = (revision(&old.client).await?, revision(&new.client).await?);
     if here > there {
         let difference = format!(
@@ -47,15 +48,12 @@ pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, 
         );
         return Err(diagnose(old, new, here, difference).await);
     }
-    // Compare some keys first, because `hash` compacts the new cluster. That would destroy its history if it holds
-    // unrelated data.
     if first_keys(old, here).await? != first_keys(new, here).await? {
         let difference = format!(
             "the new cluster is not a copy of the old one: their keys differ at revision {here}"
         );
         return Err(diagnose(old, new, here, difference).await);
     }
-    hash(old, new, here).await?;
     Ok(here)
 }
 

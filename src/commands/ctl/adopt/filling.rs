@@ -1,19 +1,20 @@
 //! Fills an empty new cluster with a snapshot of the old one, in batches that go through the new cluster's log.
 //!
-//! The users come first, so the data is never less protected than in the old cluster. Then an alarm makes the cluster
-//! reject reads and writes until the last batch. If `adopt` is interrupted and restarted, the alarm also shows that the
-//! import is incomplete. The cluster then skips the rows that it already has.
+//! An alarm makes the cluster reject reads and writes from before the download until the last batch, and nothing else
+//! clears it. The users come before the data, so the data is never less protected than in the old cluster.
+//!
+//! The alarm also rejects new leases. So the keys get their leases after the last batch, and an import that was interrupted
+//! is finished before the lock is taken. That is safe even if two processes do it at once: the cluster skips the rows that
+//! it already has, and only the holder of the lock raises the alarm.
 
 use super::compare::revision;
-use super::context::Run;
+use super::context::Clusters;
 use super::fetched::{Fetched, row};
 use super::follower_lock::{self, Lock};
-use super::interrupts::Interrupts;
-use super::side::Side;
 use super::users;
 use crate::outcome::{Failure, complain};
+use crate::past::is_unimplemented;
 use crate::session::retry::retry;
-use quorate_base::env::Env;
 use quorate_client::{Client, ClientError, Reason};
 use quorate_etcd_files::bbolt::{self, Database, Rows};
 use quorate_etcd_files::contents::Contents;
@@ -25,7 +26,6 @@ use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_store::state_machine::command::FILLED;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 /// The target size of one request. A request is larger only if that avoids splitting a revision. The server's default
 /// request limit is 1.5 MiB.
@@ -34,19 +34,9 @@ const STEP_BYTES: usize = 1 << 20;
 const LOCK_PAUSE_MAX_MS: u64 = 400;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the new cluster is empty or only partly filled.
-pub(super) async fn is_needed(old: &Side, new: &Side) -> Result<bool, Failure> {
-    let alarms = alarm(&new.client, AlarmAction::Get).await?;
-    Ok(alarms || (revision(&new.client).await? <= 1 && revision(&old.client).await? > 1))
-}
-
-/// Waits until the lock is free, and takes it. If an interrupted import has left its alarm, that is cleared briefly,
-/// because it would make the cluster reject the lock's lease.
-pub(super) async fn acquire_lock<'c>(
-    new: &'c Side,
-    env: &'c Env,
-    interrupts: &Interrupts,
-) -> Result<Lock<'c>, Failure> {
+/// Waits until the lock is free, and takes it. If an import was interrupted, this finishes it first.
+pub(super) async fn acquire_lock(clusters: Clusters<'_>) -> Result<Lock<'_>, Failure> {
+    let (new, env) = (clusters.new, &clusters.to.env);
     let mut is_reported = false;
     loop {
         if follower_lock::is_held(new).await? {
@@ -54,104 +44,103 @@ pub(super) async fn acquire_lock<'c>(
                 complain("another `adopt` is running: waiting for it to stop");
             }
             follower_lock::ask_for(&new.client).await?;
-        } else {
-            let attempt = Box::pin(Lock::try_acquire(new, env));
-            let lock = match alarm(&new.client, AlarmAction::Get).await? {
-                true => without_alarm(&new.client, interrupts, attempt).await?,
-                false => attempt.await?,
-            };
-            if let Some(lock) = lock {
-                return Ok(lock);
+        } else if is_filling(&new.client).await? {
+            if revision(&clusters.old.client).await? < revision(&new.client).await? {
+                return Err(Failure::error(
+                    "the new cluster holds part of another cluster's data: check --from, or start over with an empty cluster",
+                ));
             }
+            Box::pin(import(clusters, "resuming the first copy")).await?;
+        } else if let Some(lock) = Box::pin(Lock::try_acquire(new, env)).await? {
+            return Ok(lock);
         }
         let pause_ms = env.randomness.next_u64() % LOCK_PAUSE_MAX_MS;
         sleep(Duration::from_millis(pause_ms)).await;
     }
 }
 
-/// Clears the alarm while `work` runs, so that it can grant leases. Raises the alarm again afterward, even after an
-/// error or a signal.
-async fn without_alarm<T>(
-    new: &Client,
-    interrupts: &Interrupts,
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let whole = async {
+/// Copies the old cluster's current data into the new one, if that is empty. The caller holds the lock. Returns the auth
+/// state if the users were copied too.
+pub(super) async fn fill_if_empty(clusters: Clusters<'_>) -> Result<Option<users::State>, Failure> {
+    let (old, new) = (&clusters.old.client, &clusters.new.client);
+    if revision(new).await? > 1 || revision(old).await? <= 1 {
+        return Ok(None);
+    }
+    // Without the alarm, Quorate rejects this step. It only keeps the alarm away from an etcd.
+    if let Err(error) = new.fill(FillRequest::default()).await
+        && is_unimplemented(&error)
+    {
+        return Err(Failure::error(
+            "the new cluster is empty and runs etcd, which cannot import data while running. \
+             Save a snapshot of the old cluster (`snapshot save`), restore it on each new member \
+             (`etcdutl snapshot restore`), start the new cluster, and run this again",
+        ));
+    }
+    alarm(new, AlarmAction::Activate).await?;
+    if revision(new).await? > 1 {
         alarm(new, AlarmAction::Deactivate).await?;
-        let done = work.await;
-        let raised = alarm(new, AlarmAction::Activate).await;
-        let done = done?;
-        raised?;
-        Ok(done)
-    };
-    Box::pin(interrupts.postpone(whole)).await
+        return Err(Failure::error(
+            "a client has just written to the new cluster: stop it, and start over with an empty cluster",
+        ));
+    }
+    import(clusters, "filling the empty new cluster").await
 }
 
-/// Copies the old cluster's current data into the new one. Returns the auth state if the users were copied too.
-pub(super) async fn fill(run: Run<'_>) -> Result<Option<users::State>, Failure> {
-    let new = run.new;
-    let fetched = Fetched::from(run.from, "filling the empty new cluster").await?;
-    fetched.verify(&run.from.env).await?;
+/// Imports a snapshot while the alarm is active, and clears the alarm.
+async fn import(clusters: Clusters<'_>, why: &str) -> Result<Option<users::State>, Failure> {
+    let new = &clusters.new.client;
+    let fetched = Fetched::from(clusters.from, why).await?;
+    fetched.verify(&clusters.from.env).await?;
     let database = open(fetched.file())?;
     let contents = Contents::read(&database)?;
-    let all = users::rows(&database)?;
-    // Import the users only if the new cluster has none, because an import cannot delete users.
-    let is_blank = users::has_no_users_or_roles(&new.client).await?;
-    let state = is_blank.then(|| users::State::read(&all.auth));
-    let users_and_leases = async {
-        if is_blank && contents.auth.is_some() {
-            alarm(&new.client, AlarmAction::Activate).await?;
-            send(&new.client, last_step(-1, all)).await?;
-            users::check_login(&new.client).await?;
-        }
-        run.leases.compare().await
+    // Users that the new cluster already has stay until the cutover, unless the data would be unprotected.
+    let state = match users::has_no_users_or_roles(new).await? {
+        true => Some(users::copy(clusters, &database, users::State::default()).await?),
+        false => users::protect(clusters).await.map(|()| None)?,
     };
-    if !is_blank {
-        users::protect(run).await?;
-    }
-    without_alarm(&new.client, run.interrupts, users_and_leases).await?;
     let mut steps = Steps::new(&database, contents.compacted)?;
     let mut reported = Instant::now();
     while let Some(step) = steps.next()? {
-        send(&new.client, step).await?;
+        if !send(new, step).await? {
+            return Ok(None);
+        }
         if reported.elapsed() > PROGRESS_INTERVAL {
             reported = Instant::now();
             complain(&format!("{}% copied", steps.progress() / 10));
         }
     }
-    send(&new.client, last_step(contents.compacted, Last::default())).await?;
+    let last = FillRequest {
+        compacted: contents.compacted,
+        rows: Vec::new(),
+        last: Some(Last::default()),
+    };
+    send(new, last).await?;
     Ok(state)
 }
 
-/// A step without rows. It imports the users, if there are any, and clears the alarm.
-fn last_step(compacted: i64, users: Last) -> FillRequest {
-    FillRequest {
-        compacted,
-        rows: Vec::new(),
-        last: Some(users),
-    }
-}
-
-/// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe.
-async fn send(new: &Client, step: FillRequest) -> Result<(), Failure> {
-    let sent = retry(|| new.fill(step.clone())).await;
-    sent.map(drop).map_err(|error| match &error {
-        ClientError::Status(status) if status.code() == Code::Unimplemented => Failure::error(
-            "the new cluster is empty and runs etcd, which cannot import data while running. \
-             Save a snapshot of the old cluster (`snapshot save`), restore it on each new member \
-             (`etcdutl snapshot restore`), start the new cluster, and run this again",
-        ),
-        _ if error.reason() == Reason::OtherHistory => Failure::error(
+/// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe. Returns false if the
+/// import has already ended, through another `adopt` or an attempt whose response was lost.
+async fn send(new: &Client, step: FillRequest) -> Result<bool, Failure> {
+    let Err(error) = retry(|| new.fill(step.clone())).await else {
+        return Ok(true);
+    };
+    Err(match error.reason() {
+        Reason::OtherHistory if !is_filling(new).await? => return Ok(false),
+        Reason::OtherHistory => Failure::error(
             "the new cluster holds part of an older snapshot, and the old cluster has compacted \
              since then: stop all new members, remove their data directories, restart them, and \
              run this again",
         ),
-        _ if error.reason() == Reason::RequestTooLarge => Failure::error(
+        Reason::RequestTooLarge => Failure::error(
             "a revision in the old cluster exceeds the new cluster's request size limit: restart \
              the new cluster with a higher --max-request-bytes",
         ),
         _ => error.into(),
     })
+}
+
+async fn is_filling(cluster: &Client) -> Result<bool, ClientError> {
+    alarm(cluster, AlarmAction::Get).await
 }
 
 /// Gets, raises or clears the alarm that blocks clients during the import. Returns whether the response lists that

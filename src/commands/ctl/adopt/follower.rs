@@ -320,6 +320,12 @@ fn is_applied(
                 "revision {revision} has {changes} changes: start the new cluster with --max-txn-ops {changes}"
             )));
         }
+        Err(error) if error.reason() == Reason::OverQuota => {
+            return Err(Failure::error(format!(
+                "the new cluster rejects revision {revision}: {error}. Remove that quota there (`quota remove`), and run \
+                 this again. The cutover copies the old cluster's quotas"
+            )));
+        }
         Err(error) => return Err(error.into()),
     };
     let at = answer.header.map_or(0, |header| header.revision);

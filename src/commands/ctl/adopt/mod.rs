@@ -9,6 +9,7 @@
 //! * [`follower`]: applies each revision exactly once. [`writer`]: chooses the member to send it to.
 //! * [`leases`]: keeps leases alive in the new cluster while the old one has them.
 //! * [`users`]: copies users and roles, before the data and at the cutover. [`fetched`]: a snapshot of the old cluster.
+//! * [`quotas`]: copies the quotas at the cutover.
 //! * [`follower_lock`]: only one `adopt` runs at a time. [`interrupts`]: when a signal stops it.
 //! * [`compare`]: checks that the new cluster is a copy of the old one.
 //!
@@ -26,6 +27,7 @@ mod follower;
 mod follower_lock;
 mod interrupts;
 mod leases;
+mod quotas;
 mod side;
 mod users;
 mod writer;
@@ -34,12 +36,13 @@ use super::options::{Adopt, Global};
 use super::outcome::{Done, Failure, complain, write_out};
 use super::session::Session;
 use super::session::dial_log::DialLog;
-use context::Run;
+use context::{Clusters, Run};
 use fence::Fence;
 use follower::Follower;
 use interrupts::Interrupts;
 use leases::Leases;
 use quorate_base::types::Revision;
+use quorate_proto::quorate::Quota;
 use side::Side;
 use std::future::Future;
 use std::time::Duration;
@@ -76,7 +79,13 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
     let is_up = interrupts.or_cancel(new.wait_until_up()).await?;
     is_up.ok_or_else(interrupted)?;
     let leases = Leases::begin(&old, &new).await?;
-    let lock = leases.keep(filling::acquire_lock(&new, &session.env, &interrupts));
+    let clusters = Clusters {
+        from: &from,
+        to: session,
+        old: &old,
+        new: &new,
+    };
+    let lock = leases.keep(Box::pin(filling::acquire_lock(clusters)));
     let lock = Box::pin(interrupts.or_cancel(lock)).await?;
     let lock = lock.ok_or_else(interrupted)?;
     let run = Run {
@@ -147,14 +156,21 @@ impl<'c> Run<'c> {
             adoption.cut_over(&users).await
         };
         let closed = self.step(cut_over).await;
-        let (revision, hash) = match closed.and_then(|same| same.ok_or_else(interrupted)) {
-            Ok(same) => same,
-            Err(failure) => return Err(fence.clear(failure).await),
-        };
+        let (revision, hash, left_behind) =
+            match closed.and_then(|same| same.ok_or_else(interrupted)) {
+                Ok(same) => same,
+                Err(failure) => return Err(fence.clear(failure).await),
+            };
         let pause = begun.elapsed().as_secs_f64();
+        let quotas = quotas::left_behind_text(&left_behind);
+        let except = if quotas.is_empty() {
+            ""
+        } else {
+            " except the quotas"
+        };
         Ok(format!(
-            "the new cluster has everything: revision {revision}, HashKV {hash} in both. Writes were \
-             paused for {pause:.1} s.\nPoint your clients at the new cluster and stop the old one, \
+            "the new cluster has everything{except}: revision {revision}, HashKV {hash} in both. Writes were \
+             paused for {pause:.1} s.\n{quotas}Point your clients at the new cluster and stop the old one, \
              which rejects writes and would serve stale reads.\n"
         ))
     }
@@ -178,15 +194,13 @@ impl<'c> Run<'c> {
                  another one",
             ));
         }
-        let mut filled = None;
-        if filling::is_needed(self.old, self.new).await? {
-            filled = filling::fill(self).await?;
-        }
+        let clusters = self.clusters();
+        let filled = Box::pin(filling::fill_if_empty(clusters)).await?;
         let adoption = Adoption::begin(self).await?;
         if cuts_over {
-            return Ok((adoption, Some(CopiedAuth::over(self, filled).await?)));
+            return Ok((adoption, Some(CopiedAuth::over(clusters, filled).await?)));
         }
-        users::protect(self).await?;
+        users::protect(clusters).await?;
         users::warn_if_cut_over_would_fail(self.old, self.to, self.new).await?;
         Ok((adoption, None))
     }
@@ -232,7 +246,10 @@ struct Adoption<'c> {
 
 impl<'c> Adoption<'c> {
     async fn begin(run: Run<'c>) -> Result<Self, Failure> {
-        let revision = compare::check_beginning(run.old, run.new).await?;
+        let revision = compare::check_keys(run.old, run.new).await?;
+        // A cluster that was just filled has no leases yet, and hashing can take minutes.
+        run.leases.compare().await?;
+        compare::hash(run.old, run.new, revision).await?;
         complain(&format!(
             "both clusters match at revision {revision}: following from there"
         ));
@@ -297,7 +314,7 @@ impl<'c> Adoption<'c> {
                     }
                     if until == Until::Interrupted {
                         latest = compare::revision(&self.run.old.client).await?;
-                        Box::pin(users::protect_if_enabled(self.run)).await?;
+                        Box::pin(users::protect_if_enabled(self.run.clusters())).await?;
                     }
                     let now = (self.follower.revision(), latest);
                     if reported != Some(now) {
@@ -332,15 +349,19 @@ impl<'c> Adoption<'c> {
     }
 
     /// Waits until the new cluster has every write that the old one acknowledged before its fence. Returns the
-    /// final revision and the hash that both share.
-    async fn cut_over(&mut self, users: &CopiedAuth) -> Result<(Revision, u32), Failure> {
+    /// final revision, the hash that both share, and the quotas that the new cluster cannot have.
+    async fn cut_over(
+        &mut self,
+        users: &CopiedAuth,
+    ) -> Result<(Revision, u32, Vec<Quota>), Failure> {
         let last = compare::revision(&self.run.old.client).await?;
         let caught_up = self.follow(Until::Revision(last));
         with_final_timeout(caught_up).await??;
         users.check(&self.run.old.client).await?;
         let hash = compare::hash(self.run.old, self.run.new, last).await?;
+        let left_behind = quotas::copy(self.run.old, self.run.new).await?;
         self.run.leases.renew_all().await?;
-        Ok((last, hash))
+        Ok((last, hash, left_behind))
     }
 }
 

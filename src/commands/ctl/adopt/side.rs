@@ -7,7 +7,7 @@ use quorate_client::Client;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The timeout for hash requests. It is long, because hashing reads the whole store.
+/// The timeout for hashes and new quotas. It is long, because they can read the whole store.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// A member that takes longer to respond is skipped.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,13 +2,13 @@
 //!
 //! Users and roles arrive with the snapshot that fills the new cluster, but no watch reports later changes to them. So
 //! if there are any, the cutover starts with another snapshot, which is the only source of password hashes. The users
-//! and roles in it are written with the ordinary auth calls, which etcd supports too. Those calls raise the new
+//! and roles of either snapshot are written with the ordinary auth calls, which etcd supports too. Those calls raise the new
 //! cluster's auth revision, so that revision cannot show whether both clusters have the same users and roles.
 //!
 //! If both clusters have authentication enabled, it stays enabled in the new one throughout: `root` and the caller are
 //! updated in place, and all other users are recreated.
 
-use super::context::Run;
+use super::context::Clusters;
 use super::fetched::{Fetched, row};
 use super::side::Side;
 use crate::outcome::{Failure, complain};
@@ -32,7 +32,7 @@ use quorate_store::auth::ROOT;
 use tonic::Code;
 
 /// The rows of a snapshot's auth buckets.
-pub(super) fn rows(database: &Database<'_>) -> Result<Last, bbolt::Error> {
+fn rows(database: &Database<'_>) -> Result<Last, bbolt::Error> {
     let all = |bucket: &[u8]| {
         let mut found = Vec::new();
         if let Some(mut rows) = database.bucket(bucket)? {
@@ -70,7 +70,7 @@ impl State {
         }
     }
 
-    pub(super) fn read(rows: &[Row]) -> Self {
+    fn read(rows: &[Row]) -> Self {
         let value = |key: &[u8]| rows.iter().find(|row| row.key == key).map(|row| &row.value);
         let revision = value(b"authRevision").and_then(|value| value.first_chunk());
         Self {
@@ -86,8 +86,11 @@ pub(super) struct CopiedAuth(Option<State>);
 impl CopiedAuth {
     /// Copies the current users and roles to the new cluster. `filled` is the state that this run has just imported, if
     /// any.
-    pub(super) async fn over(run: Run<'_>, filled: Option<State>) -> Result<Self, Failure> {
-        let (from, old, to, new) = (run.from, run.old, run.to, run.new);
+    pub(super) async fn over(
+        clusters: Clusters<'_>,
+        filled: Option<State>,
+    ) -> Result<Self, Failure> {
+        let Clusters { from, old, new, .. } = clusters;
         let there = State::of(&old.client).await?;
         let is_same = (there.is_some() && there == filled)
             || (has_no_users_or_roles(&old.client).await?
@@ -104,15 +107,8 @@ impl CopiedAuth {
         };
         let why = "comparing users and roles";
         let fetched = Fetched::from(from, why).await?;
-        let wanted = Wanted::read(&rows(&open(fetched.file())?)?)?;
-        let caller = to.user_name()?;
-        let random = || to.env.randomness.next_u64();
-        let placeholder = format!("{:016x}{:016x}", random(), random());
-        wanted
-            .apply(&new.client, here, &caller, &placeholder)
-            .await?;
-        check_login(&new.client).await?;
-        Ok(Self(there.and(Some(wanted.state))))
+        let copied = copy(clusters, &open(fetched.file())?, here).await?;
+        Ok(Self(there.and(Some(copied))))
     }
 
     /// Fails if the old cluster's users or roles have changed since they were copied.
@@ -127,22 +123,39 @@ impl CopiedAuth {
     }
 }
 
+/// Gives the new cluster the users and roles of a snapshot, and returns their state. `here` is the new cluster's state.
+pub(super) async fn copy(
+    clusters: Clusters<'_>,
+    snapshot: &Database<'_>,
+    here: State,
+) -> Result<State, Failure> {
+    let (to, new) = (clusters.to, &clusters.new.client);
+    let wanted = Wanted::read(&rows(snapshot)?)?;
+    let random = || to.env.randomness.next_u64();
+    let placeholder = format!("{:016x}{:016x}", random(), random());
+    wanted
+        .apply(new, here, &to.user_name()?, &placeholder)
+        .await?;
+    check_login(new).await?;
+    Ok(wanted.state)
+}
+
 /// Copies the users now, if the new cluster would otherwise serve data that needs a login in the old one.
-pub(super) async fn protect(run: Run<'_>) -> Result<(), Failure> {
+pub(super) async fn protect(clusters: Clusters<'_>) -> Result<(), Failure> {
     // etcd 3.4 doesn't tell whether authentication is on, so copy whatever users it has.
-    if State::of(&run.old.client).await?.is_none() && is_open(&run.new.client).await? {
-        return CopiedAuth::over(run, None).await.map(drop);
+    if State::of(&clusters.old.client).await?.is_none() && is_open(&clusters.new.client).await? {
+        return CopiedAuth::over(clusters, None).await.map(drop);
     }
-    protect_if_enabled(run).await
+    protect_if_enabled(clusters).await
 }
 
 /// Like [`protect`], but only if the old cluster reports that authentication is on. That makes it cheap enough to
 /// repeat: for etcd 3.4, which can't report it, `protect` could copy the users each time.
-pub(super) async fn protect_if_enabled(run: Run<'_>) -> Result<(), Failure> {
-    if is_open(&run.new.client).await?
-        && (State::of(&run.old.client).await?).is_some_and(|state| state.is_enabled)
+pub(super) async fn protect_if_enabled(clusters: Clusters<'_>) -> Result<(), Failure> {
+    if is_open(&clusters.new.client).await?
+        && (State::of(&clusters.old.client).await?).is_some_and(|state| state.is_enabled)
     {
-        CopiedAuth::over(run, None).await?;
+        CopiedAuth::over(clusters, None).await?;
     }
     Ok(())
 }
@@ -154,7 +167,7 @@ async fn is_open(cluster: &Client) -> Result<bool, Failure> {
 }
 
 /// Checks that the caller can log in to the new cluster with a password that was just copied.
-pub(super) async fn check_login(new: &Client) -> Result<(), Failure> {
+async fn check_login(new: &Client) -> Result<(), Failure> {
     let listed = retry(|| new.role_list(AuthRoleListRequest {})).await;
     listed.map(drop).map_err(|error| {
         let failure = Failure::from(error);
