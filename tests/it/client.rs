@@ -514,6 +514,57 @@ async fn make_mirror_copies_a_prefix_and_follows_it() {
     eventually("the changes", async || holds("b/3\nw\n")).await;
 }
 
+#[tokio::test]
+async fn make_mirror_deletes_or_keeps_extra_keys_only_if_told_to() {
+    let (source, copy) = (Server::started(&[]), Server::started(&[]));
+    out(&source, "put a/1 v");
+    for line in ["put b/0 stale", "put b/1 old", "put b/2 stale", "put c own"] {
+        out(&copy, line);
+    }
+    let mirror =
+        |to: &Server, flags: &str| format!("make-mirror --prefix a/ {flags} {}", to.place.endpoint);
+    let refusal = err(&source, &mirror(&copy, "--dest-prefix b/"), 1);
+    has(
+        &refusal,
+        "2 keys that the source doesn't have, starting with b/0, b/2",
+    );
+    assert_eq!(out(&copy, "get b/1"), "b/1\nold\n");
+    for (flag, keys) in [
+        ("--keep-extra", "b/0\nstale\nb/1\nv\nb/2\nstale\nc\nown\n"),
+        ("--prune", "b/1\nv\nc\nown\n"),
+    ] {
+        let line = mirror(&copy, &format!("--dest-prefix b/ {flag}"));
+        let _mirror = Terminal::run(&source, &format!("exec $Q {line}"));
+        eventually(flag, async || (out(&copy, "get a z") == keys).then_some(())).await;
+    }
+    let onto_itself = mirror(&source, "--no-dest-prefix --prune");
+    has(&err(&source, &onto_itself, 1), "the source's own keys");
+}
+
+#[tokio::test]
+async fn make_mirror_keeps_a_leased_key_only_while_it_runs() {
+    let (source, copy) = (Server::started(&[]), Server::started(&[]));
+    let granted = out(&source, "lease grant 3");
+    let lease = granted.split(' ').nth(1).unwrap();
+    let _holder = Terminal::run(&source, &format!("exec $Q lease keep-alive {lease}"));
+    out(&source, &format!("put leader a --lease {lease}"));
+    let mirror = Terminal::run(
+        &source,
+        &format!("exec $Q make-mirror {}", copy.place.endpoint),
+    );
+    let holds = |keys: &str| (out(&copy, "get leader") == keys).then_some(());
+    eventually("the copy", async || holds("leader\na\n")).await;
+    // This has the same effect as an outage that outlasts the TTL.
+    let leases = out(&copy, "lease list");
+    out(
+        &copy,
+        &format!("lease revoke {}", leases.lines().last().unwrap()),
+    );
+    eventually("the second copy", async || holds("leader\na\n")).await;
+    drop(mirror);
+    eventually("the expiry", async || holds("")).await;
+}
+
 #[test]
 fn check_datascale_reports_memory_and_removes_only_its_keys() {
     let server = Server::started(&[]);

@@ -24,6 +24,15 @@ pub(crate) struct MakeMirror {
     /// Remove --prefix from the keys in the destination
     #[arg(long)]
     pub(crate) no_dest_prefix: bool,
+    /// Delete the destination's keys under the prefix that the source doesn't have
+    #[arg(long, conflicts_with_all = ["keep_extra", "rev"])]
+    pub(crate) prune: bool,
+    /// Leave those keys alone, although the destination then differs from the source
+    #[arg(long)]
+    pub(crate) keep_extra: bool,
+    /// Copy leased keys without a lease. They never expire if the mirror stops
+    #[arg(long)]
+    pub(crate) without_lease: bool,
     /// Like --cacert, for the destination
     #[arg(long)]
     pub(crate) dest_cacert: Option<String>,
