@@ -108,6 +108,9 @@ test_alerts_on_cluster() (
     # No step below fills the quota, so this shows that its rule finds both metrics.
     quota="$(ask_prometheus rules | jq -r '.data.groups[].rules[] | select(.name == "QuorateQuotaNearlyFull") | .query')"
     expect "the members that the quota's rule covers" 3 "$(series "${quota% > *}" | wc -l)"
+    # The rules of a lost majority and of vanished targets rely on these two.
+    expect "the members that report three voters" 3 "$(series 'quorate_voters == 3' | wc -l)"
+    expect "the members that list three peers" 3 "$(series 'count by (instance) (etcd_network_known_peers) == 3' | wc -l)"
     says_nothing "the pending or firing alerts of a healthy cluster" series 'count_over_time(ALERTS[1h])'
 
     say "killing n1"
@@ -119,4 +122,8 @@ test_alerts_on_cluster() (
     fires QuorateNoLeader
     fires QuorateUnavailable 'kind="no-quorum"'
     expect "/readyz without a quorum" 503 "$(status_of "${addresses[2]}" /readyz)"
+    say "killing n3"
+    kill -KILL "${pids[2]}"
+    wait_for "the last scrape to fail" has_series 'sum(up{job="quorate"}) == 0'
+    fires QuorateMajorityDown
 )

@@ -24,6 +24,7 @@ tests:
     input_series:
       - {series: 'up{job="node",instance="n1"}', values: 0x20}
       - {series: 'up{job="quorate-hosts",instance="n1"}', values: 0x20}
+      - {series: 'up{job="etcd",instance="e1"}', values: 1 stale}
       - {series: 'etcd_server_has_leader{job="etcd",instance="e1"}', values: 0x20}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd",instance="e1"}', values: 99x20}
       - {series: 'etcd_server_quota_backend_bytes{job="etcd",instance="e1"}', values: 100x20}
@@ -44,6 +45,108 @@ tests:
           - exp_labels: {job: "quorate:b", severity: warning}
             exp_annotations: {summary: "A member of quorate:b is not responding."}
       - {eval_time: 6m, alertname: QuorateMembersDown}
+
+  # Prometheus also reports a member as down if it answers with 503, because it has lost its data and waits.
+  - name: a lost majority is critical, without any metric from a member
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate",instance="n1"}', values: 1 0x9 1}
+      - {series: 'up{job="quorate",instance="n2"}', values: 1 0x9 1}
+      - {series: 'up{job="quorate",instance="n3"}', values: 1 0x9 1}
+      - {series: 'up{job="quorate:sole",instance="n1"}', values: 1 0x9 1}
+      - {series: 'up{job="quorate:half",instance="n1"}', values: 1 0x9 1}
+      - {series: 'up{job="quorate:half",instance="n2"}', values: 1 0x9 1}
+      - {series: 'up{job="quorate:half",instance="n3"}', values: 1x11}
+      - {series: 'up{job="quorate:half",instance="n4"}', values: 1x11}
+      - {series: 'quorate_voters{job="quorate:half",instance="n3"}', values: 4x11}
+      # These jobs have the same name, but are different clusters.
+      - {series: 'up{namespace="a",job="quorate:pods",instance="n1"}', values: 1 0x9 1}
+      - {series: 'up{namespace="b",job="quorate:pods",instance="n1"}', values: 1x11}
+      - {series: 'up{namespace="b",job="quorate:pods",instance="n2"}', values: 1x11}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: QuorateMajorityDown}
+      - eval_time: 4m
+        alertname: QuorateMajorityDown
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "No majority of the members of quorate is responding. Check their machines and their logs."}
+          - exp_labels: {job: "quorate:sole", severity: critical}
+            exp_annotations: {summary: "No majority of the members of quorate:sole is responding. Check their machines and their logs."}
+          - exp_labels: {job: "quorate:half", severity: critical}
+            exp_annotations: {summary: "No majority of the members of quorate:half is responding. Check their machines and their logs."}
+          - exp_labels: {namespace: a, job: "quorate:pods", severity: critical}
+            exp_annotations: {summary: "No majority of the members of quorate:pods is responding. Check their machines and their logs."}
+      - {eval_time: 11m, alertname: QuorateMajorityDown}
+
+  - name: nothing is critical while a majority of the voters is up
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate",instance="n1"}', values: 1 0x19}
+      - {series: 'up{job="quorate",instance="n2"}', values: 1x20}
+      - {series: 'up{job="quorate",instance="n3"}', values: 1x20}
+      # A restart of a sole member.
+      - {series: 'up{job="quorate:sole",instance="n1"}', values: 1 0 0 1x17}
+      # The other targets are learners, or members that were removed.
+      - {series: 'up{job="quorate:shrunk",instance="n1"}', values: 1x20}
+      - {series: 'up{job="quorate:shrunk",instance="n2"}', values: 1 0x19}
+      - {series: 'up{job="quorate:shrunk",instance="n3"}', values: 1 0x19}
+      - {series: 'quorate_voters{job="quorate:shrunk",instance="n1"}', values: 3 1x19}
+      # Only one of three members is scraped.
+      - {series: 'up{job="quorate:local",instance="n1"}', values: 1x20}
+      - {series: 'quorate_voters{job="quorate:local",instance="n1"}', values: 3x20}
+      - {series: 'etcd_network_known_peers{job="quorate:local",instance="n1",Remote="1"}', values: 1x20}
+      - {series: 'etcd_network_known_peers{job="quorate:local",instance="n1",Remote="2"}', values: 1x20}
+      - {series: 'etcd_network_known_peers{job="quorate:local",instance="n1",Remote="3"}', values: 1x20}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing",severity="critical"}[1h])', eval_time: 20m}
+
+  - name: vanished targets are critical for an hour, and a vanished cluster is a warning for a day
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate",instance="n1"}', values: 1x9 stale}
+      - {series: 'up{job="quorate",instance="n2"}', values: 1x9 stale}
+      - {series: 'up{job="quorate",instance="n3"}', values: 1x9 stale}
+      - {series: 'etcd_network_known_peers{job="quorate",instance="n1",Remote="1"}', values: 1x9 stale}
+      - {series: 'up{job="quorate:some",instance="n1"}', values: 1x1500}
+      - {series: 'up{job="quorate:some",instance="n2"}', values: 1x1500}
+      - {series: 'up{job="quorate:some",instance="n3"}', values: 1x9 stale}
+      - {series: 'etcd_network_known_peers{job="quorate:some",instance="n1",Remote="1"}', values: 1x1500}
+      - {series: 'etcd_network_known_peers{job="quorate:some",instance="n1",Remote="2"}', values: 1x1500}
+      - {series: 'etcd_network_known_peers{job="quorate:some",instance="n1",Remote="3"}', values: 1x1500}
+      - {series: 'up{job="quorate:fine",instance="n1"}', values: 1x1500}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QuorateTargetsGone}
+      - eval_time: 15m
+        alertname: QuorateTargetsGone
+        exp_alerts: &gone
+          - exp_labels: {job: quorate, severity: critical}
+            exp_annotations: {summary: "Members of quorate have disappeared from Prometheus's targets. Check that they still exist."}
+          - exp_labels: {job: "quorate:some", severity: critical}
+            exp_annotations: {summary: "Members of quorate:some have disappeared from Prometheus's targets. Check that they still exist."}
+      - {eval_time: 65m, alertname: QuorateTargetsGone, exp_alerts: *gone}
+      - {eval_time: 71m, alertname: QuorateTargetsGone}
+      - eval_time: 23h
+        alertname: QuorateMembersDown
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations: {summary: A member of quorate is not responding.}
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 25h}
+
+  - name: scaling down and replacing a pod raise no alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate",instance="n1"}', values: 1x30}
+      - {series: 'up{job="quorate",instance="n2"}', values: 1x9 stale}
+      - {series: 'up{job="quorate",instance="n3"}', values: 1x9 stale}
+      - {series: 'etcd_network_known_peers{job="quorate",instance="n1",Remote="1"}', values: 1x30}
+      - {series: 'etcd_network_known_peers{job="quorate",instance="n1",Remote="2"}', values: 1x9 stale}
+      - {series: 'etcd_network_known_peers{job="quorate",instance="n1",Remote="3"}', values: 1x9 stale}
+      # The new pod has another address.
+      - {series: 'up{job="quorate:moved",instance="n1"}', values: 1x9 stale}
+      - {series: 'up{job="quorate:moved",instance="n2"}', values: _x12 1x18}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', eval_time: 30m}
 
   - name: an election is silent, but a minute without a leader is not
     interval: 1m

@@ -293,6 +293,10 @@ def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
     for rule in alerts:
         if pods_of_release[:-1] not in rule["expr"] or "job=" in rule["expr"]:
             yield f"{rule['alert']} does not select the pods of this release"
+    # A series without the selector would count the members of other releases.
+    unselected = rf"\b(up|quorate_voters|etcd_network_known_peers)\b(?!{re.escape(pods_of_release)})"
+    if re.search(unselected, " ".join(general)):
+        yield "an alert counts targets outside this release"
 
 
 def part_of_another(helm: str, chart: str) -> set[str]:

@@ -3,9 +3,35 @@
 groups:
   - name: quorate
     rules:
-      # Other programs have the metrics of the first three rules too, so these rules select the job by its name.
+      # Other programs have the metrics of the first five rules too, so these rules select the job by its name.
+      # This rule needs no living member. Its second clause keeps learners and removed members from counting against the majority.
+      - alert: QuorateMajorityDown
+        expr: >-
+          2 * sum by (namespace, job) (up{job=~"quorate(:.+)?"}) <= count by (namespace, job) (up{job=~"quorate(:.+)?"})
+          unless
+          2 * sum by (namespace, job) (up{job=~"quorate(:.+)?"}) > max by (namespace, job) (quorate_voters{job=~"quorate(:.+)?"})
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: No majority of the members of {{ $labels.job }} is responding. Check their machines and their logs.
+      # A job has fewer targets than it had within the last hour, as when pods are deleted or can't be scheduled. The second clause
+      # excuses targets that no member lists anymore. If none is left to ask, a removal on purpose looks the same, so the hour is a limit.
+      - alert: QuorateTargetsGone
+        expr: >-
+          max_over_time((count by (namespace, job) (up{job=~"quorate(:.+)?"}))[1h:1m])
+          unless count by (namespace, job) (up{job=~"quorate(:.+)?"})
+          >= max_over_time((count by (namespace, job) (up{job=~"quorate(:.+)?"}))[1h:1m])
+          unless count by (namespace, job) (up{job=~"quorate(:.+)?"})
+          >= max by (namespace, job) (count by (namespace, job, instance) (etcd_network_known_peers{job=~"quorate(:.+)?"}))
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Members of {{ $labels.job }} have disappeared from Prometheus's targets. Check that they still exist.
+      # The second clause keeps reporting a cluster without any target for a day.
       - alert: QuorateMembersDown
-        expr: count by (namespace, job) (up{job=~"quorate(:.+)?"} == 0) > 0
+        expr: >-
+          count by (namespace, job) (up{job=~"quorate(:.+)?"} == 0) > 0
+          or (count by (namespace, job) (max_over_time(up{job=~"quorate(:.+)?"}[1d])) unless count by (namespace, job) (up{job=~"quorate(:.+)?"}))
         for: 5m
         labels: {severity: warning}
         annotations:

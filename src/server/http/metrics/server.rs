@@ -27,6 +27,7 @@ pub(super) fn write(page: &mut Page, node: &Node) {
         "Whether or not this member is a learner. 1 if is, 0 otherwise.",
         status.is_learner,
     );
+    write_voters(page, node);
     page.counter(
         "etcd_server_leader_changes_seen_total",
         "The number of leader changes seen.",
@@ -86,6 +87,15 @@ pub(super) fn write(page: &mut Page, node: &Node) {
     );
     write_versions(page, node);
     write_upgrade(page, node);
+}
+
+fn write_voters(page: &mut Page, node: &Node) {
+    let members = node.replica.members();
+    page.gauge(
+        "quorate_voters",
+        "The number of voting members, as this member knows it.",
+        members.iter().filter(|it| !it.is_learner).count(),
+    );
 }
 
 fn write_upgrade(page: &mut Page, node: &Node) {
