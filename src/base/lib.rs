@@ -14,6 +14,7 @@
 //! | [`tls`] | certificates and TLS sessions |
 //! | [`sha256`] | the checksum of backups |
 //! | [`shell`] | the commands that we print, quoted and with their endpoints |
+//! | [`escape`] | how keys and names are shown in logs, metrics, errors and terminals |
 //! | [`json_error`] | JSON errors without Rust type names |
 //! | [`commit`] | the commit that the program was built from |
 //! | [`canary`] | planted bugs |
@@ -26,6 +27,7 @@ pub mod config;
 pub mod connections;
 pub mod disk_space;
 pub mod env;
+pub mod escape;
 pub mod fair_lock;
 pub mod fair_queue;
 pub mod json_error;

@@ -95,6 +95,26 @@ fn full_prefix_rejects_only_its_own_puts_and_raises_no_alarm() {
 }
 
 #[test]
+fn metrics_and_errors_show_names_as_they_are_unless_they_are_unprintable() {
+    let server = Server::started(&[COMPACTS, "--metrics=extensive", "--bcrypt-cost=4"]);
+    server.text(&["quota", "set", "équipe/", "100"]);
+    let (error, _) = server.fails(&["put", "équipe/a", &"v".repeat(200)]);
+    assert!(error.contains("\"équipe/\" has a limit"), "{error}");
+    let user = "zoé\u{1b}\r\u{202e}";
+    let login = format!("{user}:secret");
+    server.text(&["user", "add", "root:secret"]);
+    server.text(&["user", "add", &login]);
+    server.text(&["user", "grant-role", "root", "root"]);
+    server.text(&["user", "grant-role", user, "root"]);
+    server.text(&["auth", "enable"]);
+    server.text(&["--user", &login, "put", "k", "v"]);
+    let metrics = server.page("/metrics");
+    for label in [r#"{prefix="équipe/"}"#, r#"{user="zoé\\x1b\\x0d\\u202e"}"#] {
+        assert!(metrics.contains(label), "no {label} in {metrics}");
+    }
+}
+
+#[test]
 fn quota_set_says_if_nothing_compacts_or_the_cluster_is_oversold() {
     let server = Server::started(&["--quota-backend-bytes=10MB"]);
     let output = server

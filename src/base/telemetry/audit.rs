@@ -13,6 +13,7 @@ use super::writer::{self, Guard, Queue};
 use super::{open, time_text};
 use crate::config::LogOutput;
 use crate::env::{Clock, Env};
+use crate::escape;
 use parking_lot::Mutex;
 use serde::Serialize;
 use std::io::{self, Write};
@@ -83,7 +84,9 @@ impl AuditLog {
             act,
         };
         // Serializing strings cannot fail.
-        let mut line = serde_json::to_string(&line).unwrap_or_default();
+        let line = serde_json::to_vec(&line).unwrap_or_default();
+        // JSON allows characters that a terminal would act on.
+        let mut line = escape::lines(&line);
         line.push('\n');
         if !self.queue.push(line) {
             self.lost.increment();
@@ -147,7 +150,7 @@ mod tests {
 
     fn act(call: &str) -> AuditEvent<'_> {
         AuditEvent {
-            user: Some("u\n\""),
+            user: Some("é\n\"\u{9b}\u{202e}"),
             by: Some("token"),
             address: "127.0.0.1:9",
             call,
@@ -168,9 +171,10 @@ mod tests {
         assert_eq!(log.lost().value(), 0);
         drop(log);
         let text = std::fs::read_to_string(path).unwrap();
+        assert!(text.contains(r#""é\n\"\u009b\u202e""#), "{text}");
         let calls = text.lines().map(|line| {
             let line: serde_json::Value = serde_json::from_str(line).unwrap();
-            assert_eq!(line["user"], "u\n\"");
+            assert_eq!(line["user"], "é\n\"\u{9b}\u{202e}");
             line["call"].as_str().unwrap().to_owned()
         });
         assert_eq!(calls.collect::<Vec<_>>(), ["a", "b"]);

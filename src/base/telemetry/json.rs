@@ -4,6 +4,7 @@ use super::repetition::{Repetition, UNLIMITED};
 use super::writer::Queue;
 use crate::config::LogFormat;
 use crate::env::Clock;
+use crate::escape;
 use chrono::{DateTime, SecondsFormat, Utc};
 use std::fmt::{self, Write};
 use std::sync::Arc;
@@ -104,7 +105,7 @@ where
                 push_time(&mut line, now_ms);
                 let level = level(*metadata.level());
                 append(&mut line, format_args!("\t{level}\t{caller}\t"));
-                line.push_str(&fields.message);
+                line.push_str(&escape::one_line(fields.message.as_bytes()));
                 if let Some(rest) = rest.strip_prefix(',') {
                     append(&mut line, format_args!("\t{{{rest}}}"));
                 }
@@ -200,7 +201,9 @@ fn push_string(text: &mut String, value: &str) {
             '\n' => text.push_str("\\n"),
             '\r' => text.push_str("\\r"),
             '\t' => text.push_str("\\t"),
-            control if control < ' ' => append(text, format_args!("\\u{:04x}", u32::from(control))),
+            other if escape::is_unprintable(other) => {
+                append(text, format_args!("\\u{:04x}", u32::from(other)));
+            }
             other => text.push(other),
         }
     }
@@ -291,6 +294,16 @@ mod tests {
         assert_eq!((lines[0][1], lines[0][3]), ("info", "plain"));
         assert!(lines[0][2].starts_with("base/telemetry/json.rs:"));
         assert_eq!(lines[1][3..], ["with more", r#"{"count":3,"who":"n1"}"#]);
+    }
+
+    #[test]
+    fn unprintable_characters_are_escaped_in_both_formats() {
+        let name = "é\u{1b}\u{9b}\u{202e}";
+        for format in [LogFormat::Json, LogFormat::Console] {
+            let text = written(format, || tracing::info!(user = name, "met {name}"));
+            assert_eq!(text.matches("\\u009b\\u202e").count(), 2, "{text}");
+            assert!(text.contains('é') && !text.contains('\u{1b}'), "{text}");
+        }
     }
 
     #[test]

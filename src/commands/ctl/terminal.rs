@@ -1,6 +1,8 @@
 //! Text for a person at a terminal. Any client can choose what keys, values and names contain, so they are escaped.
 
 use super::go;
+use quorate_base::escape::is_unprintable;
+pub(super) use quorate_base::escape::{lines as escaped, one_line};
 use std::io::{IsTerminal, stderr, stdout};
 use std::path::Path;
 use std::sync::LazyLock;
@@ -33,37 +35,9 @@ pub(super) fn is_stderr() -> bool {
     has_reader(&stderr())
 }
 
-/// Whether a character controls the terminal, or reorders the text around it.
-fn is_control(character: char) -> bool {
-    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Escapes invalid UTF-8 and all control characters except line breaks and tabs. JSON stays valid.
-pub(super) fn escaped(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for character in chunk.valid().chars() {
-            let code = u32::from(character);
-            match character {
-                '\n' | '\t' => text.push(character),
-                '\0'..' ' => text += &format!("\\x{code:02x}"),
-                _ if is_control(character) => text += &format!("\\u{code:04x}"),
-                _ => text.push(character),
-            }
-        }
-        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
-    }
-    text
-}
-
-/// Like [`escaped`], but also escapes line breaks.
-pub(super) fn one_line(bytes: &[u8]) -> String {
-    escaped(bytes).replace('\n', "\\n")
-}
-
 /// A key or a name as one word, quoted if needed. The result can be pasted into `quorate shell`.
 pub(super) fn word(bytes: &[u8]) -> String {
-    let is_special = |it: char| is_control(it) || it.is_whitespace();
+    let is_special = |it: char| is_unprintable(it) || it.is_whitespace();
     match str::from_utf8(bytes) {
         Ok(text)
             if !text.is_empty()
@@ -109,12 +83,6 @@ mod tests {
     use proptest::prelude::*;
     use std::ffi::OsString;
     use std::os::unix::ffi::OsStringExt;
-
-    #[test]
-    fn control_characters_are_escaped_and_text_is_not() {
-        let bytes = ["é\t\x1b[2J\r\u{9b}\u{202e}\n".as_bytes(), b"\xff"].concat();
-        assert_eq!(escaped(&bytes), "é\t\\x1b[2J\\x0d\\u009b\\u202e\n\\xff");
-    }
 
     #[test]
     fn columns_are_aligned_and_empty_ones_are_left_out() {

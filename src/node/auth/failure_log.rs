@@ -56,11 +56,11 @@ impl Recent {
     }
 }
 
-/// Truncates and escapes a user name for the log. Anyone can send a name, and JSON leaves some characters unescaped
-/// that a terminal would act on.
+/// Truncates and escapes a user name for the log. Anyone can send a name, so it must be safe to print even after a
+/// program has decoded the line's JSON.
 fn shown(name: &str) -> String {
     let name: String = name.chars().take(NAME_CHARACTERS_MAX).collect();
-    name.escape_debug().to_string()
+    quorate_base::escape::name(name.as_bytes())
 }
 
 #[cfg(test)]

@@ -114,10 +114,9 @@ fn warn_unless_text(session: &Session, command: &str) {
 
 /// A key for display, quoted unless it is one printable word.
 fn shown(key: &[u8]) -> String {
+    let is_special = |it| quorate_base::escape::is_unprintable(it) || it == ' ';
     match std::str::from_utf8(key) {
-        Ok(text) if !text.is_empty() && text.chars().all(|it| !it.is_control() && it != ' ') => {
-            text.to_owned()
-        }
+        Ok(text) if !text.is_empty() && !text.contains(is_special) => text.to_owned(),
         _ => go::quote(key),
     }
 }

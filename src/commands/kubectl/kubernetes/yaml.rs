@@ -86,11 +86,8 @@ fn natural_order(left: &str, right: &str) -> Ordering {
 
 /// Whether a character is safe to print unescaped, both in YAML and on a terminal.
 pub fn is_printable(character: char) -> bool {
-    let is_special = matches!(
-        character,
-        '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'
-    );
-    !character.is_control() && !is_special
+    !quorate_base::escape::is_unprintable(character)
+        && !matches!(character, '\u{fffe}' | '\u{ffff}')
 }
 
 fn fits_block(text: &str) -> bool {

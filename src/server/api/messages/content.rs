@@ -1,6 +1,7 @@
 //! Formats requests as etcd's log does: keys in full, but only the sizes of values (etcd's
 //! `api/etcdserverpb/raft_internal_stringer.go`).
 
+use quorate_base::escape;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -24,7 +25,7 @@ impl Fields {
     fn bytes(self, name: &str, value: &[u8]) -> Self {
         match value {
             [] => self,
-            value => self.field(name, format_args!("\"{}\"", value.escape_ascii())),
+            value => self.field(name, escape::quoted(value)),
         }
     }
 

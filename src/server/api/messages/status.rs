@@ -9,6 +9,7 @@ use crate::api::grpc::framing::{self, ReplyBody};
 use crate::api::messages::validate::{Invalid, NotStreamed};
 use http::header::USER_AGENT;
 use http::{HeaderMap, Response};
+use quorate_base::escape;
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
 use quorate_client::{BEHIND, OVER_QUOTA, Reason};
 use quorate_node::{AvailabilityWatch, MoveFailure, Node, NodeError, ReconfigureError, Refused};
@@ -147,10 +148,13 @@ pub(in crate::api) fn refused_write(node: &Node, refusal: Refusal) -> Status {
 
 /// A prefix in quotes. A long one is cut, because clients limit the size of an error.
 pub(in crate::api) fn shown_prefix(prefix: &[u8]) -> String {
-    match prefix.split_at_checked(SHOWN_BYTES_MAX) {
-        Some((start, [_, ..])) => format!("\"{}\"...", start.escape_ascii()),
-        _ => format!("\"{}\"", prefix.escape_ascii()),
+    if prefix.len() <= SHOWN_BYTES_MAX {
+        return escape::quoted(prefix);
     }
+    let end = str::from_utf8(prefix).map_or(SHOWN_BYTES_MAX, |text| {
+        text.floor_char_boundary(SHOWN_BYTES_MAX)
+    });
+    escape::quoted(&prefix[..end]) + "..."
 }
 
 /// The error for a failed authentication, permission check, or change to users and roles.

@@ -1,5 +1,6 @@
 //! The quotas of prefixes, and the busiest users.
 
+use quorate_base::escape;
 use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_node::Node;
 use quorate_proto::peer::ClientUse;
@@ -69,7 +70,7 @@ pub(super) fn write(page: &mut Page, node: &Node, shows_names: bool) {
     for (name, help, value) in OF_PREFIXES {
         page.family(name, Kind::Gauge, help);
         for quota in fullest.iter().take(PREFIXES_MAX) {
-            let prefix = quota.prefix.escape_ascii().to_string();
+            let prefix = escape::name(&quota.prefix);
             page.sample(name, &[("prefix", &prefix)], value(quota));
         }
     }
@@ -86,7 +87,8 @@ pub(super) fn write(page: &mut Page, node: &Node, shows_names: bool) {
         page.family(name, Kind::Gauge, help);
         users.sort_by(|a, b| value(b).total_cmp(&value(a)));
         for client in users.iter().take(USERS_MAX) {
-            page.sample(name, &[("user", &client.user)], value(client));
+            let user = escape::name(client.user.as_bytes());
+            page.sample(name, &[("user", &user)], value(client));
         }
     }
 }

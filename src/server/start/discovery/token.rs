@@ -168,7 +168,10 @@ impl Registry {
             let key = pair.key.strip_prefix(&prefix[..]).unwrap_or_default();
             let registration = parse_registration(&String::from_utf8_lossy(key), &pair.value);
             if registration.is_none() {
-                tracing::warn!(key = %pair.key.escape_ascii(), "ignoring discovery entry that is not name=URL");
+                tracing::warn!(
+                    key = quorate_base::escape::name(&pair.key),
+                    "ignoring discovery entry that is not name=URL"
+                );
             }
             registration
         });
