@@ -3,7 +3,7 @@
 use super::ports::ClientPorts;
 use super::report::Vitals;
 use crate::api::{self, Admission, EtcdService, Gate, Port, ServingThreads};
-use crate::http::{Site, Starting};
+use crate::http::{Disclosure, Site, Starting};
 use crate::loops::raft_loop::RaftLoop;
 use quorate_base::config::Config;
 use quorate_base::env::local_members::ADMIN_SOCKET;
@@ -25,6 +25,8 @@ const LAST_EVENTS: Duration = Duration::from_millis(200);
 pub(super) struct Front {
     /// One gate each for the client ports, the HTTP-only ports and the metrics ports.
     gates: [Gate; 3],
+    /// What each gate reveals while the member starts.
+    disclosures: [Disclosure; 3],
     /// The message and the address to log for each listener when the gates open.
     addresses: Vec<(&'static str, String)>,
     ports: ClientPorts,
@@ -46,14 +48,17 @@ impl Front {
         let (progress, connections) = (&vitals.progress, &vitals.process.connections);
         connections.set_limit(ports.connections_max());
         let threads = env.threads.cores().saturating_sub(COMMON_CORES);
+        let clients = Disclosure::new(config);
+        let disclosures = [clients.clone(), clients.clone(), clients.for_metrics()];
         let mut front = Self {
-            gates: [(); 3].map(|()| {
-                Gate::closed(starting(progress, None), config.max_concurrent_streams)
+            gates: disclosures.each_ref().map(|it| {
+                Gate::closed(starting(progress, None, it), config.max_concurrent_streams)
                     .with_keepalive(config.grpc_keepalive)
                     .with_budget(Budget::of(config, env))
                     .with_connections(connections.clone())
                     .with_secret(env.randomness.next_u64())
             }),
+            disclosures,
             addresses: Vec::new(),
             ports: ports.clone(),
             progress: progress.clone(),
@@ -109,12 +114,12 @@ impl Front {
 
     /// Serves only health checks and metrics while the member starts.
     pub(super) fn show_progress(&self, site: &Site) {
-        for (gate, site) in self
-            .gates
-            .iter()
-            .zip([site.clone(), site.clone(), site.for_metrics()])
-        {
-            gate.set(starting(&self.progress, Some(site)), Admission::None);
+        let sites = [site.clone(), site.clone(), site.for_metrics()];
+        for ((gate, disclosure), site) in self.gates.iter().zip(&self.disclosures).zip(sites) {
+            gate.set(
+                starting(&self.progress, Some(site), disclosure),
+                Admission::None,
+            );
         }
     }
 
@@ -183,9 +188,9 @@ impl Front {
     }
 }
 
-fn starting(progress: &Progress, site: Option<Site>) -> Port {
+fn starting(progress: &Progress, site: Option<Site>, disclosure: &Disclosure) -> Port {
     Port {
         grpc: None,
-        http: Arc::new(Starting::new(progress.follow(), site)),
+        http: Arc::new(Starting::new(progress.follow(), site, disclosure.clone())),
     }
 }

@@ -1,7 +1,7 @@
 //! Plain HTTP on the client port, over HTTP/1.1 and HTTP/2.
 
 use crate::harness::http::{Answer, ask};
-use crate::harness::process::Server;
+use crate::harness::process::{Place, Server, free_port, serve};
 use crate::harness::{Cluster, eventually};
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode, Version};
@@ -408,6 +408,91 @@ async fn by_default_only_the_members_own_page_can_write_from_a_browser() {
             assert_eq!(answer.contains("allow-origin"), is_open, "{answer}");
         }
         cluster.stop(0);
+    }
+}
+
+/// Browsers send this header even for a page that has chosen its own `User-Agent`.
+const BROWSER: &str = "Accept-Language: en\r\n";
+
+async fn get_as(address: &str, host: &str, headers: &str, path: &str) -> String {
+    let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
+    let request =
+        format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n{headers}Connection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut read = String::new();
+    stream.read_to_string(&mut read).await.unwrap();
+    read
+}
+
+#[tokio::test]
+async fn website_with_a_rebound_name_reads_no_page_but_scrapers_use_any_name() {
+    let metrics = format!("127.0.0.1:{}", free_port());
+    let server = Server::started(&[&format!("--listen-metrics-urls=http://{metrics}")]);
+    let (client, foreign) = (&server.place.endpoint, "other.example:2379");
+    let node = "Accept-Language: *\r\nSec-Fetch-Mode: cors\r\n";
+    for (address, host, headers, path, status) in [
+        (client, foreign, "", "/debug/vars", 421),
+        (client, foreign, BROWSER, "/metrics", 421),
+        (
+            client,
+            foreign,
+            "User-Agent: Mozilla/5.0\r\n",
+            "/version",
+            421,
+        ),
+        (&metrics, foreign, BROWSER, "/metrics", 421),
+        (&metrics, foreign, "", "/metrics", 200),
+        (client, foreign, node, "/version", 200),
+        (client, foreign, BROWSER, "/health", 200),
+        (client, "localhost", BROWSER, "/debug/vars", 200),
+        (&metrics, "10.0.0.1:2381", BROWSER, "/metrics", 200),
+    ] {
+        let answer = get_as(address, host, headers, path).await;
+        let expected = format!("HTTP/1.1 {status}");
+        assert!(
+            answer.starts_with(&expected),
+            "{host}{path} {headers}{answer}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn waiting_member_names_its_peers_only_on_the_client_port() {
+    let (place, metrics) = (Place::new(), format!("127.0.0.1:{}", free_port()));
+    let flags = [
+        "--name=n1".to_owned(),
+        format!("--listen-metrics-urls=http://{metrics}"),
+        format!(
+            "--initial-cluster=n1={},absent={}",
+            place.peer_url,
+            Place::new().peer_url
+        ),
+    ];
+    let server = Server::spawn(serve(), place, &flags.each_ref().map(String::as_str));
+    server.wait_for_log("still starting");
+    let client = &server.place.endpoint;
+    eventually("the missing member's name", async || {
+        let answer = get_as(client, "localhost", "", "/readyz").await;
+        answer.contains("absent").then_some(())
+    })
+    .await;
+    let grpc = "Content-Type: application/grpc\r\n";
+    for (address, host, headers, path, status) in [
+        (&metrics, "localhost", "", "/readyz", 503),
+        (&metrics, "localhost", "", "/health", 503),
+        (&metrics, "localhost", "", "/livez", 200),
+        (&metrics, "localhost", "", "/v3/kv/range", 404),
+        (&metrics, "localhost", "", "/version", 404),
+        (&metrics, "localhost", grpc, "/etcdserverpb.KV/Range", 404),
+        (client, "other.example", BROWSER, "/readyz", 503),
+        (client, "other.example", BROWSER, "/ui/", 503),
+    ] {
+        let answer = get_as(address, host, headers, path).await;
+        assert!(
+            answer.starts_with(&format!("HTTP/1.1 {status}")),
+            "{path}: {answer}"
+        );
+        assert!(!answer.contains("absent"), "{path}: {answer}");
     }
 }
 

@@ -75,13 +75,11 @@ impl Access {
         Err(Box::new(gateway::refuse(&Status::permission_denied(text))))
     }
 
-    /// Whether the request may come from a website that has pointed its own DNS name at this member. That is impossible
-    /// for a page with an HTTPS URL, and for a host name without a dot.
+    /// Like [`OwnNames::may_be_rebound`], but a page with an HTTPS URL can't do that.
     fn may_be_rebound<B>(&self, request: &Request<B>) -> bool {
         let origin = request.headers().get(ORIGIN);
         origin.is_some_and(|it| !it.as_bytes().starts_with(b"https://"))
-            && host_name(request).contains('.')
-            && !self.own_names.include_host_of(request)
+            && self.own_names.may_be_rebound(request)
     }
 
     /// The value of `Access-Control-Allow-Origin` for a request with these headers, if its origin is allowed.
@@ -126,6 +124,20 @@ impl OwnNames {
             || host.eq_ignore_ascii_case("localhost")
             || self.0.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
+
+    /// Whether the request may come from a website that has pointed its own DNS name at this member. A website's name
+    /// has a dot.
+    pub(super) fn may_be_rebound<B>(&self, request: &Request<B>) -> bool {
+        host_name(request).contains('.') && !self.include_host_of(request)
+    }
+}
+
+/// The error for a host name that is not among [`OwnNames`].
+pub(super) fn unknown_host<B>(request: &Request<B>) -> String {
+    let host = host_name(request);
+    format!(
+        "unknown host name {host:?}: use the member's IP address, or start the member with --host-whitelist {host}"
+    )
 }
 
 pub(super) fn allow(origin: HeaderValue, headers: &mut HeaderMap) {

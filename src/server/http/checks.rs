@@ -32,7 +32,7 @@ impl Check {
         }
     }
 
-    async fn run(self, health: &Health) -> Result<(), String> {
+    async fn run(self, health: &Health, shows_advice: bool) -> Result<(), String> {
         let etcds = |error| format!("etcdserver: {error}");
         match self {
             Self::DataCorruption if health.node.replica.alarms().any(AlarmKind::Corrupt) => {
@@ -40,6 +40,7 @@ impl Check {
             }
             Self::DataCorruption => Ok(()),
             Self::SerializableRead => health.read(true).await.map_err(etcds),
+            Self::LinearizableRead if !shows_advice => health.read(false).await.map_err(etcds),
             Self::LinearizableRead => {
                 let read = health.read(false).await;
                 read.map_err(|error| etcds(error) + health.advice.lock().as_str())
@@ -123,6 +124,7 @@ impl Checks {
         rest: &str,
         query: &Query,
         health: &Health,
+        shows_advice: bool,
     ) -> Response<HttpBody> {
         let chosen: Vec<&Counted> = match rest.strip_prefix('/') {
             None if !rest.is_empty() => return response::not_found(),
@@ -141,7 +143,7 @@ impl Checks {
         let (mut report, mut all_passed) = (String::new(), true);
         for counted in chosen {
             let name = counted.check.name();
-            let outcome = counted.check.run(health).await;
+            let outcome = counted.check.run(health, shows_advice).await;
             counted
                 .last_succeeded
                 .store(outcome.is_ok(), Ordering::Relaxed);

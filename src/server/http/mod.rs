@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | all | [`site`] | routing, and the headers common to all responses |
 //! | all | [`paths`] [`access`] | rejections and redirects before routing |
+//! | all that need no login | [`disclosure`] | what a metrics port or another website is not told |
 //! | `/health` | [`health`] | whether this member serves, for load balancers |
 //! | `/livez` `/readyz` | [`checks`] | individual health checks, for kubelets |
 //! | `/metrics` | [`metrics`] | metrics for Prometheus |
@@ -21,6 +22,7 @@
 
 mod access;
 mod checks;
+mod disclosure;
 mod gateway;
 mod health;
 mod metrics;
@@ -32,6 +34,7 @@ mod starting;
 pub mod ui;
 mod variables;
 
+pub use disclosure::Disclosure;
 pub use gateway::{read, refuse};
 pub use response::{JSON, TEXT, whole};
 pub use site::Site;

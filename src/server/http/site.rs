@@ -4,6 +4,7 @@
 
 use super::access::{self, Access};
 use super::checks::Checks;
+use super::disclosure::Disclosure;
 use super::gateway::Gateway;
 use super::health::Health;
 use super::metrics;
@@ -27,16 +28,7 @@ use std::sync::Arc;
 #[derive(Clone)]
 pub struct Site {
     inner: Arc<Inner>,
-    part: Part,
-}
-
-/// Which endpoints a port serves.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
-    /// Everything.
-    Clients,
-    /// Metrics and health.
-    Metrics,
+    disclosure: Disclosure,
 }
 
 struct Inner {
@@ -97,7 +89,7 @@ impl Site {
         inner.health.node.inspector.set_reporter(reporter);
         Ok(Self {
             inner,
-            part: Part::Clients,
+            disclosure: Disclosure::new(config),
         })
     }
 
@@ -131,21 +123,22 @@ impl Site {
     pub fn for_metrics(&self) -> Self {
         Self {
             inner: self.inner.clone(),
-            part: Part::Metrics,
+            disclosure: self.disclosure.for_metrics(),
         }
     }
 }
 
 impl HttpFallback for Site {
     fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
-        if let Err(refusal) = paths::check_host(&request) {
+        let checked = paths::check_host(&request).and_then(|()| self.disclosure.check(&request));
+        if let Err(refusal) = checked {
             return Box::pin(std::future::ready(*refusal));
         }
-        let inner = self.inner.clone();
-        if self.part == Part::Metrics {
+        let (inner, shows_details) = (self.inner.clone(), self.disclosure.shows_details(&request));
+        if self.disclosure.is_metrics_port() {
             return Box::pin(async move {
                 match paths::check_clean(&request) {
-                    Ok(()) => inner.health_or_metrics(&request).await,
+                    Ok(()) => inner.health_or_metrics(&request, shows_details).await,
                     Err(redirect) => *redirect,
                 }
             });
@@ -169,7 +162,7 @@ impl HttpFallback for Site {
             } else if let Err(refusal) = inner.access.check_origin(&request) {
                 *refusal
             } else {
-                inner.answer(request).await
+                inner.answer(request, shows_details).await
             };
             if let Some(origin) = allowed {
                 access::allow(origin, response.headers_mut());
@@ -185,7 +178,11 @@ impl Inner {
         metrics::text(&self.health, checks, &self.service, &self.monitor)
     }
 
-    async fn answer(&self, request: Request<RequestBody>) -> Response<HttpBody> {
+    async fn answer(
+        &self,
+        request: Request<RequestBody>,
+        shows_details: bool,
+    ) -> Response<HttpBody> {
         let path = request.uri().path();
         // etcd 3.3 served the gateway under /v3beta.
         let path = match path.strip_prefix("/v3beta/") {
@@ -207,10 +204,14 @@ impl Inner {
                 Err(refusal) => *refusal,
             };
         }
-        self.health_or_metrics(&request).await
+        self.health_or_metrics(&request, shows_details).await
     }
 
-    async fn health_or_metrics(&self, request: &Request<RequestBody>) -> Response<HttpBody> {
+    async fn health_or_metrics(
+        &self,
+        request: &Request<RequestBody>,
+        shows_details: bool,
+    ) -> Response<HttpBody> {
         let path = request.uri().path();
         if path == "/metrics" {
             return metrics::response(self.metrics());
@@ -232,7 +233,11 @@ impl Inner {
         }
         let query = Query::of(request.uri().query());
         match list {
-            Some((checks, rest)) => checks.answer(rest, &query, &self.health).await,
+            Some((checks, rest)) => {
+                checks
+                    .answer(rest, &query, &self.health, shows_details)
+                    .await
+            }
             None => self.health.answer(&query).await,
         }
     }

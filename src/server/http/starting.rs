@@ -1,5 +1,6 @@
 //! The HTTP responses of a starting member: it is live, but not ready, and it reports why.
 
+use super::disclosure::Disclosure;
 use super::query::Query;
 use super::{gateway, response, site};
 use crate::api::RequestBody;
@@ -15,11 +16,42 @@ pub struct Starting {
     stage: watch::Receiver<String>,
     /// The site that serves `/metrics`. It is set once consensus has started.
     site: Option<site::Site>,
+    disclosure: Disclosure,
 }
 
 impl Starting {
-    pub fn new(stage: watch::Receiver<String>, site: Option<site::Site>) -> Self {
-        Self { stage, site }
+    pub fn new(
+        stage: watch::Receiver<String>,
+        site: Option<site::Site>,
+        disclosure: Disclosure,
+    ) -> Self {
+        Self {
+            stage,
+            site,
+            disclosure,
+        }
+    }
+
+    fn response<B>(&self, request: &Request<B>) -> Response<HttpBody> {
+        if let Err(refusal) = self.disclosure.check(request) {
+            return *refusal;
+        }
+        if self.disclosure.shows_details(request) {
+            return page(request, &self.stage.borrow());
+        }
+        let first = request.uri().path().split('/').nth(1);
+        let exists = matches!(first, Some("metrics" | "health" | "livez" | "readyz"));
+        if self.disclosure.is_metrics_port() && !exists {
+            return response::not_found();
+        }
+        let stage = match self.site {
+            Some(_) => "waiting for the cluster",
+            None => "starting",
+        };
+        page(
+            request,
+            &format!("{stage}; the log and /readyz on the client port have the details"),
+        )
     }
 }
 
@@ -32,7 +64,7 @@ impl HttpFallback for Starting {
         {
             return site.answer(request);
         }
-        let response = page(&request, &self.stage.borrow());
+        let response = self.response(&request);
         let mut body = request.into_body();
         Box::pin(async move {
             api::drain(&mut body).await;

@@ -30,10 +30,7 @@ impl Guard {
         if self.names.include_host_of(request) {
             return Ok(());
         }
-        let host = access::host_name(request);
-        let text = format!(
-            "unknown host name {host:?}: use the member's IP address, or start the member with --host-whitelist {host}"
-        );
+        let text = access::unknown_host(request);
         Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, &text)))
     }
 
