@@ -324,6 +324,18 @@ impl Authenticator {
         Ok(true)
     }
 
+    /// Whether this private token, which was valid before, has ended. Other tokens can't log out, so this costs them
+    /// nothing.
+    pub fn has_logged_out(&self, token: &str) -> Result<bool, NodeError> {
+        if !tokens::is_private(token) || !self.replica.is_auth_enabled() {
+            return Ok(false);
+        }
+        let Some(id) = tokens::id(token) else {
+            return Ok(false);
+        };
+        Ok(!self.is_stored(&id)? && self.local.caller(&id, Instant::now()).is_none())
+    }
+
     /// Returns the user if the login's password is correct.
     async fn verify<'u>(
         &self,

@@ -13,7 +13,10 @@ use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::{
     AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, MemberAddRequest, RangeRequest,
 };
+use quorate::proto::quorate::LogOutRequest;
+use quorate::proto::quorate::session_client::SessionClient;
 use quorate::proto::v3electionpb::LeaderRequest;
+use quorate::types::PRIVATE_TOKEN;
 use serde_json::Value;
 use std::pin::pin;
 use std::time::Duration;
@@ -96,6 +99,40 @@ async fn guesses_slow_down_only_their_own_connection() {
     }
     while let Some(Some(_)) = guesses.next().now_or_never() {}
     assert!(guesses.len() > 50, "guessing is not slowed down");
+}
+
+#[tokio::test]
+async fn watch_gets_no_event_after_its_token_has_logged_out() {
+    let cluster = Cluster::started(1);
+    let (root, _) = cluster.enable_auth_and_log_in().await;
+    let mut request = login("root", "root");
+    let yes = "true".parse().unwrap();
+    request.metadata_mut().insert(PRIVATE_TOKEN, yes);
+    let answer = cluster.auth(0).authenticate(request).await;
+    let token = answer.unwrap().into_inner().token;
+    let mut own = Watching::open_as(&cluster, 0, &token).await;
+    let mut other = Watching::open_as(&cluster, 0, &root).await;
+    for watching in [&mut own, &mut other] {
+        watching.create(single("k")).await;
+        assert!(watching.next().await.created);
+    }
+    cluster.kv(0).put(of(&root, put("k", "1"))).await.unwrap();
+    for watching in [&mut own, &mut other] {
+        assert_eq!(watching.next().await.events.len(), 1);
+    }
+    let request = of(
+        &token,
+        LogOutRequest {
+            token: token.clone(),
+        },
+    );
+    let answer = SessionClient::new(cluster.plain_channel(0))
+        .log_out(request)
+        .await;
+    assert!(answer.unwrap().into_inner().ended);
+    cluster.kv(0).put(of(&root, put("k", "2"))).await.unwrap();
+    assert_eq!(other.next().await.events.len(), 1);
+    assert_eq!(own.failure().await.code(), Code::Unavailable);
 }
 
 #[tokio::test]

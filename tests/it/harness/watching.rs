@@ -96,6 +96,12 @@ impl Watching {
             .expect("the stream ended")
     }
 
+    /// The status that ends the stream. Panics if a response comes first.
+    pub async fn failure(&mut self) -> Status {
+        let next = timeout(TIMEOUT, self.responses.message()).await;
+        next.unwrap().unwrap_err()
+    }
+
     /// Skips the remaining responses, and returns the stream's final status.
     pub async fn end(&mut self) -> Status {
         loop {

@@ -116,6 +116,16 @@ impl Call {
         caller.map_err(|error| status::failed(error, deadline))
     }
 
+    /// Fails if the caller of a stream has logged out since it was identified.
+    pub(in crate::api) fn check_logged_in(&self) -> Result<(), Status> {
+        let token = self.credentials.as_ref().and_then(|it| it.token.as_deref());
+        match token.map(|it| self.node().auth.has_logged_out(it)) {
+            None | Some(Ok(false)) => Ok(()),
+            Some(Ok(true)) => Err(status::must_reauthenticate()),
+            Some(Err(error)) => Err(status::failed(error, self.deadline)),
+        }
+    }
+
     /// Identifies and authorizes the caller of a unary call.
     pub(super) async fn authorize(
         &mut self,

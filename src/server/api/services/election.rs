@@ -191,6 +191,7 @@ async fn next(call: &Call, stream: &mut WatchStream, range: &KeyRange) -> Result
     let next = stream.next().await;
     let notice = next.map_err(|error| lock_queue::passed_on(&status::failed(error, call.deadline)));
     call.check_not_filling()?;
+    call.check_logged_in()?;
     if call.node().replica.is_auth_enabled() {
         let judged = verdict::may_read(&call.node().replica.auth(), &call.caller, range);
         judged.map_err(|refusal| lock_queue::passed_on(&status::refused(refusal.into())))?;

@@ -124,6 +124,7 @@ pub(in crate::api) async fn watch(
                 // If this member stops, clients reopen the stream on another one.
                 let notice = notice.map_err(|error| status::failed(error, session.call.deadline))?;
                 session.call.check_not_filling()?;
+                session.call.check_logged_in()?;
                 // Check permissions first, so that no event written after a revocation is delivered.
                 let judged = match session.changes.has_changed() {
                     Ok(true) => {
