@@ -40,6 +40,8 @@ Usage:
   quorate lock|elect                   hold a lock or leadership, optionally while a command runs
   quorate status                       show the status of the endpoints
   quorate doctor                       say what is wrong with the cluster, and what to do
+  quorate top                          show who is using the cluster, or which prefixes take its space
+  quorate quota set|list|remove        limit the space of prefixes
   quorate endpoint status|health|hashkv
   quorate member list|add|remove|update|promote
   quorate auth enable|disable|status
@@ -57,6 +59,8 @@ Usage:
   quorate make-mirror ENDPOINT         copy keys to another cluster, and keep them up to date
   quorate check perf|datascale         measure the cluster's performance or memory use
   quorate completion bash|zsh|fish     print a shell completion script
+  quorate options                      list the flags that every command takes
+  quorate version                      print the version
 
 `quorate help COMMAND` shows examples and options.
 When invoked as `etcd`, `etcdctl` or `etcdutl`, it accepts that program's command line.

@@ -775,3 +775,66 @@ async fn a_canceled_backup_leaves_nothing_behind() {
         assert_eq!((client.wait().unwrap().code(), files()), (Some(5), 0));
     }
 }
+
+#[test]
+fn help_lists_every_command() {
+    let output = |word| {
+        let output = command(Path::new(BINARY)).arg(word).output().unwrap();
+        String::from_utf8(output.stdout).unwrap()
+    };
+    // A line such as `quorate lease grant|revoke` stands for `quorate-lease-grant` and more, as the man pages are named.
+    let (help, mut listed) = (output("--help"), vec!["quorate".to_owned()]);
+    let (_, usage) = help.split_once("Usage:").unwrap();
+    for line in usage.lines().filter_map(|it| it.strip_prefix("  quorate ")) {
+        let mut words = line.split(' ');
+        let (commands, below) = (words.next().unwrap(), words.next().unwrap_or(""));
+        for name in commands.split('|') {
+            listed.push(format!("quorate-{name}"));
+            listed.extend(below.split('|').map(|it| format!("quorate-{name}-{it}")));
+        }
+    }
+    let pages = output("manual");
+    has(&pages, "quorate-quota-set\n");
+    let all = pages.lines().chain(["quorate-dev", "quorate-init"]);
+    let missing = Vec::from_iter(all.filter(|page| !listed.iter().any(|it| it == page)));
+    assert_eq!(missing, [""; 0]);
+}
+
+#[test]
+fn command_of_a_watch_gets_its_events_revision_and_any_value() {
+    let server = Server::started(&[]);
+    let dir = server.place.data_dir.parent().unwrap();
+    // The longest value that fits in the variable.
+    let longest = (128 << 10) - "ETCD_WATCH_VALUE=\"\"\0".len();
+    let values = [
+        b"a\0\xff\n".to_vec(),
+        vec![b'v'; longest],
+        vec![b'v'; longest + 1],
+        vec![0; 200_000],
+    ];
+    for value in &values {
+        std::fs::write(dir.join("value"), value).unwrap();
+        let input = std::fs::File::open(dir.join("value")).unwrap();
+        let put = server.client().args(["put", "k"]).stdin(input).output();
+        assert!(put.unwrap().status.success());
+    }
+    server.text(&["del", "k"]);
+    let script = "r=$ETCD_WATCH_EVENT_REVISION; cat > $r; echo $r $ETCD_WATCH_REVISION ${#ETCD_WATCH_VALUE} >> seen
+                  test $r != 6";
+    let mut watch = server.client();
+    watch.args(["watch", "k", "--rev=1", "--", "sh", "-c", script]);
+    let said = String::from_utf8(watch.current_dir(dir).output().unwrap().stderr).unwrap();
+    has(&said, "error (exit status 1)");
+    assert_eq!(said.matches("too large").count(), 2, "{said}");
+    let seen = std::fs::read_to_string(dir.join("seen")).unwrap();
+    let lengths = [13, longest + 2, 0, 0, 2];
+    assert_eq!(seen.lines().count(), lengths.len(), "{seen}");
+    for ((revision, line), length) in (2..).zip(seen.lines()).zip(lengths) {
+        let numbers = Vec::from_iter(line.split(' ').map(|it| it.parse::<usize>().unwrap()));
+        assert_eq!([numbers[0], numbers[2]], [revision, length]);
+        assert!(numbers[1] >= revision, "{line}");
+        let input = std::fs::read(dir.join(revision.to_string())).unwrap();
+        let expected = values.get(revision - 2).map_or(&[][..], Vec::as_slice);
+        assert!(input == expected, "wrong input at revision {revision}");
+    }
+}

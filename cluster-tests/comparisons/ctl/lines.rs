@@ -119,7 +119,7 @@ watch '' w2 --rev 2 -- false
 watch w1 --rev 2 -- no-such-program x
 watch w1 --rev 2 -- /no/such/program
 watch w1 --rev 2 -- sh -c 'kill -9 $$'
-watch w1 --rev 2 -- sh -c 'env | grep ETCD_WATCH | sort; exit 3'
+watch w1 --rev 2 -- sh -c 'env | grep ETCD_WATCH | grep -v EVENT_REVISION | sort; exit 3'
 watch w --prefix --rev 2 -- sh -c 'echo $ETCD_WATCH_EVENT_TYPE; test $ETCD_WATCH_EVENT_TYPE = PUT'
 lock
 lock jobs true

@@ -1,6 +1,7 @@
 //! This process's resource usage, open file limit, terminal, parent and children.
 #![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
 
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{
     Pid, Resource, Rlimit, Signal, getpid, getppid, getrlimit, kill_process, set_child_subreaper,
     set_parent_process_death_signal, setrlimit,
@@ -8,6 +9,8 @@ use rustix::process::{
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::FileExt;
+use std::process::Stdio;
 
 const STAT: &str = "/proc/self/stat";
 const OPEN_FILES: &str = "/proc/self/fd";
@@ -25,6 +28,13 @@ pub struct ProcessUsage {
     pub virtual_bytes: u64,
     /// Seconds since 1970.
     pub start_time_seconds: f64,
+}
+
+/// A child's stdin with these bytes. It is a file in memory, because a pipe would block us if the child didn't read it.
+pub fn input_of(bytes: &[u8]) -> io::Result<Stdio> {
+    let file = fs::File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
+    file.write_all_at(bytes, 0)?;
+    Ok(file.into())
 }
 
 /// Raises the soft limit on open files to the hard limit, as every Go program does at startup. The soft limit is

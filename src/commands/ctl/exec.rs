@@ -28,9 +28,13 @@ pub(super) struct Ended {
 }
 
 /// Runs a non-empty command to completion, with `variables` added to its environment. As in etcdctl, it inherits stdout
-/// and stderr and has no stdin.
-pub(super) async fn run(command: &[OsString], variables: &[(&str, OsString)]) -> Result<(), Ended> {
-    Running::start(command, variables)?.wait().await
+/// and stderr.
+pub(super) async fn run(
+    command: &[OsString],
+    variables: &[(&str, OsString)],
+    input: Stdio,
+) -> Result<(), Ended> {
+    Running::start_with(command, variables, input)?.wait().await
 }
 
 /// A command that was started as for [`run`].
@@ -46,6 +50,14 @@ impl Running {
         command: &[OsString],
         variables: &[(&str, OsString)],
     ) -> Result<Self, Ended> {
+        Self::start_with(command, variables, Stdio::null())
+    }
+
+    fn start_with(
+        command: &[OsString],
+        variables: &[(&str, OsString)],
+        input: Stdio,
+    ) -> Result<Self, Ended> {
         let (program, arguments) = match command {
             [program, arguments @ ..] => (program.as_os_str(), arguments),
             [] => (OsStr::new(""), command),
@@ -53,7 +65,7 @@ impl Running {
         let child = Command::new(program)
             .args(arguments)
             .envs(variables.iter().map(|(name, value)| (name, value)))
-            .stdin(Stdio::null())
+            .stdin(input)
             .spawn();
         let mark = variables.first();
         let mark = mark.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
@@ -184,7 +196,7 @@ mod tests {
     async fn end_of(words: &[&str]) -> Result<(), (String, u8)> {
         let words: Vec<OsString> = words.iter().map(OsString::from).collect();
         let variables = [("QUORATE_TEST", OsString::from("7"))];
-        let ended = run(&words, &variables).await;
+        let ended = run(&words, &variables, Stdio::null()).await;
         ended.map_err(|ended| (ended.text, ended.code))
     }
 

@@ -6,19 +6,26 @@ use super::outcome::{Done, Failure, complain, write_out};
 use super::print::Answer;
 use super::session::Session;
 use super::usage;
-use super::{exec, go};
+use super::{exec, go, terminal};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::env::process::input_of;
 use quorate_client::Watch;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
+use quorate_proto::mvccpb::Event;
 use std::ffi::{OsStr, OsString};
 use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
 use tokio::sync::{broadcast, mpsc};
 
 const BAD_NUMBER: &str = "bad number of arguments";
 const BAD_NUMBER_ENVIRONMENT: &str = "bad number of arguments (found conflicting environment key)";
 const BAD_NUMBER_SEPARATOR: &str = "bad number of arguments (found separator --, but no commands)";
+
+const VALUE: &str = "ETCD_WATCH_VALUE";
+/// Linux starts no program with a longer variable, counting its name (`MAX_ARG_STRLEN` with pages of 4 KiB).
+const VARIABLE_BYTES_MAX: usize = 128 << 10;
 
 /// The maximum number of interactive lines that are read but not yet parsed.
 const LINES_MAX: usize = 16;
@@ -149,22 +156,46 @@ async fn handle_response(
         return Ok(());
     }
     for event in answer.events {
-        let quoted = |bytes: &[u8]| OsString::from(go::quote(bytes));
-        let kind = quoted(event.r#type().as_str_name().as_bytes());
-        let kv = event.kv.unwrap_or_default();
-        let variables = [
-            ("ETCD_WATCH_REVISION", revision.to_string().into()),
-            ("ETCD_WATCH_EVENT_TYPE", kind),
-            ("ETCD_WATCH_KEY", quoted(&kv.key)),
-            ("ETCD_WATCH_VALUE", quoted(&kv.value)),
-        ];
-        if let Err(ended) = exec::run(command, &variables).await {
+        if let Err(why) = run_command(command, revision, event).await {
             let command = exec::quoted(command);
-            complain(&format!("command {command} error ({})", ended.text));
+            complain(&format!("command {command} error ({why})"));
             return Err(Failure::silent());
         }
     }
     Ok(())
+}
+
+/// Runs the command for one event. `revision` is that of the response, which is later than the event's while the watch
+/// catches up.
+async fn run_command(command: &[OsString], revision: i64, event: Event) -> Result<(), String> {
+    let quoted = |bytes: &[u8]| OsString::from(go::quote(bytes));
+    let kind = quoted(event.r#type().as_str_name().as_bytes());
+    let kv = event.kv.unwrap_or_default();
+    let (mut value, mut input) = (quoted(&kv.value), Stdio::null());
+    // Under etcdctl's name, the command has no input, so it must not run without the variable.
+    if !terminal::has_etcds_name() {
+        let file = input_of(&kv.value);
+        input = file.map_err(|error| format!("cannot pass the value: {error}"))?;
+        if VALUE.len() + value.len() + "=\0".len() > VARIABLE_BYTES_MAX {
+            complain(&format!(
+                "Warning: the value of {} is too large for {VALUE}, which is empty. The command can read it from stdin.",
+                terminal::word(&kv.key)
+            ));
+            value.clear();
+        }
+    }
+    let variables = [
+        ("ETCD_WATCH_REVISION", revision.to_string().into()),
+        (
+            "ETCD_WATCH_EVENT_REVISION",
+            kv.mod_revision.to_string().into(),
+        ),
+        ("ETCD_WATCH_EVENT_TYPE", kind),
+        ("ETCD_WATCH_KEY", quoted(&kv.key)),
+        (VALUE, value),
+    ];
+    let ran = exec::run(command, &variables, input).await;
+    ran.map_err(|ended| ended.text)
 }
 
 /// What a line of the interactive mode asks for.

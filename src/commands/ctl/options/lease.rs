@@ -9,7 +9,7 @@ use std::time::Duration;
 pub(crate) struct Watch {
     /// [key or prefix] [range_end]
     pub(crate) arguments: Vec<OsString>,
-    /// [exec-command arg1 arg2 ...], run for each event
+    /// [exec-command arg1 arg2 ...], run for each event, with the value on stdin and the revision in ETCD_WATCH_EVENT_REVISION
     #[arg(last = true)]
     pub(crate) command: Vec<OsString>,
     /// Interactive mode
