@@ -11,9 +11,22 @@ use crate::run::plan::Kind;
 use crate::run::{command, matrix, moving};
 use crate::story;
 use anyhow::{Result, ensure};
+use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::runtime::Runtime;
+
+/// The error of a run that found nothing wrong, but didn't pass either. Its exit status is 3.
+#[derive(Debug)]
+pub struct Inconclusive;
+
+impl fmt::Display for Inconclusive {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("the run is not conclusive")
+    }
+}
+
+impl std::error::Error for Inconclusive {}
 
 #[derive(clap::Subcommand)]
 pub enum Command {
@@ -23,7 +36,7 @@ pub enum Command {
     /// status is 0 only if every judge passed, including those of availability, and the run was a meaningful test.
     ///
     /// To test your own program: quorate-lab run --fault 'isolate-leader at 5s for 10s' -- ./my-service. The exit status
-    /// is then 0 unless that program failed, or safety was violated.
+    /// is then 1 if that program failed or safety was violated, and 3 if the run proves too little.
     Run(Box<Run>),
     /// Replay stories: scripted partitions, whose output must match the recorded one
     Script {

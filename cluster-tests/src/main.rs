@@ -192,7 +192,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("cluster-tests: {error:#}");
-            ExitCode::FAILURE
+            ExitCode::from(cluster_tests::trial::command::Exit::of(&error) as u8)
         }
     }
 }

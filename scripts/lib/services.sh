@@ -52,7 +52,7 @@ test_careless() {
 }
 
 test_first_example() {
-    local store
+    local store status=0
     for store in quorate etcd; do
         test_program "first-$store" --cluster "$store" --nemesis none -- "$TARGET/debug/examples/put_and_watch"
         has_line "first-$store" '^swapped: true$'
@@ -60,6 +60,9 @@ test_first_example() {
     done
     ! test_program failing --nemesis none -- sh -c 'exit 3' || die "a program that failed has passed"
     has_line failing '^Failed: .*The program failed .*status: 3'
+    test_program idle --nemesis none -- true || status=$?
+    expect "the exit status of a run without a call" 3 "$status"
+    has_line idle '^Proves too little: .* It made no call'
 }
 
 test_services() {

@@ -245,6 +245,12 @@ fn own(program: Program, dir: &Path) -> Subject {
 
 /// Runs the traps numbered in `only`, or all traps if it is empty, on each of `programs`.
 pub async fn run(dir: &Path, programs: &[Program], only: &[u32]) -> Result<()> {
+    for number in only {
+        ensure!(
+            TRAPS.iter().any(|it| it.0 == *number),
+            "there is no trap {number}"
+        );
+    }
     let mut failed = String::new();
     for &program in programs {
         println!("{program}");

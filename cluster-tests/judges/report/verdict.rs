@@ -67,6 +67,10 @@ pub fn breaks_safety(finding: &Finding) -> bool {
     finding.verdict.is_violation() && is_about_safety(finding)
 }
 
+pub fn leaves_safety_open(finding: &Finding) -> bool {
+    finding.verdict == Verdict::Unknown && is_about_safety(finding)
+}
+
 /// What every report says first: whether safety held, and then whether the cluster was available.
 pub fn first_things(findings: &[Finding], about: &About) -> String {
     let worst = |is_wanted: fn(&Finding) -> bool| {

@@ -12,6 +12,7 @@
 //! | `traffic` | what the program sent and received, as data |
 //! | `truth` | the events and the ends of leases, as the members report them |
 //! | `gaps` `hints` | compare the two; find the usual mistakes |
+//! | `outcome` | whether the run passed, failed or proves too little |
 //! | `view` | the summary, and the report's section |
 
 mod child;
@@ -20,6 +21,7 @@ mod gaps;
 mod gateway;
 mod grpc;
 mod hints;
+mod outcome;
 mod tap;
 #[cfg(test)]
 mod tests;
@@ -30,6 +32,7 @@ mod view;
 use crate::cluster::program::which;
 use crate::cluster::store::shell_line;
 use crate::cluster::warden::STOP_SIGNALS;
+use crate::partition::Inconclusive;
 use crate::run::plan::Plan;
 use crate::run::progress::{Progress, Terminal};
 use crate::run::sampler::Leadership;
@@ -39,13 +42,14 @@ use anyhow::{Context as _, Result};
 use child::Ending;
 use futures_util::future::select_all;
 use lab_judges::judge::cause::Cause;
-use lab_judges::judge::finding::{Finding, Verdict};
+use lab_judges::judge::finding::Finding;
 use lab_judges::judge::judge;
 use lab_judges::namespace::{self, Namespace};
 use lab_judges::record::recorder::Recorder;
 use lab_judges::record::recording::Recording;
+use lab_judges::report::Report;
 use lab_judges::report::verdict::{Overall, breaks_safety, first_things};
-use lab_judges::report::{Report, text::counted};
+use outcome::{Evidence, is_test_runner};
 use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
@@ -71,8 +75,9 @@ pub struct Arguments {
     pub command: Vec<String>,
 }
 
-/// Runs the program under the plan's faults. Returns true unless it failed, or the cluster broke a promise of safety.
-pub async fn run(arguments: &Arguments, plan: &Plan, dir: &Path) -> Result<bool> {
+/// Runs the program under the plan's faults. Returns whether it passed, or [`Inconclusive`] if it neither passed nor
+/// failed. `is_timed` means that the user chose when the program is stopped.
+pub async fn run(arguments: &Arguments, plan: &Plan, is_timed: bool, dir: &Path) -> Result<bool> {
     let name = arguments.command.first().context("no program")?;
     which(name).with_context(|| format!("{name} is not an executable file"))?;
     let mut signals = Vec::new();
@@ -125,12 +130,17 @@ pub async fn run(arguments: &Arguments, plan: &Plan, dir: &Path) -> Result<bool>
     recording.about.load = machine_load();
     recording.about.interrupted = !is_complete(&recording, ending);
     let view = View::new(&traffic, &truth, ending, plan.nodes);
-    let is_safe = tokio::task::block_in_place(|| conclude(arguments, &recording, &view, dir))?;
+    let (overall, is_safe) =
+        tokio::task::block_in_place(|| conclude(arguments, is_timed, &recording, &view, dir))?;
     match is_safe {
         true => verdict::erase_data(plan)?,
         false => println!("data and logs of the members: {}", plan.data.display()),
     }
-    Ok(is_safe && ending.is_success())
+    match overall {
+        Overall::Passed => Ok(true),
+        Overall::Failed => Ok(false),
+        Overall::Undecided | Overall::Vacuous | Overall::Troubled => Err(Inconclusive.into()),
+    }
 }
 
 /// Waits until the last fault has ended, and then for the rest of the planned time.
@@ -171,39 +181,28 @@ fn findings(recording: &Recording, disturbance: Option<&str>) -> Vec<Finding> {
     findings
 }
 
-/// Writes the report, and prints the summary. Returns whether the cluster was safe.
+/// Writes the report, and prints the summary. Returns the verdict, and whether the cluster was safe.
 fn conclude(
     arguments: &Arguments,
+    is_timed: bool,
     recording: &Recording,
     view: &View<'_>,
     dir: &Path,
-) -> Result<bool> {
+) -> Result<(Overall, bool)> {
     recording.save(dir, false)?;
     let (about, disturbance) = (&recording.about, view.traffic.disturbance);
     let findings = findings(recording, disturbance);
     let struck = recording.windows.iter().filter(|it| it.skipped.is_none());
-    let struck = struck.filter(|it| it.began < view.ending.at).count();
-    let planned = recording.schedule.steps.len();
-    let is_safe = !findings.iter().any(breaks_safety);
-    let passed = view.ending.is_success() && is_safe;
-    let (overall, doubt) = match () {
-        () if view.ending.stop == Some(child::Stop::Interrupted) && is_safe => {
-            (Overall::Troubled, String::new())
-        }
-        () if !passed => (Overall::Failed, String::new()),
-        () if view.traffic.calls.is_empty() && view.traffic.watchers.is_empty() => (
-            Overall::Vacuous,
-            " It made no call at the endpoints in ETCDCTL_ENDPOINTS.".to_owned(),
-        ),
-        () if struck < planned => {
-            let planned = counted(planned as u64, "fault", "faults");
-            (Overall::Vacuous, format!(" It met {struck} of {planned}."))
-        }
-        () if findings.iter().all(|it| it.verdict != Verdict::Passed) => {
-            (Overall::Vacuous, String::new())
-        }
-        () => (Overall::Passed, String::new()),
-    };
+    let (overall, doubt) = Evidence {
+        traffic: view.traffic,
+        ending: view.ending,
+        faults: &Vec::from_iter(struck.map(|it| it.began)),
+        planned: recording.schedule.steps.len(),
+        findings: &findings,
+        has_trouble: !about.trouble.is_empty(),
+        may_be_cut_off: !is_timed && is_test_runner(&arguments.command),
+    }
+    .verdict();
     let first = first_things(&findings, about);
     let remark = disturbance
         .map(|what| format!("The program {what}, which can get in the way of the judges."));
@@ -236,7 +235,7 @@ fn conclude(
     view.lines().iter().for_each(|it| println!("  {it}"));
     println!("again:   {}", about.command);
     println!("report:  {}", report.write(dir)?.display());
-    Ok(is_safe)
+    Ok((overall, !findings.iter().any(breaks_safety)))
 }
 
 /// Prints the faults as they begin, and ends the run when the program has ended.

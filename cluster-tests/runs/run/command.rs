@@ -118,7 +118,8 @@ pub async fn run(arguments: &Arguments, program: &application::Arguments) -> Res
         }
     }
     if has_program {
-        return Box::pin(application::run(program, &plan, &dir)).await;
+        let is_timed = arguments.time.is_some();
+        return Box::pin(application::run(program, &plan, is_timed, &dir)).await;
     }
     let recording = Box::pin(super::run(&plan)).await?;
     let control = arguments.control.clone().or_else(|| control_of(&plan));

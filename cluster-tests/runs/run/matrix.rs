@@ -115,7 +115,7 @@ pub struct Matrix {
     pub rows: Vec<Row>,
 }
 
-/// Runs every fault. Returns true if every row passed.
+/// Runs every fault. Returns true if every row passed, and the cluster supported at least one fault.
 pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     let begun = Instant::now();
     let base = plan(arguments)?;
@@ -167,7 +167,8 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     matrix.save(&dir)?;
     println!("\n{}", matrix.text());
     println!("again:   {}\nreports: {}", matrix.command(), dir.display());
-    Ok(matrix.rows.iter().all(|row| row.passed))
+    let was_judged = |row: &Row| row.cells.contains(&Cell::Passed);
+    Ok(matrix.rows.iter().all(|row| row.passed) && matrix.rows.iter().any(was_judged))
 }
 
 /// Runs one fault.

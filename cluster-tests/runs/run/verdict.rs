@@ -6,7 +6,7 @@ use lab_judges::judge::finding::Finding;
 use lab_judges::judge::judge;
 use lab_judges::record::recording::Recording;
 use lab_judges::report::coverage::coverage;
-use lab_judges::report::verdict::sentences;
+use lab_judges::report::verdict::{Overall, overall, sentences};
 use lab_judges::report::{self, Report, page, summary};
 use std::path::{Path, PathBuf};
 
@@ -18,10 +18,11 @@ pub struct Judged {
 }
 
 impl Judged {
-    /// Whether every judge passed and nothing went wrong with the run itself.
+    /// Whether the printed verdict is "Passed".
     pub fn passed(&self, recording: &Recording) -> bool {
-        let failed = self.findings.iter().any(|f| f.verdict.fails_run());
-        !failed && recording.about.trouble.is_empty() && !recording.about.interrupted
+        let about = &recording.about;
+        let is_troubled = !about.trouble.is_empty() || about.interrupted;
+        overall(&self.findings, is_troubled) == Overall::Passed
     }
 }
 

@@ -76,13 +76,13 @@ fn main() -> ExitCode {
     ExitCode::from(exit as u8)
 }
 
-/// Gives a command the exit status that it has in `scripts/partition`: 1 unless it passed.
+/// Gives a command the exit status that it has in `scripts/partition`.
 fn strictly(command: impl FnOnce(&Runtime) -> anyhow::Result<()>) -> Result<Exit, Failure> {
     let runtime = Runtime::new().map_err(anyhow::Error::from);
     let outcome = runtime.and_then(|runtime| command(&runtime));
     outcome
         .map(|()| Exit::Kept)
-        .map_err(|error| (Exit::Broken, error))
+        .map_err(|error| (Exit::of(&error), error))
 }
 
 fn export(dir: &Path) -> anyhow::Result<Exit> {

@@ -27,6 +27,16 @@ pub enum Exit {
     NotStarted = 4,
 }
 
+impl Exit {
+    /// The status for the error of any command except `judge`.
+    pub fn of(error: &anyhow::Error) -> Self {
+        match error.is::<lab_runs::partition::Inconclusive>() {
+            true => Self::Inconclusive,
+            false => Self::Broken,
+        }
+    }
+}
+
 /// The command-line arguments of `quorate-lab judge`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = after_help())]
