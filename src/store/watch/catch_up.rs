@@ -10,8 +10,11 @@ use super::stream::WatchId;
 use crate::mvcc::{Change, Error, EventSpan, ReadView};
 use quorate_base::canary::{Canary, LOST_REVISIONS, planted};
 use quorate_base::memory::Reservation;
-use quorate_base::types::Revision;
+use quorate_base::types::{RangeEnd, Revision};
 use std::sync::Arc;
+
+/// Looking up one key costs about as much as reading this many events.
+const EVENTS_PER_LOOKUP: i64 = 16;
 
 /// What to read, and for which watchers.
 #[derive(Debug)]
@@ -131,7 +134,9 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
     let mut walk = Walk::new(&readers, plan.limits);
     let until = plan.until.unwrap_or(Revision::MAX).min(view.revision());
     let next = match from {
-        Some(from) if from <= until => walk.go(view, plan, from, until)?,
+        Some(from) if from <= until && !are_unchanged(view, &readers, until - from)? => {
+            walk.go(view, plan, from, until)?
+        }
         _ => until + 1,
     };
     let whole_before = walk.long.unwrap_or(next);
@@ -197,6 +202,25 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
         next,
         bytes: walk.bytes,
     })
+}
+
+/// Whether every watcher has a single key that exists and hasn't changed, so that `revisions` revisions needn't be read.
+/// When many clients join a lock's queue together, each would otherwise read the joins of all the others.
+fn are_unchanged(view: &ReadView<'_>, readers: &[&Planned], revisions: i64) -> Result<bool, Error> {
+    if usize::try_from(revisions / EVENTS_PER_LOOKUP).is_ok_and(|it| it < readers.len()) {
+        return Ok(false);
+    }
+    for planned in readers {
+        let range = &planned.interest.range;
+        let meta = match range.end {
+            RangeEnd::Single => view.source().get_meta(&range.start)?,
+            RangeEnd::Before(_) | RangeEnd::Unbounded => None,
+        };
+        if meta.is_none_or(|it| it.modified >= planned.next) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 struct Walk {

@@ -11,6 +11,7 @@
 use super::index::CountIndex;
 use super::next_page::NextPages;
 use crate::mvcc::Error;
+use crate::mvcc::read::by_age::Ages;
 use crate::mvcc::read::state_cursor::{At, Source, StateCursor};
 use crate::mvcc::store::row::read_event;
 use crate::storage::{Bounds, Family, Scan, keys};
@@ -24,6 +25,8 @@ pub struct CountedSource<'a> {
     pub index: Option<&'a CountIndex>,
     /// Cached counts for paginated lists. `None` for the writer, because its changes may still be rolled back.
     pub pages: Option<&'a NextPages>,
+    /// `None` while the engine holds changes that aren't committed yet.
+    pub(in crate::mvcc) ages: Option<Ages<'a>>,
     /// The latest revision, including the overlay.
     pub revision: Revision,
 }

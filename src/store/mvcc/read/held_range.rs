@@ -51,6 +51,7 @@ impl HeldRange {
             index: before.index,
             // The cached counts are for whole revisions, and this may be the middle of one.
             pages: None,
+            ages: before.ages,
             revision: self.revision,
         };
         range_within(&state, &self.query, allowance)

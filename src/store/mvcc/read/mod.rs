@@ -2,6 +2,7 @@
 //!
 //! * [`read_view`]: a consistent view of one published batch.
 //! * [`range`]: etcd's Range, with limits, sorting and filters.
+//! * `by_age`: the oldest or newest key of a long queue, without a scan.
 //! * [`state_cursor`]: the live keys of a range at a revision.
 //! * [`pieces`]: streams a range in chunks, from a [`held_view`].
 //! * [`held_range`]: a transaction's range, read after the transaction was applied.
@@ -12,6 +13,7 @@
 //!   of two revisions.
 //! * Long scans that run in steps: mass [`deletions`], and space [`usage`] under a prefix.
 
+pub(super) mod by_age;
 pub mod changes;
 pub mod deletions;
 pub mod diff;

@@ -4,10 +4,11 @@
 //! 1. `count` is the number of live keys in the range at the revision. It ignores the limit and the filters.
 //! 2. Keys are filtered, sorted, and truncated to the limit. `more` reports whether any were truncated.
 //!
-//! Only sorting needs to scan all keys. Otherwise the scan stops at one key past the limit, and the count comes
+//! Only sorting needs to scan all keys, unless [`by_age`] has the answer. Otherwise the scan stops at one key past the limit, and the count comes
 //! from the index. We keep one of etcd's quirks: with no sort order and a sort target other than the key, it sorts
 //! only the first limit + 1 keys in key order.
 
+use super::by_age;
 use super::large_values::MissingValues;
 use super::state_cursor::{At, StateCursor};
 use crate::mvcc::count::at_revision::CountedSource;
@@ -54,7 +55,7 @@ pub fn check_revision_in_txn(head: &Head, revision: Revision) -> Result<(), Refu
 }
 
 /// A scan of more keys than this counts as long. It takes about half a millisecond.
-const LONG_SCAN_KEYS: i64 = 2048;
+pub(super) const LONG_SCAN_KEYS: i64 = 2048;
 
 /// Size of one allocation that several rows share.
 const ARENA_BYTES: usize = 64 << 10;
@@ -158,7 +159,18 @@ pub(crate) fn range_within(
             .retain(|kv| allowance.take(pair_bytes(&kv.key, &kv.value)));
         return Ok(found);
     }
-    list(state, query, at, &filters, allowance)
+    let Some(ages) = state
+        .ages
+        .filter(|_| at == At::Latest && by_age::fits(query))
+    else {
+        return list(state, query, at, &filters, allowance);
+    };
+    if let Some(found) = ages.find(state.source, query, allowance)? {
+        return Ok(found);
+    }
+    let found = list(state, query, at, &filters, allowance)?;
+    ages.note_scan(&query.range, found.count);
+    Ok(found)
 }
 
 /// Estimates a pair's memory, including an allowance for spare capacity in the result's vector and in the arena.

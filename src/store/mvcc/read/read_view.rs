@@ -1,5 +1,6 @@
 //! A consistent view of the state. All of its results come from one published batch.
 
+use super::by_age::AgeIndexes;
 use super::events::EventCursor;
 use super::history::superseded;
 use super::range::{check_revision, range_within};
@@ -29,6 +30,7 @@ pub struct ReadView<'a> {
     view: View<'a>,
     published: Arc<Published>,
     pages: &'a NextPages,
+    ages: &'a AgeIndexes,
     compaction_hashes: &'a CompactionHashes,
 }
 
@@ -37,12 +39,14 @@ impl<'a> ReadView<'a> {
         view: View<'a>,
         published: Arc<Published>,
         pages: &'a NextPages,
+        ages: &'a AgeIndexes,
         compaction_hashes: &'a CompactionHashes,
     ) -> Self {
         Self {
             view,
             published,
             pages,
+            ages,
             compaction_hashes,
         }
     }
@@ -265,6 +269,7 @@ impl<'a> ReadView<'a> {
             source: self.source(),
             index: self.published.index.as_ref(),
             pages: Some(self.pages),
+            ages: Some(self.ages.at(self.head())),
             revision: self.published.head.revision,
         }
     }

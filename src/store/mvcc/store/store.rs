@@ -8,6 +8,7 @@ use crate::mvcc::count::next_page::NextPages;
 use crate::mvcc::hash::compaction_hashes::CompactionHashes;
 use crate::mvcc::hash::digest::{Mark, Marks};
 use crate::mvcc::hash::state_hash::state_hash;
+use crate::mvcc::read::by_age::AgeIndexes;
 use crate::mvcc::{
     Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, LeaseFeed, Lineage, Members,
     Quotas, ReadView, Restoration, StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
@@ -144,6 +145,7 @@ pub struct Store {
     meters: Arc<StoreMeters>,
     published: ArcSwap<Published>,
     pages: NextPages,
+    pub(in crate::mvcc) ages: AgeIndexes,
     pub(super) compaction_hashes: CompactionHashes,
     writing: Mutex<()>,
     /// The floors of all published batches that a view may still hold.
@@ -177,6 +179,7 @@ impl Store {
             engine,
             meters: options.meters.clone(),
             pages: NextPages::default(),
+            ages: AgeIndexes::default(),
             compaction_hashes: CompactionHashes::default(),
             published: ArcSwap::from_pointee(published),
             writing: Mutex::new(()),
@@ -220,7 +223,13 @@ impl Store {
             if let Some(view) = view {
                 let published = arc_swap::Guard::into_inner(published);
                 let hashes = &self.compaction_hashes;
-                return Ok(ReadView::new(view, published, &self.pages, hashes));
+                return Ok(ReadView::new(
+                    view,
+                    published,
+                    &self.pages,
+                    &self.ages,
+                    hashes,
+                ));
             }
             // A batch was written and is about to be published. That takes microseconds and cannot fail.
             quorate_base::env::threads::yield_now();
@@ -234,7 +243,13 @@ impl Store {
     pub fn newest(&self) -> ReadView<'_> {
         let published = self.published.load_full();
         let hashes = &self.compaction_hashes;
-        ReadView::new(self.engine.latest(), published, &self.pages, hashes)
+        ReadView::new(
+            self.engine.latest(),
+            published,
+            &self.pages,
+            &self.ages,
+            hashes,
+        )
     }
 
     /// The first corrupt row or file that a read has found, if any.

@@ -368,6 +368,8 @@ impl WriteTxn<'_> {
             source,
             index: self.writer.latest.index.as_ref(),
             pages: None,
+            ages: (!self.writer.is_staging)
+                .then(|| self.writer.store.ages.at(&self.writer.latest.head)),
             revision: self.revision(),
         })
     }
