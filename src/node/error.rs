@@ -65,6 +65,10 @@ pub enum NodeError {
     /// serve it.
     #[error("this member is waiting for a quorum")]
     NoQuorum,
+    /// This member has a leader and a quorum, but the answer took too long. The request was not executed, or is safe to
+    /// repeat.
+    #[error("this member or its leader is too busy to answer in time")]
+    Busy,
     #[error("server stopped")]
     Stopped,
     #[error("authentication failed, password was given for no password user")]

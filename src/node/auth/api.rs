@@ -157,7 +157,7 @@ impl Authenticator {
             }
             // The token may well be valid, and calling it invalid would end a Go client's watch for good.
             Err(NodeError::Timeout | NodeError::Stopped) if self.known(&id)?.is_none() => {
-                return Err(NodeError::NoQuorum);
+                return Err(self.reads.availability.overdue());
             }
             Err(error) => tracing::debug!(%error, "cannot catch up before checking unknown token"),
         }

@@ -133,6 +133,15 @@ impl AvailabilityWatch {
         }
     }
 
+    /// The error for a request that is safe to repeat, and has waited too long.
+    pub(crate) fn overdue(&self) -> NodeError {
+        let has_majority = !self.is_in_minority(self.replica.raft_status().voters.iter());
+        match self.now() == Serving && self.has_leader() && has_majority {
+            true => NodeError::Busy,
+            false => NodeError::NoQuorum,
+        }
+    }
+
     pub fn now(&self) -> Availability {
         self.verdict().state
     }

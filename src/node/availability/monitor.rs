@@ -67,10 +67,6 @@ impl AvailabilityWatch {
                     .leader
                     .is_none_or(|leader| !report.unreachable.contains(&leader))
         });
-        let peers = consensus.peers();
-        let responds = |node: &&NodeId| {
-            **node == me || peers.of(**node).is_active() || peers.is_responding(**node)
-        };
         Observation {
             leader: match status.leader {
                 // Treat a stuck or diverged member as leaderless, because it can't serve clients even with a leader.
@@ -81,8 +77,7 @@ impl AvailabilityWatch {
                 Some(_) => Leader::OnlyHeard,
             },
             others_have_leader: !led.is_empty(),
-            is_in_minority: status.voters.iter().filter(responds).count()
-                <= status.voters.len() / 2,
+            is_in_minority: self.is_in_minority(status.voters.iter()),
             // Pick the peer that has applied the most, because a lagging peer would reject the calls.
             detour: usable
                 .max_by_key(|(_, report)| report.applied)
@@ -111,6 +106,21 @@ impl AvailabilityWatch {
                 duration: consensus.election_duration(),
             },
         }
+    }
+
+    /// Whether too few of these voters respond to make a majority.
+    pub(super) fn is_in_minority<'v>(
+        &self,
+        voters: impl ExactSizeIterator<Item = &'v NodeId>,
+    ) -> bool {
+        let (me, peers) = (
+            self.replica.identity.member_id,
+            self.replica.consensus.peers(),
+        );
+        let responds = |node: &&NodeId| {
+            **node == me || peers.of(**node).is_active() || peers.is_responding(**node)
+        };
+        voters.len() / 2 >= voters.filter(responds).count()
     }
 
     fn publish(&self, verdict: Verdict) {

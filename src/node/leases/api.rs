@@ -205,7 +205,7 @@ impl Leases {
             }
             let Some(extended) = limit.extended(seen, now) else {
                 self.renewal_wait.lock().ran_out(limit);
-                return Err(NodeError::NoQuorum);
+                return Err(self.reads.availability.overdue());
             };
             (longest, limit) = (extended, extended);
         };

@@ -54,8 +54,16 @@ struct Waiter {
     reply: oneshot::Sender<Result<Reply, NodeError>>,
     if_cut_off: IfCutOff,
     outlives_leader: bool,
+    tracking: Tracking,
+}
+
+/// How a caller learns the outcome of its command if the leader's response doesn't arrive in time.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Tracking {
     /// Set if another member has relayed the command.
-    ticket: Option<u64>,
+    pub(super) ticket: Option<u64>,
+    /// See [`Requester`](super::Requester).
+    pub(super) outlasts_deadline: bool,
 }
 
 impl Waiter {
@@ -168,14 +176,14 @@ impl Batch {
         deadline: Instant,
         reply: oneshot::Sender<Result<Reply, NodeError>>,
         if_cut_off: IfCutOff,
-        ticket: Option<u64>,
+        tracking: Tracking,
     ) {
         let waiter = Waiter {
             deadline,
             reply,
             if_cut_off,
             outlives_leader: outlives_leader(command),
-            ticket,
+            tracking,
         };
         if !waiter.waits(self.begun) {
             // Send an explicit timeout, in case the caller polls the channel before its own timer.
@@ -210,7 +218,7 @@ impl Batch {
         if let Some(stamp) = stamp {
             builder.stamp(stamp);
             for (at, waiter) in self.waiters.iter().enumerate() {
-                if let Some(ticket) = waiter.ticket {
+                if let Some(ticket) = waiter.tracking.ticket {
                     builder.ticket(ticket, at, stamp.term);
                 }
             }
@@ -307,6 +315,12 @@ impl Batch {
         Unanswered(left)
     }
 
+    /// Ends a batch whose outcome is still unknown at its deadline. Returns the callers that keep waiting.
+    pub(super) fn time_out(mut self, error: NodeError) -> Unanswered {
+        self.fail_other_members(ProposeFailure::Unknown);
+        Unanswered(self.waiters.into_iter().enumerate().collect()).time_out(error)
+    }
+
     /// Sends the replies, or the error, to each caller that is still there.
     pub(super) fn answer(mut self, outcome: Result<AppliedBatch, NodeError>) {
         let AppliedBatch { at, replies } = match outcome {
@@ -336,11 +350,27 @@ impl Batch {
     }
 }
 
-/// Callers whose commands have been applied, and who wait for this member's own replies. Each has its index in the batch.
+/// Callers who wait for the replies that this member builds when it applies their commands. Each has its index in the batch.
 pub(super) struct Unanswered(Vec<(usize, Waiter)>);
 
 impl Unanswered {
-    /// `replies` are those of the whole batch, or none if this member never built them.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Fails the callers that wait only until their deadline, and returns the others.
+    pub(super) fn time_out(self, error: NodeError) -> Self {
+        let stays = |(_, waiter): &(usize, Waiter)| waiter.tracking.outlasts_deadline;
+        let (stay, leave) = self.0.into_iter().partition(stays);
+        Self(leave).fail(error);
+        Self(stay)
+    }
+
+    pub(super) fn fail(self, error: NodeError) {
+        self.0.into_iter().for_each(|(_, it)| it.fail(error));
+    }
+
+    /// `replies` are those of the whole batch.
     pub(super) fn answer(self, mut replies: Vec<Reply>) {
         for (at, waiter) in self.0.into_iter().rev() {
             replies.truncate(at + 1);
@@ -375,7 +405,7 @@ mod tests {
             deadline,
             reply,
             IfCutOff::Reject,
-            None,
+            Tracking::default(),
         );
         client
     }
@@ -525,7 +555,7 @@ mod tests {
             deadline,
             reply,
             IfCutOff::Wait,
-            None,
+            Tracking::default(),
         );
         assert!(batch.close());
         batch.reject_clients();
@@ -546,7 +576,7 @@ mod tests {
             batch.deadline,
             reply,
             IfCutOff::Wait,
-            None,
+            Tracking::default(),
         );
         assert!(batch.close());
         batch.renew();

@@ -1,6 +1,6 @@
 //! The callers' end of the command queue.
 
-use super::batch::IfCutOff;
+use super::batch::{IfCutOff, Tracking};
 use super::batcher::Batcher;
 use super::command_size::command_bytes;
 use super::key_length;
@@ -24,6 +24,9 @@ pub struct Requester<'a> {
     pub remote: &'a str,
     /// The [ticket](super::Ticket) of the member that has relayed the write.
     pub ticket: Option<u64>,
+    /// Whether to keep waiting for the outcome of a write that was proposed before its deadline. The write then fails
+    /// with [`NodeError::TimeoutLeaderFail`] if its outcome can never be known.
+    pub outlasts_deadline: bool,
 }
 
 impl<'a> From<&'a str> for Requester<'a> {
@@ -124,7 +127,10 @@ impl Proposer {
             sender: pending.as_ref().map_or(Sender::Quiet, |it| it.sender),
             deadline,
             if_cut_off,
-            ticket: requester.ticket,
+            tracking: Tracking {
+                ticket: requester.ticket,
+                outlasts_deadline: requester.outlasts_deadline,
+            },
             flow,
             reply,
         };
@@ -136,7 +142,10 @@ impl Proposer {
             .admit(proposal, bytes_max);
         // This fails if the batcher has yet to see an earlier signal.
         self.arrived.try_send(()).ok();
-        let outcome = timeout_at(deadline, outcome).await?;
+        let outcome = match requester.outlasts_deadline {
+            true => outcome.await,
+            false => timeout_at(deadline, outcome).await?,
+        };
         if let Some(pending) = &mut pending {
             pending.is_answered = matches!(outcome, Ok(Ok(_) | Err(NodeError::TooManyRequests)));
         }

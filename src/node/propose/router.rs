@@ -16,8 +16,8 @@ use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{
-    AppliedBatch, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode, PeerLinks,
-    ProposeFailure, Receipt, position_from_proto,
+    AppliedBatch, Awaiting, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode,
+    PeerLinks, ProposeFailure, Receipt, position_from_proto,
 };
 use quorate_store::state_machine::Reply;
 use quorate_store::state_machine::codec::decode_replies;
@@ -30,6 +30,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 /// Client commands are rejected once batches have been blocked for this long. Clients usually give up after five
 /// seconds, and need time to try another member.
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
+/// How long a batch is followed after its deadline. One that was lost with its connection has no outcome until the term
+/// ends.
+const FOLLOW_MAX: Duration = Duration::from_hours(1);
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -71,22 +74,27 @@ impl Router {
         let mut doubt = Some(doubt);
         while let Some((mut batch, receipt)) = doubt {
             let term = receipt.stamp().term;
+            let mut awaited = Box::pin(receipt.fate());
             let fate = tokio::select! {
                 biased;
-                fate = timeout_at(batch.deadline, receipt.fate()) => fate.unwrap_or(Fate::Unknown),
+                fate = timeout_at(batch.deadline, &mut awaited) => fate.ok(),
                 _ = self.consensus.stopped() => return batch.answer(Err(NodeError::Stopped)),
-                () = self.hears_of_term_after(term), if planted(Canary::ProposedAgainEarly) => Fate::Lost,
+                () = self.hears_of_term_after(term), if planted(Canary::ProposedAgainEarly) => Some(Fate::Lost),
             };
             match fate {
-                Fate::Applied(at, replies) => {
+                Some(Fate::Applied(at, replies)) => {
                     reached("write-answered-from-own-log");
                     return batch.answer(Ok(AppliedBatch { at, replies }));
                 }
-                Fate::Unknown => {
+                None => {
+                    reached("write-outcome-unknown");
+                    return self.follow(batch.time_out(NodeError::TimeoutLeaderFail), awaited);
+                }
+                Some(Fate::Unknown) => {
                     reached("write-outcome-unknown");
                     return batch.answer(Err(NodeError::TimeoutLeaderFail));
                 }
-                Fate::Lost => {
+                Some(Fate::Lost) => {
                     reached("write-proposed-again");
                     batch.renew();
                 }
@@ -98,16 +106,41 @@ impl Router {
     /// Answers the callers whose replies were too large for the leader to send. This member builds those replies itself
     /// when it applies the entry.
     async fn answer_from_own_log(self, callers: Unanswered, receipt: Receipt, deadline: Instant) {
+        let mut awaited = Box::pin(receipt.fate());
         let fate = tokio::select! {
             biased;
-            fate = timeout_at(deadline, receipt.fate()) => fate.unwrap_or(Fate::Unknown),
+            fate = timeout_at(deadline, &mut awaited) => fate,
             // Dropping the callers tells them that the member has stopped.
             _ = self.consensus.stopped() => return,
         };
-        callers.answer(match fate {
-            Fate::Applied(_, replies) => replies,
-            // This member didn't build the replies in time: it is too far behind, or got the entry in a snapshot.
-            Fate::Lost | Fate::Unknown => Vec::new(),
+        match fate {
+            Ok(Fate::Applied(_, replies)) => callers.answer(replies),
+            // This member got the entry in a snapshot.
+            Ok(Fate::Lost | Fate::Unknown) => {
+                let callers = callers.time_out(NodeError::Timeout);
+                callers.fail(NodeError::TimeoutLeaderFail);
+            }
+            // This member is too far behind.
+            Err(_) => self.follow(callers.time_out(NodeError::Timeout), awaited),
+        }
+    }
+
+    /// Answers the callers that wait past their deadline, in the background. Their batch is never proposed again.
+    fn follow(&self, callers: Unanswered, fate: impl Future<Output = Fate> + Send + 'static) {
+        if callers.is_empty() {
+            return;
+        }
+        let consensus = self.consensus.clone();
+        spawn(async move {
+            tokio::select! {
+                biased;
+                fate = timeout(FOLLOW_MAX, fate) => match fate {
+                    Ok(Fate::Applied(_, replies)) => callers.answer(replies),
+                    Ok(Fate::Lost) => callers.fail(NodeError::Timeout),
+                    Ok(Fate::Unknown) | Err(_) => callers.fail(NodeError::TimeoutLeaderFail),
+                },
+                _ = consensus.stopped() => {}
+            }
         });
     }
 
@@ -171,6 +204,10 @@ impl Router {
                     Some(_) | None => break Ok(done),
                 },
                 Attempt::Failed(error) => break Err(error),
+                Attempt::Overdue(error, proposed) => {
+                    self.follow(batch.time_out(error), late_fate(proposed, receipt, term));
+                    return None;
+                }
                 Attempt::Unknown if !planted(Canary::UnknownProposalRetried) => {
                     batch.fail_other_members(ProposeFailure::Unknown);
                     match receipt {
@@ -204,16 +241,16 @@ impl Router {
     async fn propose_here(&self, encoded: Bytes, batch: &mut Batch) -> Attempt {
         self.link_check.require();
         let begun = Instant::now();
-        let (done, outcome) = oneshot::channel();
+        let (done, mut outcome) = oneshot::channel();
         let audience = batch.audience(self.availability.replica.memory.budget());
-        let _awaiting = self.consensus.await_replies(encoded.clone(), audience);
+        let awaiting = self.consensus.await_replies(encoded.clone(), audience);
         self.consensus
             .propose(encoded, move |proposed| {
                 // The batch may have been given up at its deadline.
                 done.send(proposed).ok();
             })
             .await;
-        match timeout_at(batch.deadline, outcome).await {
+        match timeout_at(batch.deadline, &mut outcome).await {
             Ok(Ok(Ok(done))) => {
                 batch.limit_for_others = self
                     .pacing()
@@ -223,7 +260,7 @@ impl Router {
             Ok(Ok(Err(ProposeFailure::NotLeader))) => Attempt::NotTaken,
             Ok(Ok(Err(ProposeFailure::Unknown))) => Attempt::Unknown,
             Ok(Err(_)) => Attempt::Failed(NodeError::Stopped),
-            Err(_) => Attempt::Failed(NodeError::Timeout),
+            Err(_) => Attempt::Overdue(NodeError::Timeout, Some((outcome, awaiting))),
         }
     }
 
@@ -293,7 +330,7 @@ impl Router {
                 if matches!(sent, Ok(Attempt::Unknown)) {
                     self.lost.lock().note_loss(term, bytes, Instant::now());
                 }
-                sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
+                sent.unwrap_or(Attempt::Overdue(NodeError::TimeoutConnectionLost, None))
             }
             () = outruns_leader => {
                 // Let the call finish in the background. Under load, the response often arrives just after the entry,
@@ -348,6 +385,31 @@ enum Attempt {
     /// The batch may be in a log. Only its receipt can tell.
     Unknown,
     Failed(NodeError),
+    /// Like `Unknown`, but the batch's deadline has passed.
+    Overdue(NodeError, Option<Proposed>),
+}
+
+/// A batch that this member has proposed as the leader.
+type Proposed = (
+    oneshot::Receiver<Result<AppliedBatch, ProposeFailure>>,
+    Awaiting,
+);
+
+/// The outcome of a batch that was stamped for `term`, and is overdue.
+async fn late_fate(proposed: Option<Proposed>, receipt: Option<Receipt>, term: u64) -> Fate {
+    // A leader's replies go to its proposal, and not to the receipt.
+    if let Some((outcome, _awaiting)) = proposed
+        && let Ok(Ok(AppliedBatch { at, replies })) = outcome.await
+    {
+        return match at.term == term {
+            true => Fate::Applied(at, replies),
+            false => Fate::Lost,
+        };
+    }
+    match receipt {
+        Some(receipt) => receipt.fate().await,
+        None => Fate::Unknown,
+    }
 }
 
 /// Sends a batch to the leader, once.
@@ -411,7 +473,7 @@ mod tests {
     //! A forwarded batch is resent only if it cannot have reached the leader.
 
     use super::*;
-    use crate::propose::batch::IfCutOff;
+    use crate::propose::batch::{IfCutOff, Tracking};
     use quorate_base::env::network_memory::MemoryNetwork;
     use quorate_base::env::{Env, Network, Worker};
     use quorate_raft::{AddressBook, LinkTimes, Pins, SelfIdentity};
@@ -438,7 +500,7 @@ mod tests {
             now + Duration::from_secs(30),
             reply,
             IfCutOff::Wait,
-            None,
+            Tracking::default(),
         );
         assert!(batch.close());
         (batch, client)

@@ -4,7 +4,7 @@
 //! writes has a fair queue. A batch first takes a share from each urgent class. Then the classes take turns, from batch
 //! to batch, at filling the rest.
 
-use super::batch::{Batch, IfCutOff, room_for};
+use super::batch::{Batch, IfCutOff, Tracking, room_for};
 use super::command_size::is_urgent;
 use crate::NodeError;
 use crate::pacing::Sender;
@@ -34,7 +34,7 @@ pub(super) struct Proposal {
     pub(super) sender: Sender,
     pub(super) deadline: Instant,
     pub(super) if_cut_off: IfCutOff,
-    pub(super) ticket: Option<u64>,
+    pub(super) tracking: Tracking,
     pub(super) reply: oneshot::Sender<Result<Reply, NodeError>>,
 }
 
@@ -293,7 +293,7 @@ impl Scheduler {
                         it.deadline,
                         it.reply,
                         it.if_cut_off,
-                        it.ticket,
+                        it.tracking,
                     );
                 }
             }

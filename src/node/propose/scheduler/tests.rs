@@ -69,7 +69,7 @@ impl Fixture {
             },
             command,
             if_cut_off: IfCutOff::Wait,
-            ticket: None,
+            tracking: Tracking::default(),
             deadline: Instant::now() + TIMEOUT,
             reply,
         };

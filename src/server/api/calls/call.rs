@@ -77,6 +77,7 @@ impl Call {
         Requester {
             remote: self.remote().unwrap_or(""),
             ticket: self.service.inner.relayer.ticket,
+            outlasts_deadline: false,
         }
     }
 

@@ -254,6 +254,7 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         NodeError::DiskFull => return disk_full(),
         NodeError::Behind => return behind(),
         NodeError::NoQuorum => return no_quorum(),
+        NodeError::Busy => return not_serving("it or its leader is too busy to answer in time"),
         NodeError::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
         NodeError::NoPasswordUser => NO_PASSWORD_USER,
         NodeError::VerifyOnly => (
