@@ -133,6 +133,9 @@ pub enum Canary {
     /// A Lock or Campaign succeeds when no key is ahead of it, even if its own key is gone, as in etcd. Seen when the
     /// caller's lease ends during the wait.
     WinsWithoutKey,
+    /// A retried Lock or Campaign that gives up leaves its key in the queue if there is no room for a put. Seen when it
+    /// gives up under a full quota or the NOSPACE alarm.
+    LeavingNeedsRoom,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -223,6 +226,7 @@ mod choice {
         ("doctor-counts-everyone", Canary::DoctorCountsEveryone),
         ("cleanup-hits-retry", Canary::CleanupHitsRetry),
         ("wins-without-key", Canary::WinsWithoutKey),
+        ("leaving-needs-room", Canary::LeavingNeedsRoom),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

@@ -11,6 +11,9 @@
 //! 3. A call that gives up touches the key only if it wrote it last, and if no other call can have returned it.
 //! 4. A call that created the key deletes it. Any other call can't tell whether an earlier one still waits, so it moves
 //!    the key to a short lease instead. A call that still waits takes the key back. Otherwise the key expires.
+//! 5. Leaving needs nothing that can run out. If an alarm or a quota leaves no room for the short lease, the call deletes
+//!    the key. An earlier call then fails, but without room it couldn't have written the key to win either.
+//! 6. A contender that knows every call with its lease needs no short lease. The last call to give up deletes the key.
 //!
 //! ```text
 //! revision 5   A creates the key at a member that then pauses
@@ -19,13 +22,19 @@
 //!              A's member wakes, and deletes the key only if it was last written at 5
 //! ```
 
+mod leave;
+mod view;
+
+pub use leave::{Company, Leaver, leave};
+pub use view::{Entry, Obstacle, View};
+
 use crate::types::{LeaseId, Revision};
 
 /// etcd's error for a call whose key is gone.
 pub const SESSION_EXPIRED: &str = "mutex: session is expired";
 
 /// A contender's key at one revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Seen {
     pub create_revision: Revision,
     pub mod_revision: Revision,
@@ -35,7 +44,7 @@ pub struct Seen {
 }
 
 /// What a call must do next.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Step {
     /// Put the key with the call's lease, if its mod revision is still this one. 0 means that the key must not exist.
     Write(Revision),
@@ -47,7 +56,7 @@ pub enum Step {
 }
 
 /// What a call that gives up does with the key, if the key's mod revision is still the given one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Withdrawal {
     Delete(Revision),
     /// Attach the key to a new lease with the shortest TTL.
@@ -55,7 +64,7 @@ pub enum Withdrawal {
 }
 
 /// One call's claim on a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Claim {
     lease: LeaseId,
     /// The key as this call last wrote it. `None` until the call has joined.
@@ -78,8 +87,12 @@ impl Claim {
     }
 
     /// `None` if the key must stay.
-    pub fn withdrawal(&self) -> Option<Withdrawal> {
-        self.withdrawal
+    pub fn withdrawal(&self, company: Company) -> Option<Withdrawal> {
+        match company {
+            Company::Unknown => self.withdrawal,
+            Company::Present => None,
+            Company::Absent(seen) => seen.map(|it| Withdrawal::Delete(it.mod_revision)),
+        }
     }
 
     /// Decides from the key's latest state, which is `None` if it doesn't exist.
@@ -108,6 +121,15 @@ impl Claim {
         };
     }
 
+    /// Records that a write whose outcome will never be known may have changed the key from `before` to `seen`. Another
+    /// call may have written it instead, and that call wins without a further write. So the withdrawal is safe only if it
+    /// is applied while another key is still ahead.
+    pub fn may_have_written(&mut self, before: Option<Seen>, seen: Seen) {
+        let is_changed = before.is_none_or(|it| it.mod_revision != seen.mod_revision);
+        self.withdrawal = (is_changed && seen.lease == self.lease && !seen.is_first)
+            .then_some(Withdrawal::LetExpire(seen.mod_revision));
+    }
+
     /// Records that there is nothing to withdraw, because the caller has been told that it won, or the key is gone.
     pub fn end(&mut self) {
         self.withdrawal = None;
@@ -126,17 +148,23 @@ mod tests {
         Running,
         /// It gave up, and its withdrawal hasn't been applied yet.
         Leaving,
+        /// It gave up, and has seen a key that it may have written.
+        Doubting,
         Ended,
     }
 
     /// A model of three calls that share one lease. They queue behind another holder of the lock, which unlocks at some
     /// point.
-    #[derive(Clone, Debug)]
+    #[derive(Clone, Debug, PartialEq, Eq, Hash)]
     struct World {
         revision: Revision,
         key: Option<Seen>,
         is_free: bool,
         is_returned: bool,
+        /// Whether a quota or an alarm rejects puts.
+        is_full: bool,
+        /// Whether the key was deleted for lack of room, so that waiting calls can lose it.
+        was_evicted: bool,
         /// Each call, with the key as it last saw it.
         calls: [(Claim, Option<Seen>, Stage); 3],
     }
@@ -170,16 +198,25 @@ mod tests {
 
         fn advance(&mut self, call: usize) {
             let (mut claim, seen, mut stage) = self.calls[call];
-            match (stage, claim.next(seen), claim.withdrawal()) {
+            let withdrawal = claim.withdrawal(Company::Unknown);
+            match (stage, claim.next(seen), withdrawal) {
+                (Stage::Running, Step::Write(_), _) if self.is_full => stage = Stage::Leaving,
                 (Stage::Running, Step::Write(at), _) if self.is_unchanged(at) => {
                     self.put(LEASE);
                     claim.wrote(seen, self.seen().unwrap());
                 }
                 (Stage::Running, Step::Write(_) | Step::Wait, _) => {}
                 (Stage::Running, Step::Won, _) => (self.is_returned, stage) = (true, Stage::Ended),
+                (Stage::Running, Step::Lost, _) if self.was_evicted => stage = Stage::Ended,
                 (Stage::Running, Step::Lost, _) => panic!("a waiting call lost its key: {self:?}"),
-                (Stage::Leaving, _, withdrawal) => {
+                (Stage::Doubting, ..) if self.is_free => stage = Stage::Ended,
+                (Stage::Leaving | Stage::Doubting, _, withdrawal) => {
                     match withdrawal {
+                        Some(Withdrawal::LetExpire(at))
+                            if self.is_unchanged(at) && self.is_full =>
+                        {
+                            (self.key, self.was_evicted) = (None, true);
+                        }
                         Some(Withdrawal::Delete(at)) if self.is_unchanged(at) => self.key = None,
                         Some(Withdrawal::LetExpire(at)) if self.is_unchanged(at) => {
                             self.put(SHORT_LEASE);
@@ -193,13 +230,32 @@ mod tests {
             self.calls[call] = (claim, self.seen(), stage);
         }
 
+        /// Gives up during a write, and never learns whether that was applied.
+        fn doubt(&mut self, call: usize, is_applied: bool) {
+            let (mut claim, before, _) = self.calls[call];
+            if is_applied && self.is_unchanged(before.map_or(0, |it| it.mod_revision)) {
+                self.put(LEASE);
+            }
+            if let Some(seen) = self.seen() {
+                claim.may_have_written(before, seen);
+            }
+            self.calls[call] = (claim, self.seen(), Stage::Doubting);
+        }
+
         fn successors(&self) -> Vec<Self> {
             let changed = |change: &dyn Fn(&mut Self)| {
                 let mut world = self.clone();
                 change(&mut world);
                 world
             };
-            let mut all = vec![changed(&|it| it.is_free = true)];
+            let mut all = vec![
+                changed(&|it| it.is_free = true),
+                changed(&|it| it.is_full = true),
+            ];
+            if self.calls[0].2 == Stage::Running && self.calls[0].0.written.is_none() {
+                all.push(changed(&|it| it.doubt(0, false)));
+                all.push(changed(&|it| it.doubt(0, !it.is_full)));
+            }
             // A call that still waits takes the key back in time.
             if self.key.is_some_and(|it| it.lease == SHORT_LEASE) && !self.is_awaited() {
                 all.push(changed(&|it| it.key = None));
@@ -221,11 +277,13 @@ mod tests {
             key: None,
             is_free: false,
             is_returned: false,
+            is_full: false,
+            was_evicted: false,
             calls: [(Claim::new(LEASE), None, Stage::Running); 3],
         }];
         let mut visited = std::collections::HashSet::new();
         while let Some(world) = open.pop() {
-            if !visited.insert(format!("{world:?}")) {
+            if !visited.insert(world.clone()) {
                 continue;
             }
             let is_kept = world.key.is_some_and(|it| it.lease == LEASE);

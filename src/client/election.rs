@@ -4,7 +4,7 @@ use super::error::{ClientError, WriteError};
 use super::feed::Feed;
 use super::fields::copy;
 use super::lock::Lock;
-use super::place::by_age;
+use super::queue_key::by_age;
 use super::retry::Client;
 use super::transaction::Op;
 use bytes::Bytes;

@@ -17,7 +17,7 @@
 //! | [`error`] [`reason`] [`fields`] | why a call failed; the fields of messages |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
-//! | [`session`] [`place`] | the queue of a lock, built on keys alone so that it works with any etcd |
+//! | [`session`] [`place`] [`queue_key`] [`seats`] | the queue of a lock, built on keys alone so that it works with any etcd |
 //!
 //! [`Watch`] and [`KeepAlive`] fail over to the next member when they lose their connection. They have no task of their
 //! own, so they only make progress while they are awaited.
@@ -41,8 +41,10 @@ mod mirror;
 mod options;
 mod outcome;
 mod place;
+mod queue_key;
 mod reason;
 mod retry;
+mod seats;
 mod session;
 mod snapshot;
 mod transaction;
@@ -63,7 +65,9 @@ pub use lease::KeepAlive;
 pub use lock::Lock;
 pub use mirror::{Mirror, Snapshot};
 pub use options::{CALL_TIMEOUT, DIAL_TIMEOUT, Options};
-pub use place::{Place, by_age};
+pub use place::{Obstacles, Place};
+pub use queue_key::by_age;
+pub use quorate_base::lock_claim::Obstacle;
 pub use quorate_base::types::NOT_SERVING;
 pub use quorate_base::types::prefix_end;
 pub use quorate_proto::mvccpb::KeyValue;

@@ -3,9 +3,10 @@
 
 use super::error::ClientError;
 use super::fields::copy;
-use super::place::Place;
+use super::place::{OnObstacle, Place};
 use super::reason::Reason;
 use super::retry::Client;
+use super::seats::Seats;
 use super::session::Session;
 use super::transaction::{Check, Is, Transaction};
 use bytes::Bytes;
@@ -34,7 +35,8 @@ impl Client {
     /// Waits for the lock `name`, even through outages. If this program dies, the lock is free after `ttl`, rounded up
     /// to whole seconds. Cancel safe.
     ///
-    /// `quorate lock` and the mutex of etcd's Go client compete for the same lock if they use the same name.
+    /// `quorate lock` and the mutex of etcd's Go client compete for the same lock if they use the same name. Every key
+    /// under `name/` counts as a contender, so this fails if other data is in the way, and names that key.
     pub async fn lock(&self, name: impl AsRef<[u8]>, ttl: Duration) -> Result<Lock, ClientError> {
         self.win(copy(name), Bytes::new(), ttl).await
     }
@@ -123,12 +125,12 @@ impl Contender {
                 }
                 Err(error) => return drop(won.send(Err(error))),
             };
-            let lease = session.lease;
+            let seats = session.seats.clone();
             let queued = tokio::select! {
                 biased;
                 () = won.closed() => None,
                 () = session.expired() => session.keep_alive.refusal().cloned().map(Err),
-                place = self.queue(lease) => place,
+                place = self.queue(&seats) => place,
             };
             match queued {
                 Some(Ok(place)) => return self.hold(session, place, won).await,
@@ -143,17 +145,24 @@ impl Contender {
     }
 
     /// Joins the queue and waits to be first in it. Returns `None` if the lease or the key is gone.
-    async fn queue(&self, lease: LeaseId) -> Option<Result<Place<'static>, ClientError>> {
+    async fn queue(&self, seats: &Seats) -> Option<Result<Place<'static>, ClientError>> {
         loop {
             let queued = async {
-                let joined = Place::enter(&self.client, lease, &self.name, self.value.clone());
+                let joined = Place::enter(seats, &self.name, self.value.clone());
                 let mut place = joined.await?;
-                place.wait_turn().await.map(|()| place)
+                place
+                    .wait(OnObstacle::Fail)
+                    .await
+                    .map(|it| it.map(|()| place))
             };
             match queued.await {
                 Err(error) if is_gone(&error) => return None,
                 Err(error) if error.is_passing() => self.client.pause().await,
-                outcome => return Some(outcome),
+                Err(error) => return Some(Err(error)),
+                Ok(Err(obstacle)) => {
+                    return Some(Err(Status::failed_precondition(obstacle.to_string()).into()));
+                }
+                Ok(Ok(place)) => return Some(Ok(place)),
             }
         }
     }

@@ -18,110 +18,96 @@
 //! A session can join a queue twice, for example to retry. [`quorate_base::lock_claim`] has the rules for that.
 
 use super::error::ClientError;
-use super::retry::Client;
+use super::reason::Reason;
+use super::seats::{REJECTED_PAUSE, Seat, Seats};
 use super::session::Session;
-use super::transaction::{Check, Is, Op};
-use super::watch::Watch;
 use bytes::Bytes;
-use quorate_base::lock_claim::{Claim, SESSION_EXPIRED, Seen, Step, Withdrawal};
-use quorate_base::types::{HexId, LeaseId, Revision, prefix_end};
-use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::response_op::Response;
+use futures_util::future::OptionFuture;
+use quorate_base::lock_claim::{Claim, Obstacle, SESSION_EXPIRED, Step, View};
+use quorate_base::types::Revision;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
-use quorate_proto::etcdserverpb::{
-    LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-    WatchCreateRequest,
-};
 use std::marker::PhantomData;
-use std::time::Duration;
-
-/// The pause before a holder checks its key again after an error.
-const CHECK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+use tokio::sync::watch;
+use tokio::time::sleep;
 
 /// A contender's key in the queue of a lock or an election. It borrows nothing, so its lifetime can be `'static`.
 pub struct Place<'c> {
-    client: Client,
     lifetime: PhantomData<&'c ()>,
-    /// The prefix of all contenders' keys.
-    prefix: Bytes,
     pub key: Bytes,
     pub create_revision: Revision,
     /// The store's revision at which this key was found to be first in the queue.
     pub held_since: Revision,
-    lease: LeaseId,
+    seat: Seat,
     claim: Claim,
     /// The latest state that this place has seen.
     view: View,
+    obstacle: watch::Sender<Option<Obstacle>>,
     has_won: bool,
 }
 
-/// A contender's key and the one before it, at one revision.
-#[derive(Default)]
-struct View {
-    revision: Revision,
-    own: Option<Seen>,
-    ahead: Option<Bytes>,
-}
+/// The keys without a lease that a [`Place`] finds ahead of it.
+pub struct Obstacles(watch::Receiver<Option<Obstacle>>);
 
-impl View {
-    /// Reads the responses to [`Place::reads`].
-    fn of(response: TxnResponse) -> Self {
-        let responses = response.responses.into_iter();
-        let mut pairs = responses.filter_map(|it| match it.response? {
-            Response::ResponseRange(range) => Some(range.kvs.into_iter().next()),
-            _ => None,
-        });
-        let ahead = pairs.next().flatten().map(|it| it.key);
-        let own = pairs.next().flatten().map(|it| Seen {
-            create_revision: it.create_revision,
-            mod_revision: it.mod_revision,
-            lease: it.lease,
-            is_first: ahead.is_none(),
-        });
-        Self {
-            revision: response.header.map_or(0, |header| header.revision),
-            own,
-            ahead,
+impl Obstacles {
+    /// Waits for the next such key. Returns `None` once the place is dropped. Cancel safe.
+    pub async fn next(&mut self) -> Option<Obstacle> {
+        loop {
+            self.0.changed().await.ok()?;
+            if let Some(obstacle) = &*self.0.borrow_and_update() {
+                return Some(obstacle.clone());
+            }
         }
     }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnObstacle {
+    Wait,
+    /// Give up after the obstacle's [patience](Obstacle::patience).
+    Fail,
 }
 
 impl Place<'_> {
     /// Puts the session's key into the queue `name`. If it is already there, it gets this value, and keeps its place and
     /// its create revision.
+    ///
+    /// If this fails or is canceled, its write can still take effect. A background task then removes the key, for as
+    /// long as the session lasts.
     pub async fn join(
         session: &Session<'_>,
         name: &[u8],
         value: Bytes,
     ) -> Result<Self, ClientError> {
-        Self::enter(&session.client, session.lease, name, value).await
+        Self::enter(&session.seats, name, value).await
     }
 
     pub(super) async fn enter(
-        client: &Client,
-        lease: LeaseId,
+        seats: &Seats,
         name: &[u8],
         value: Bytes,
     ) -> Result<Self, ClientError> {
-        let prefix = Bytes::from([name, b"/"].concat());
-        let id = HexId(lease.cast_unsigned()).to_string();
+        let seat = seats.take(name);
         let mut place = Self {
-            client: client.clone(),
             lifetime: PhantomData,
-            key: Bytes::from([&prefix, id.as_bytes()].concat()),
-            prefix,
+            key: seat.key().key.clone(),
             create_revision: 0,
             held_since: 0,
-            lease,
-            claim: Claim::new(lease),
+            claim: Claim::new(seat.key().lease),
+            seat,
             view: View::default(),
+            obstacle: watch::Sender::default(),
             has_won: false,
         };
         loop {
-            place.write(Some(value.clone())).await?;
+            place.seat.may_leave_key_behind(true);
+            let written = place.write(Some(value.clone())).await;
+            place
+                .seat
+                .may_leave_key_behind(written.as_ref().is_err_and(|it| !is_refusal(it)));
+            written?;
             if let Some(create_revision) = place.claim.create_revision() {
                 (place.create_revision, place.held_since) = (create_revision, place.view.revision);
+                place.seat.joined(create_revision);
                 return Ok(place);
             }
         }
@@ -132,38 +118,71 @@ impl Place<'_> {
         self.view.ahead.is_some()
     }
 
+    /// Reports each key without a lease that is ahead of this place, starting with the present one. Such a key never
+    /// expires, so [`Self::wait_turn`] waits until a client deletes it.
+    pub fn obstacles(&self) -> Obstacles {
+        let mut obstacles = self.obstacle.subscribe();
+        obstacles.mark_changed();
+        Obstacles(obstacles)
+    }
+
     /// Waits until there is no older key under the prefix. Fails over if the member becomes unreachable or has no
     /// leader. Fails as soon as this contender's own key is gone. Cancel safe.
     pub async fn wait_turn(&mut self) -> Result<(), ClientError> {
+        self.wait(OnObstacle::Wait).await.map(drop)
+    }
+
+    pub(super) async fn wait(
+        &mut self,
+        rule: OnObstacle,
+    ) -> Result<Result<(), Obstacle>, ClientError> {
         loop {
-            match self.try_to_win().await {
-                Err(error) if error.is_passing() => self.client.pause().await,
+            match self.try_to_win(rule).await {
+                Err(error) if error.is_passing() => self.seat.key().client.pause().await,
                 ended => return ended,
             }
         }
     }
 
-    async fn try_to_win(&mut self) -> Result<(), ClientError> {
+    async fn try_to_win(&mut self, rule: OnObstacle) -> Result<Result<(), Obstacle>, ClientError> {
+        let expired = || tonic::Status::unknown(SESSION_EXPIRED).into();
+        if self.seat.is_vacated() {
+            return Err(expired());
+        }
         // The key may have expired since it was last seen.
-        self.view = self.look().await?;
+        self.see(self.look().await?);
         loop {
             match self.claim.next(self.view.own) {
                 Step::Write(_) => self.write(None).await?,
                 Step::Wait => {
-                    let ahead = self.view.ahead.clone().unwrap_or_default();
-                    tokio::select! {
-                        woken = self.changed(ahead, &[FilterType::Noput], self.view.revision) => woken?,
-                        woken = self.changed(self.key.clone(), &[], self.view.revision) => woken?,
+                    let outlasted = self.await_change(rule).await?;
+                    self.see(self.look().await?);
+                    if let Some(it) = outlasted.filter(|it| self.view.obstacle.as_ref() == Some(it))
+                    {
+                        return Ok(Err(it));
                     }
-                    self.view = self.look().await?;
                 }
-                Step::Won if self.has_won => return Ok(()),
+                Step::Won if self.has_won => return Ok(Ok(())),
                 Step::Won => {
                     (self.has_won, self.held_since) = (true, self.view.revision);
-                    return Ok(());
+                    self.seat.won(self.create_revision);
+                    return Ok(Ok(()));
                 }
-                Step::Lost => return Err(tonic::Status::unknown(SESSION_EXPIRED).into()),
+                Step::Lost => return Err(expired()),
             }
+        }
+    }
+
+    /// Waits until this key changes or the one ahead is deleted. Returns the obstacle instead, if its patience runs out.
+    async fn await_change(&self, rule: OnObstacle) -> Result<Option<Obstacle>, ClientError> {
+        let (key, view) = (self.seat.key(), &self.view);
+        let ahead = view.ahead.as_ref().map(|it| it.key.clone());
+        let obstacle = view.obstacle.as_ref().filter(|_| rule == OnObstacle::Fail);
+        let patience = obstacle.and_then(Obstacle::patience);
+        tokio::select! {
+            woken = key.changed(ahead.unwrap_or_default(), &[FilterType::Noput], view.revision) => woken.map(|()| None),
+            woken = key.changed(self.key.clone(), &[], view.revision) => woken.map(|()| None),
+            Some(()) = OptionFuture::from(patience.map(sleep)) => Ok(obstacle.cloned()),
         }
     }
 
@@ -174,154 +193,73 @@ impl Place<'_> {
             let woken = match self.look().await {
                 Ok(view) if self.claim.next(view.own) == Step::Lost => return,
                 Ok(view) => {
-                    self.changed(self.key.clone(), &[FilterType::Noput], view.revision)
+                    let filters = [FilterType::Noput];
+                    self.seat
+                        .key()
+                        .changed(self.key.clone(), &filters, view.revision)
                         .await
                 }
                 Err(error) => Err(error),
             };
-            if woken.is_err() {
-                tokio::time::sleep(CHECK_AGAIN_AFTER).await;
+            match woken {
+                Ok(()) => {}
+                Err(error) if error.is_passing() => self.seat.key().client.pause().await,
+                Err(_) => sleep(REJECTED_PAUSE).await,
             }
         }
     }
 
-    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise leaves the queue.
+    /// Releases the lock, if [`Self::wait_turn`] has succeeded. Otherwise leaves the queue. Both only delete, so they work
+    /// under a full quota. If this fails or is canceled, a background task keeps trying once the place is dropped.
     ///
-    /// All places that one session has in a queue share a key, which stays while another of them uses it. If the
-    /// session had another `Place` earlier, the key isn't deleted but left to expire, which takes a few seconds.
+    /// All places that one session has in a queue share a key, which stays while another of them waits or holds the lock.
     pub async fn leave(&self) -> Result<(), ClientError> {
-        let delete = || Op::delete(&self.key).0;
-        if self.has_won {
-            // Each delete checks the key's mod revision, so a delete that arrives late can't remove the key of a later
-            // join.
-            let mut own = self.view.own;
-            while let Some(seen) = own.filter(|it| it.create_revision == self.create_revision) {
-                let release = || self.if_unchanged(seen.mod_revision, vec![delete()]);
-                own = View::of(self.client.hedged(release).await?).own;
-            }
-            return Ok(());
+        self.seat
+            .vacate(self.has_won.then_some(self.create_revision));
+        self.seat.may_leave_key_behind(true);
+        match self.has_won {
+            true => self.release().await?,
+            false => self.seat.withdraw().await?,
         }
-        let (at, then) = match self.claim.withdrawal() {
-            None => return Ok(()),
-            Some(Withdrawal::Delete(at)) => (at, delete()),
-            Some(Withdrawal::LetExpire(at)) => {
-                // The server raises this TTL to its minimum.
-                let shortest = LeaseGrantRequest { ttl: 1, id: 0 };
-                let lease = self.client.lease_grant(shortest).await?.id;
-                (at, self.put(None, lease))
-            }
-        };
-        let withdraw = || self.if_unchanged(at, vec![then.clone()]);
-        self.client.hedged(withdraw).await.map(drop)
+        self.seat.may_leave_key_behind(false);
+        Ok(())
     }
 
-    /// Requests for the key ahead of this contender's, and then for its own key. If it has no key yet, the first
-    /// request reads the last key in the queue.
-    fn reads(&self) -> Vec<Request> {
-        let ahead = RangeRequest {
-            max_create_revision: self.view.own.map_or(0, |it| it.create_revision - 1),
-            keys_only: true,
-            ..by_age(&self.prefix, SortOrder::Descend)
-        };
-        vec![Request::RequestRange(ahead), Op::get(&self.key).0]
+    /// Each delete checks the key's mod revision, so a delete that arrives late can't remove the key of a later join.
+    async fn release(&self) -> Result<(), ClientError> {
+        let mut own = self.view.own;
+        while let Some(seen) = own.filter(|it| it.create_revision == self.create_revision) {
+            own = self.seat.key().delete(seen.mod_revision).await?;
+        }
+        Ok(())
     }
 
     async fn look(&self) -> Result<View, ClientError> {
-        let request = TxnRequest {
-            success: operations(self.reads()),
-            ..TxnRequest::default()
-        };
-        let read = || self.client.txn(request.clone());
-        Ok(View::of(self.client.hedged(read).await?))
+        self.seat.key().look(self.create_revision).await
     }
 
-    /// A request that puts this contender's key. Without a `value`, the key must exist, and keeps its current value.
-    fn put(&self, value: Option<Bytes>, lease: LeaseId) -> Request {
-        Request::RequestPut(PutRequest {
-            key: self.key.clone(),
-            ignore_value: value.is_none(),
-            value: value.unwrap_or_default(),
-            lease,
-            ..PutRequest::default()
-        })
+    fn see(&mut self, view: View) {
+        self.obstacle
+            .send_if_modified(|it| std::mem::replace(it, view.obstacle.clone()) != view.obstacle);
+        self.view = view;
     }
 
     /// Puts the key, unless it has changed since it was last seen.
     async fn write(&mut self, value: Option<Bytes>) -> Result<(), ClientError> {
         let before = self.view.own;
-        let mut then = self.reads();
-        // Put the key between the two reads. If our key is new, the first read looks for the last key in the queue,
-        // which is the one ahead of ours. After the put, it would find our own key instead.
-        then.insert(1, self.put(value, self.lease));
-        let at = before.map_or(0, |it| it.mod_revision);
-        let response = self.if_unchanged(at, then).await?;
-        let succeeded = response.succeeded;
-        self.view = View::of(response);
+        let (succeeded, view) = self.seat.key().put(before, value).await?;
+        self.see(view);
         if let Some(after) = self.view.own.filter(|_| succeeded) {
             self.claim.wrote(before, after);
         }
         Ok(())
     }
-
-    /// Runs `then` if the key has this mod revision, and [`Self::reads`] otherwise.
-    async fn if_unchanged(
-        &self,
-        mod_revision: Revision,
-        then: Vec<Request>,
-    ) -> Result<TxnResponse, ClientError> {
-        let Check(unchanged) = Check::mod_revision(&self.key, Is::Equal, mod_revision);
-        let request = TxnRequest {
-            compare: vec![unchanged],
-            success: operations(then),
-            failure: operations(self.reads()),
-        };
-        self.client.txn(request).await
-    }
-
-    /// Waits for an event of `key` after `revision`, or for a compaction of that history.
-    async fn changed(
-        &self,
-        key: Bytes,
-        filters: &[FilterType],
-        revision: Revision,
-    ) -> Result<(), ClientError> {
-        let request = WatchCreateRequest {
-            key,
-            start_revision: revision + 1,
-            filters: filters.iter().map(|&it| it.into()).collect(),
-            ..WatchCreateRequest::default()
-        };
-        let event = || {
-            Box::pin(async {
-                let mut watch = Watch::new(&self.client, request.clone());
-                while let Some(answer) = watch.next().await
-                    && answer?.events.is_empty()
-                {}
-                Ok(())
-            })
-        };
-        // A frozen member can't be told apart from one that has no events to send, so watch on the next endpoint too.
-        tokio::select! {
-            biased;
-            woken = event() => woken,
-            woken = event(), if self.client.endpoint_count() > 1 => woken,
-        }
-    }
 }
 
-/// A request for the oldest or the newest key with this prefix, depending on `order`.
-pub fn by_age(prefix: &Bytes, order: SortOrder) -> RangeRequest {
-    RangeRequest {
-        key: prefix.clone(),
-        range_end: prefix_end(prefix),
-        limit: 1,
-        sort_order: order.into(),
-        sort_target: SortTarget::Create.into(),
-        ..RangeRequest::default()
-    }
-}
-
-fn operations(requests: Vec<Request>) -> Vec<RequestOp> {
-    let requests = requests.into_iter().map(Some);
-    requests.map(|request| RequestOp { request }).collect()
+/// Whether a join that ends with this error has certainly not put its key.
+fn is_refusal(error: &ClientError) -> bool {
+    matches!(
+        error.reason(),
+        Reason::OverQuota | Reason::PermissionDenied | Reason::LeaseNotFound
+    )
 }

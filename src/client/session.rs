@@ -4,9 +4,11 @@ use super::error::ClientError;
 use super::lease::KeepAlive;
 use super::reason::Reason;
 use super::retry::Client;
+use super::seats::Seats;
 use quorate_base::types::LeaseId;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// A lease that is kept alive while [`Session::expired`] is awaited. It borrows nothing, so its lifetime can be `'static`.
@@ -14,6 +16,9 @@ pub struct Session<'c> {
     pub(super) client: Client,
     pub(super) lease: LeaseId,
     pub(super) keep_alive: KeepAlive<'c>,
+    pub(super) seats: Seats,
+    /// Dropping this stops the tasks that clean up after the session's places.
+    _alive: watch::Sender<()>,
 }
 
 impl Session<'_> {
@@ -29,7 +34,10 @@ impl Session<'_> {
             client.lease_grant(request).await.map(|it| (it, asked))
         };
         let (granted, asked) = client.hedged(grant).await?;
+        let (alive, ended) = watch::channel(());
         Ok(Self {
+            seats: Seats::new(client, granted.id, ended),
+            _alive: alive,
             client: client.clone(),
             lease: granted.id,
             keep_alive: KeepAlive::of_new_lease(client, granted.id, granted.ttl, asked),

@@ -8,14 +8,14 @@ use quorate::proto::v3electionpb::CampaignRequest;
 use quorate::proto::v3lockpb::{LockRequest, UnlockRequest};
 
 #[derive(Clone, Copy)]
-enum Service {
+pub enum Service {
     Lock,
     Election,
 }
 
-const SERVICES: [(Service, &str); 2] = [(Service::Lock, "l"), (Service::Election, "e")];
+pub const SERVICES: [(Service, &str); 2] = [(Service::Lock, "l"), (Service::Election, "e")];
 
-fn acquire(
+pub fn acquire(
     cluster: &Cluster,
     member: usize,
     (service, name): (Service, &str),
@@ -35,7 +35,7 @@ fn acquire(
 }
 
 /// Waits until the second key in the queue has been written at least `version` times.
-async fn wait_for_writes(cluster: &Cluster, name: &str, version: i64) {
+pub async fn wait_for_writes(cluster: &Cluster, name: &str, version: i64) {
     eventually("the waiter's key to be written", async || {
         (queue(cluster, name).await.get(1)?.version >= version).then_some(())
     })
@@ -61,7 +61,7 @@ async fn deliver_late_write(cluster: &Cluster, leader: usize) {
 
 /// Grants leases 1 to 3. Returns the leader and a follower. The follower is never member 0, because the helper
 /// functions send their calls there.
-async fn with_leases(cluster: &Cluster) -> (usize, usize) {
+pub async fn with_leases(cluster: &Cluster) -> (usize, usize) {
     for id in 1..=3 {
         cluster.put(0, "before", "1").await;
         grant(cluster, id, 600).await;

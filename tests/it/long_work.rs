@@ -10,6 +10,8 @@ use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, RequestOp, TxnRequest,
 };
+use quorate::proto::v3lockpb::LockRequest;
+use quorate_base::types::HAS_ALTERNATIVES;
 use quorate_store::mvcc::Store;
 use std::io;
 use std::sync::Arc;
@@ -128,18 +130,22 @@ async fn members_stay_ready_and_renew_leases_through_elections_during_a_huge_del
     assert_serve_during_delete(&cluster, &[0, 1, 2], "after an outage").await;
 }
 
-/// Real threads, except that setting the flag delays the apply thread's next job by two seconds. That job clears the
-/// flag.
-struct SlowApply(Arc<AtomicBool>);
+/// Real threads, except that setting the flag delays the apply thread's next job by this many seconds. That job
+/// clears the flag.
+struct SlowApply(Arc<AtomicBool>, u64);
 
 impl Threads for SlowApply {
     fn worker(&self, name: &str) -> io::Result<Worker> {
         if name != "apply" {
             return RealThreads.worker(name);
         }
-        let is_slow = self.0.clone();
+        let (is_slow, delay) = (self.0.clone(), self.1);
         Ok(Worker::paused(Arc::new(move || {
-            let seconds = if is_slow.swap(false, SeqCst) { 2 } else { 0 };
+            let seconds = if is_slow.swap(false, SeqCst) {
+                delay
+            } else {
+                0
+            };
             Box::pin(tokio::time::sleep(Duration::from_secs(seconds)))
         })))
     }
@@ -153,11 +159,11 @@ impl Threads for SlowApply {
     }
 }
 
-#[tokio::test]
-async fn last_flush_includes_the_entry_that_was_being_applied() {
+/// A sole member, and the flag of its [`SlowApply`].
+async fn member_with_slow_apply(seconds: u64) -> (Cluster, Arc<AtomicBool>) {
     let (mut cluster, is_slow) = (Cluster::new(1), Arc::new(AtomicBool::new(false)));
     let env = Env {
-        threads: Arc::new(SlowApply(is_slow.clone())),
+        threads: Arc::new(SlowApply(is_slow.clone(), seconds)),
         ..cluster.env(0)
     };
     let config = cluster.config(0);
@@ -166,6 +172,39 @@ async fn last_flush_includes_the_entry_that_was_being_applied() {
     }));
     cluster.gets_all_features(0).await;
     cluster.put(0, "k", "v").await;
+    (cluster, is_slow)
+}
+
+#[tokio::test]
+async fn busy_member_does_not_claim_that_it_has_no_quorum() {
+    let (cluster, is_slow) = member_with_slow_apply(8).await;
+    crate::lock::grant(&cluster, 1, 600).await;
+    is_slow.store(true, SeqCst);
+    let mut kv = cluster.kv(0);
+    tokio::spawn(async move { kv.delete_range(delete("k")).await });
+    eventually("an entry that waits", async || {
+        (!is_slow.load(SeqCst)).then_some(())
+    })
+    .await;
+    let renew = async {
+        let mut request =
+            tonic::Request::new(tokio_stream::iter([LeaseKeepAliveRequest { id: 1 }]));
+        // Without this, the member would hold the renewal instead of rejecting it.
+        request
+            .metadata_mut()
+            .insert(HAS_ALTERNATIVES, "true".parse().unwrap());
+        let stream = cluster.lease(0).lease_keep_alive(request).await;
+        stream.unwrap().into_inner().message().await.unwrap_err()
+    };
+    let (mut locks, name) = (cluster.lock(0), "job".into());
+    let (refusal, locked) = tokio::join!(renew, locks.lock(LockRequest { name, lease: 1 }));
+    assert!(refusal.message().contains("too busy"), "{refusal}");
+    locked.unwrap();
+}
+
+#[tokio::test]
+async fn last_flush_includes_the_entry_that_was_being_applied() {
+    let (mut cluster, is_slow) = member_with_slow_apply(2).await;
     let before = cluster.last_log(0).await;
     is_slow.store(true, SeqCst);
     let mut kv = cluster.kv(0);

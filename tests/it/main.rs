@@ -42,6 +42,7 @@ mod lease;
 mod library;
 mod lock;
 mod lock_command;
+mod lock_leaving;
 mod lock_retry;
 mod long_keys;
 mod long_work;

@@ -64,6 +64,7 @@ impl Claim<'_> {
     ) -> Result<(), Failure> {
         let joining = Place::join(lease, self.name.as_bytes(), self.value.clone());
         let mut place = joining.await?;
+        super::obstacles::report(&place);
         let limit = self.options.wait.filter(|_| place.must_wait());
         tokio::select! {
             turn = place.wait_turn() => turn.map_err(|error| match error.reason() {

@@ -15,6 +15,7 @@
 //! | [`suggestion`] | the commands that we suggest, with the flags that lead to this cluster |
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
+//! | [`obstacles`] | the warning about a key without a lease in a lock's queue |
 //! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] [`verify_newest`] | the archive in a bucket |
@@ -62,6 +63,7 @@ mod maintenance;
 mod manual;
 mod member;
 mod mirror;
+mod obstacles;
 mod repl;
 mod replaced_backup;
 mod rescue;

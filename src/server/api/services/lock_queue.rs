@@ -17,15 +17,17 @@ use crate::api::messages::convert::queue_range;
 use crate::api::messages::status;
 use crate::api::messages::written;
 use bytes::Bytes;
+use quorate_base::lock_claim::{Entry, View};
 use quorate_base::types::{
     KeyRange, KeyValue, LeaseId, RangeQuery, Revision, SortOrder, SortTarget,
 };
-use quorate_node::{Node, ReadLimits};
+use quorate_node::{Node, NodeError, ReadLimits};
 use quorate_store::state_machine::command::{
     Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn,
 };
 use quorate_store::state_machine::outcome::{OperationResult, TxnOutcome};
 use quorate_store::state_machine::{Caller, Command, Outcome, Reply};
+use std::sync::Arc;
 use tonic::Status;
 
 /// The TTL in seconds of the lease granted to a client that doesn't supply one. That lease is not renewed.
@@ -47,9 +49,17 @@ async fn renew_or_grant(call: &Call, lease: LeaseId) -> Result<LeaseId, Status> 
     let node = call.node();
     let failed = |error| passed_on(&status::failed(error, deadline));
     if lease != 0 {
-        let renewed = node.leases.renew(&call.caller, lease, deadline.at).await;
-        renewed.map_err(failed)?;
-        return Ok(lease);
+        loop {
+            match node
+                .leases
+                .renew(&call.caller, lease, call.next_deadline().at)
+                .await
+            {
+                // A contender has come to wait, so a slow answer is no reason to send it away.
+                Err(NodeError::Busy) => {}
+                renewed => return renewed.map(|_| lease).map_err(failed),
+            }
+        }
     }
     let granted = node
         .leases
@@ -86,12 +96,44 @@ pub(in crate::api) fn first(name: &Bytes) -> RangeQuery {
 }
 
 /// A query for the last key created before `create_revision`, or for the last of all.
-pub(in crate::api) fn before(name: &Bytes, create_revision: Option<Revision>) -> RangeQuery {
+fn before(name: &Bytes, create_revision: Option<Revision>) -> RangeQuery {
     RangeQuery {
         sort_order: SortOrder::Descend,
         max_create_revision: create_revision.map_or(0, |it| it - 1),
         keys_only: true,
         ..first(name)
+    }
+}
+
+/// Where a contender's key is.
+#[derive(Clone)]
+pub(in crate::api) struct Spot {
+    pub(in crate::api) node: Arc<Node>,
+    pub(in crate::api) name: Bytes,
+    pub(in crate::api) key: Bytes,
+}
+
+impl Spot {
+    /// The reads for a [`View`]. `create_revision` is that of the contender's key, or `None` if it doesn't exist yet.
+    pub(in crate::api) fn reads(&self, create_revision: Option<Revision>) -> Vec<Operation> {
+        let own = RangeQuery::latest(KeyRange::single(self.key.clone()));
+        let first = RangeQuery {
+            keys_only: true,
+            ..first(&self.name)
+        };
+        let reads = [before(&self.name, create_revision), own, first];
+        reads.map(Operation::Range).into()
+    }
+
+    /// Takes the responses to [`Self::reads`].
+    pub(in crate::api) fn view(&self, revision: Revision, outcome: TxnOutcome) -> View {
+        let entry = |pair: KeyValue| Entry {
+            key: pair.key,
+            create_revision: pair.create_revision,
+            mod_revision: pair.mod_revision,
+            lease: pair.lease,
+        };
+        View::new(&self.name, revision, pairs(outcome).map(|it| it.map(entry)))
     }
 }
 
@@ -138,31 +180,29 @@ pub(in crate::api) async fn execute(
     call: &Call,
     command: Command,
 ) -> Result<(Revision, Outcome), Status> {
-    call.holding(|| {
-        propose(
-            call.node(),
-            call.remote().unwrap_or(""),
-            &call.caller,
-            command.clone(),
-            call.next_deadline(),
-        )
+    call.holding(|| async {
+        let (node, caller, deadline) = (call.node(), &call.caller, call.next_deadline());
+        let remote = call.remote().unwrap_or("");
+        let proposed =
+            node.writes
+                .propose_from(remote.into(), caller, command.clone(), deadline.at);
+        let reply =
+            (proposed.await).map_err(|error| passed_on(&status::failed(error, deadline)))?;
+        finish(node, remote, caller, reply, deadline).await
     })
     .await
 }
 
-pub(in crate::api) async fn propose(
+/// Completes the reads of a command that was applied.
+pub(in crate::api) async fn finish(
     node: &Node,
     remote: &str,
     caller: &Caller,
-    command: Command,
+    reply: Reply,
     deadline: Deadline,
 ) -> Result<(Revision, Outcome), Status> {
-    let proposed = node
-        .writes
-        .propose_from(remote.into(), caller, command, deadline.at)
-        .await;
     let failed = |error| passed_on(&status::failed(error, deadline));
-    let (revision, outcome) = of_reply(node, proposed.map_err(failed)?)?;
+    let (revision, outcome) = of_reply(node, reply)?;
     // Wait for the outcome even past the deadline. The command may have put a key into the queue, and without the
     // outcome the caller couldn't withdraw that key.
     let finished = node.reads.finish_without_deadline(outcome, caller, remote);
@@ -188,7 +228,7 @@ pub(in crate::api) fn of_txn(done: (Revision, Outcome)) -> Result<(Revision, Txn
 }
 
 /// The first pair that each read of a transaction found.
-pub(in crate::api) fn pairs(outcome: TxnOutcome) -> impl Iterator<Item = Option<KeyValue>> {
+fn pairs(outcome: TxnOutcome) -> impl Iterator<Item = Option<KeyValue>> {
     let responses = outcome.responses.into_iter();
     responses.filter_map(|response| match response.result {
         OperationResult::Range(found) => Some(found.kvs.into_iter().next()),

@@ -6,7 +6,7 @@
 //! | [`range_stream`] | the streaming call of `KV` |
 //! | [`long_watch_response`] | a response of `Watch` that doesn't fit in memory |
 //! | [`maintenance`] [`downgrade`] [`hashes`] [`snapshot`] | `etcdserverpb.Maintenance` |
-//! | [`lock`] [`election`] [`lock_queue`] [`queued_key`] | two services, the queue of keys that both use, and a call's place in it |
+//! | [`lock`] [`election`] [`lock_queue`] [`queued_key`] [`withdrawal`] | two services, the queue of keys that both use, and how a call joins and leaves it |
 //! | [`adoption`] | `quorate.adoption.v1.Adoption`, a Quorate extension |
 //! | [`insight`] [`doctor`] | `quorate.v1.Insight`, a Quorate extension |
 //! | [`teams`] [`upgrade`] | `quorate.v1.Teams` and `quorate.v1.Upgrade`, Quorate extensions |
@@ -32,3 +32,4 @@ pub(super) mod snapshot;
 pub(super) mod teams;
 pub(super) mod upgrade;
 pub(super) mod watch;
+mod withdrawal;

@@ -2,29 +2,26 @@
 //! [`quorate_base::lock_claim`] makes the decisions.
 
 use crate::api::calls::Call;
+use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::stream::Replies;
 use crate::api::messages::status;
-use crate::api::services::lock_queue::{self, passed_on};
+use crate::api::services::lock_queue::{self, Spot, passed_on};
+use crate::api::services::withdrawal;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::tasks::{spawn, spawn_on};
-use quorate_base::lock_claim::{Claim, SESSION_EXPIRED, Seen, Step, Withdrawal};
-use quorate_base::types::{KeyRange, LeaseId, RangeQuery, Revision};
-use quorate_node::{Node, NodeError};
-use quorate_store::state_machine::command::{CompareTarget, Operation, Txn};
-use quorate_store::state_machine::outcome::TxnOutcome;
-use quorate_store::state_machine::{Caller, Command, Refusal};
+use quorate_base::lock_claim::{Claim, Company, Obstacle, SESSION_EXPIRED, Seen, Step, View};
+use quorate_base::types::{KeyRange, LeaseId, Revision};
+use quorate_node::{NodeError, Requester};
+use quorate_store::state_machine::command::{CompareTarget, Txn};
+use quorate_store::state_machine::{Caller, Command};
 use quorate_store::watch::Interest;
+use std::future::ready;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{timeout, timeout_at};
 use tonic::Status;
-
-/// The time for one attempt to withdraw a key, and the pause before the next.
-const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(10);
-const WITHDRAW_PAUSE: Duration = Duration::from_secs(1);
 
 /// A call whose key is first in the queue.
 pub(in crate::api) struct Winner {
@@ -49,10 +46,12 @@ pub(in crate::api) async fn acquire<Response: Message>(
 ) -> Result<(), Status> {
     let lease = lock_queue::session(call, lease).await?;
     let queued = Arc::new(QueuedKey {
-        node: call.node().clone(),
+        spot: Spot {
+            node: call.node().clone(),
+            key: lock_queue::key(&name, lease),
+            name,
+        },
         caller: call.caller.clone(),
-        key: lock_queue::key(&name, lease),
-        name,
         lease,
         claim: Mutex::new(Claim::new(lease)),
     });
@@ -73,7 +72,7 @@ pub(in crate::api) async fn acquire<Response: Message>(
             (Step::Wait, Some(create_revision)) => queued.wait(call, view, create_revision).await,
             (Step::Won, Some(create_revision)) => {
                 let response = respond(Winner {
-                    key: queued.key.clone(),
+                    key: queued.spot.key.clone(),
                     lease,
                     create_revision,
                     queued_at: found_at.max(create_revision),
@@ -104,53 +103,16 @@ fn after_joining(error: Status) -> Status {
     status::because(reason, Status::unavailable(text))
 }
 
-/// A call's key and the key ahead of it in the queue, at one revision.
-#[derive(Clone, Default)]
-struct View {
-    revision: Revision,
-    own: Option<Seen>,
-    ahead: Option<Bytes>,
-}
-
-impl View {
-    /// Reads the responses to [`QueuedKey::reads`].
-    fn of(revision: Revision, outcome: TxnOutcome) -> Self {
-        let mut pairs = lock_queue::pairs(outcome);
-        let ahead = pairs.next().flatten().map(|it| it.key);
-        let own = pairs.next().flatten().map(|it| Seen {
-            create_revision: it.create_revision,
-            mod_revision: it.mod_revision,
-            lease: it.lease,
-            is_first: ahead.is_none(),
-        });
-        Self {
-            revision,
-            own,
-            ahead,
-        }
-    }
-}
-
 /// A call's key in the queue. If the client disconnects or gets an error, this value is dropped early. Dropping it
 /// withdraws the key, if `claim` allows that.
 struct QueuedKey {
-    node: Arc<Node>,
+    spot: Spot,
     caller: Caller,
-    name: Bytes,
-    key: Bytes,
     lease: LeaseId,
     claim: Mutex<Claim>,
 }
 
 impl QueuedKey {
-    /// Two reads: of the key ahead in the queue, and of this call's own key. `create_revision` is that of the call's
-    /// key, or `None` if it doesn't exist yet.
-    fn reads(&self, create_revision: Option<Revision>) -> Vec<Operation> {
-        let own = RangeQuery::latest(KeyRange::single(self.key.clone()));
-        let ahead = lock_queue::before(&self.name, create_revision);
-        vec![Operation::Range(ahead), Operation::Range(own)]
-    }
-
     /// Puts the key, unless it has changed since `view`.
     async fn write(
         self: &Arc<Self>,
@@ -160,39 +122,78 @@ impl QueuedKey {
     ) -> Result<View, Status> {
         let before = view.own;
         let value = value.or_else(|| before.is_none().then(Bytes::new));
-        let reads = self.reads(before.map(|it| it.create_revision));
+        let reads = self.spot.reads(before.map(|it| it.create_revision));
         let mut then = reads.clone();
-        // Put the key between the two reads. For a new key, the first read finds the last key in the queue, which must
-        // not be the new key itself.
-        then.insert(1, lock_queue::put(&self.key, value, self.lease));
+        // Put the key after the first read. For a new key, that read finds the last key in the queue, which must not be
+        // the new key itself.
+        then.insert(1, lock_queue::put(&self.spot.key, value, self.lease));
         let unchanged = CompareTarget::Mod(before.map_or(0, |it| it.mod_revision));
         let txn = Txn {
             failure: reads,
-            ..lock_queue::if_equal(&self.key, unchanged, then)
+            ..lock_queue::if_equal(&self.spot.key, unchanged, then)
         };
         call.holding(|| async {
-            let (queued, command) = (self.clone(), Command::Txn(txn.clone()));
             let remote = call.remote().unwrap_or("").to_owned();
             let deadline = call.next_deadline();
             // A separate task records the write, so that it is withdrawn even if the client disconnects meanwhile.
-            let write = spawn(async move {
-                let (node, caller) = (&queued.node, &queued.caller);
-                let done = lock_queue::propose(node, &remote, caller, command, deadline).await?;
-                let (revision, outcome) = lock_queue::of_txn(done)?;
-                let succeeded = outcome.succeeded;
-                let view = View::of(revision, outcome);
-                if let Some(after) = view.own.filter(|_| succeeded) {
-                    queued.claim.lock().wrote(before, after);
-                }
-                Ok(view)
-            });
+            let write = spawn(self.clone().propose(txn.clone(), before, remote, deadline));
             let stopped = |_| passed_on(&status::failed(NodeError::Stopped, call.deadline));
             write.await.map_err(stopped)?
         })
         .await
     }
 
-    /// Waits until this key changes or the one before it is deleted, and then reads both again.
+    /// Proposes a write, and records it in the claim. If its outcome is still unknown at the deadline, the call fails,
+    /// and the write is withdrawn whenever it takes effect.
+    async fn propose(
+        self: Arc<Self>,
+        txn: Txn,
+        before: Option<Seen>,
+        remote: String,
+        deadline: Deadline,
+    ) -> Result<View, Status> {
+        let (node, caller, from) = (self.spot.node.clone(), self.caller.clone(), remote.clone());
+        let mut proposed = Box::pin(async move {
+            let requester = Requester {
+                outlasts_deadline: true,
+                ..Requester::from(from.as_str())
+            };
+            let command = Command::Txn(txn);
+            (node
+                .writes
+                .propose_from(requester, &caller, command, deadline.at))
+            .await
+        });
+        let failed = |error| passed_on(&status::failed(error, deadline));
+        let (spot, claim) = (self.spot.clone(), *self.claim.lock());
+        let reply = match timeout_at(deadline.at, &mut proposed).await {
+            Ok(Err(error @ NodeError::TimeoutLeaderFail)) => {
+                spawn(withdrawal::after_doubt(
+                    spot,
+                    claim,
+                    before,
+                    ready(Err(error)),
+                ));
+                return Err(failed(error));
+            }
+            Err(_) => {
+                spawn(withdrawal::after_doubt(spot, claim, before, proposed));
+                return Err(failed(NodeError::Timeout));
+            }
+            Ok(reply) => reply.map_err(failed)?,
+        };
+        let done = lock_queue::finish(&spot.node, &remote, &self.caller, reply, deadline).await?;
+        let (revision, outcome) = lock_queue::of_txn(done)?;
+        let succeeded = outcome.succeeded;
+        let view = spot.view(revision, outcome);
+        if let Some(after) = view.own.filter(|_| succeeded) {
+            self.claim.lock().wrote(before, after);
+        }
+        Ok(view)
+    }
+
+    /// Waits until this key changes or the one before it is deleted, and then reads the queue again. Fails if a key that
+    /// isn't a contender's stays in the way.
     async fn wait(
         &self,
         call: &Call,
@@ -204,67 +205,41 @@ impl QueuedKey {
             puts,
             deletes: true,
         };
-        let ahead = view.ahead.map(|key| interest(key, false));
-        let interests = ahead.into_iter().chain([interest(self.key.clone(), true)]);
-        let changed = self.node.watches.changed(interests, view.revision + 1);
+        let ahead = view.ahead.map(|it| interest(it.key, false));
+        let interests = ahead
+            .into_iter()
+            .chain([interest(self.spot.key.clone(), true)]);
+        let changed = self.spot.node.watches.changed(interests, view.revision + 1);
+        if let Some(obstacle) = &view.obstacle {
+            tracing::warn!(%obstacle, "lock or election waits for a key without a lease");
+        }
+        let patience = view.obstacle.as_ref().and_then(Obstacle::patience);
+        let woken = match patience {
+            Some(patience) => timeout(patience, changed).await.ok(),
+            None => Some(changed.await),
+        };
         let failed = |error| passed_on(&status::failed(error, call.deadline));
-        changed.await.map_err(failed)?;
-        let reads = self.reads(Some(create_revision));
+        let is_woken = woken.transpose().map_err(failed)?.is_some();
+        let reads = self.spot.reads(Some(create_revision));
         let (revision, outcome) = lock_queue::read_together(call, reads).await?;
-        Ok(View::of(revision, outcome))
+        let now = self.spot.view(revision, outcome);
+        match view.obstacle {
+            Some(it) if !is_woken && now.obstacle.as_ref() == Some(&it) => {
+                Err(Status::unknown(format!("quorate: {it}")))
+            }
+            _ => Ok(now),
+        }
     }
 }
 
 impl Drop for QueuedKey {
     fn drop(&mut self) {
-        // Without a runtime, the member is shutting down, and the key will expire with its lease.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            return;
-        };
         let claim = *self.claim.get_mut();
-        let Some(withdrawal) = claim.withdrawal() else {
-            return;
-        };
-        let (node, caller, key) = (self.node.clone(), self.caller.clone(), self.key.clone());
-        spawn_on(&runtime, async move {
-            // Keep trying, because a leftover key would block the queue for as long as its lease is renewed.
-            while let Err(error) = withdraw(&node, &caller, &key, claim, withdrawal).await {
-                let is_final =
-                    matches!(error, NodeError::Refused(why) if why != Refusal::LeaseNotFound);
-                if is_final || timeout(WITHDRAW_PAUSE, node.streams_end()).await.is_ok() {
-                    tracing::debug!(%error, "cannot leave lock queue; the key stays until its lease expires");
-                    return;
-                }
-            }
-        });
+        // Without a runtime, the member is shutting down, and the key will expire with its lease.
+        if claim.withdrawal(Company::Unknown).is_some()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            spawn_on(&runtime, withdrawal::now(self.spot.clone(), claim));
+        }
     }
-}
-
-/// Withdraws a key from the queue. This is safe to repeat, and safe to apply at any later time.
-async fn withdraw(
-    node: &Node,
-    caller: &Caller,
-    key: &Bytes,
-    claim: Claim,
-    withdrawal: Withdrawal,
-) -> Result<(), NodeError> {
-    let deadline = Instant::now() + WITHDRAW_TIMEOUT;
-    let execute = async |command| {
-        let reply = node.writes.propose_and_wait(caller, command, deadline);
-        reply.await?.result.map(drop).map_err(NodeError::Refused)
-    };
-    let (unchanged, then) = match withdrawal {
-        _ if planted(Canary::CleanupHitsRetry) => {
-            let created_at = claim.create_revision().unwrap_or(0);
-            (CompareTarget::Create(created_at), lock_queue::delete(key))
-        }
-        Withdrawal::Delete(at) => (CompareTarget::Mod(at), lock_queue::delete(key)),
-        Withdrawal::LetExpire(at) => {
-            let (lease, grant) = node.leases.shortest_grant();
-            execute(grant).await?;
-            (CompareTarget::Mod(at), lock_queue::put(key, None, lease))
-        }
-    };
-    let txn = lock_queue::if_equal(key, unchanged, vec![then]);
-    execute(Command::Txn(txn)).await
 }
