@@ -11,6 +11,8 @@ pub const DEADLINE: Duration = Duration::from_millis(1500);
 pub const PROBE: &str = "probe";
 /// The lock whose queue the contenders share.
 pub const QUEUE: &str = "lock/queue";
+/// A lock that is never released, so that every caller gives up.
+pub const BLOCKED_QUEUE: &str = "lock/queue-blocked";
 /// The error for a token that is unknown or no longer valid.
 pub const INVALID_TOKEN: &str = "invalid auth token";
 

@@ -269,6 +269,10 @@ pub(crate) const HUNTS: &[Hunt] = &[
     light_hunt("cleanup-hits-retry", &[Workload::Lock], &["pause-leader"]),
     light_hunt("wins-without-key", &[Workload::Lock], &["pause-leader"]),
     Hunt {
+        nodes: Some(3),
+        ..light_hunt("leaving-needs-room", &[Workload::Lock], &["over-quota"])
+    },
+    Hunt {
         nodes: Some(5),
         rate: 20,
         quick: (1, 15),

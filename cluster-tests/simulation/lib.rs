@@ -13,6 +13,7 @@
 //! | `go_client` | a model of etcd's Go client, for the [clients judge](lab_judges::judge::clients) |
 //! | `plain_client` | a model of clients with one endpoint and no retries |
 //! | `quota_client` | sets, fills and removes quotas |
+//! | `quitter` | gives up Lock and Campaign, also under a full quota |
 //! | `undo_client` | has accidents, and undoes them |
 //! | [`knobs`] | the values of the constants that the product lets a simulation vary |
 //! | [`marks`] | counts coverage marks, and kills members at them |
@@ -62,6 +63,7 @@ pub mod notes;
 mod plain_client;
 pub mod preferred_leader;
 pub mod process;
+mod quitter;
 mod quota_client;
 pub mod regressions;
 mod roster;

@@ -1,12 +1,15 @@
 //! Runs one seed's cluster, clients and schedule, and records the run.
 
 use super::world::{Setup, World};
-use super::{archive, channels, go_client, logs, notes, plain_client, quota_client, undo_client};
+use super::{
+    archive, channels, go_client, logs, notes, plain_client, quitter, quota_client, undo_client,
+};
 use anyhow::{Context as _, Result, bail};
 use lab_judges::judge::finding::Finding;
 use lab_judges::judge::liveness::{had_to_fork, lost_copies};
 use lab_judges::record::recording::Recording;
 use lab_judges::schedule::fault::Fault;
+use lab_judges::workload::Workload;
 use lab_runs::cluster::controlled::ControlledCluster;
 use lab_runs::cluster::members::wait_serving;
 use lab_runs::run::load::Load;
@@ -57,11 +60,10 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
     let (place, plan_of_it) = (result.clone(), plan.clone());
     let mut cluster: Box<dyn ControlledCluster> = Box::new(world.cluster());
     let (network, padding_max) = (Arc::new(world.network()), world.setup().padding_bytes_max);
-    let (has_undo_client, compaction_s) = (
-        world.setup().has_undo_client,
-        world.setup().auto_compaction_s,
-    );
+    let has_undo_client = world.setup().has_undo_client;
+    let compaction_s = world.setup().auto_compaction_s;
     let (has_lulls, has_quota_client) = (world.setup().has_lulls, world.setup().has_quota_client);
+    let has_quitter = plan.workloads.contains(&Workload::Lock);
     let bucket = world.bucket().map(|it| it.for_operator(plan.seed));
     let extend = move |load: &mut Load| {
         logs::run_is_at(load.recorder().now());
@@ -78,6 +80,9 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         }
         if has_quota_client {
             load.clients.spawn(quota_client::work(context.clone()));
+        }
+        if has_quitter {
+            load.clients.spawn(quitter::work(context.clone()));
         }
         if let Some(bucket) = bucket {
             load.clients

@@ -29,6 +29,7 @@ const JUDGES: &[(Cause, &[&str])] = &[
             "lease-late",
             "lock-unfenced",
             "lock-holder",
+            "lock-left",
         ],
     ),
     (Cause::Coverage, &["coverage"]),

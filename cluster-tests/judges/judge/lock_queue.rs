@@ -5,7 +5,8 @@
 //!
 //! * A call succeeds only if its key was the oldest at some moment during the call.
 //! * A key that was returned stays until its client deletes it, or its lease ends.
-//! * A call fails with "session expired" only if its session really has expired.
+//! * A call fails with "session expired" only if its session really has expired, or if its retry gave up while the store
+//!   had no room for puts.
 //! * Only a call puts a key into the queue.
 
 use super::case::Case;
@@ -22,6 +23,9 @@ pub const JUDGE: &str = "lock-holder";
 const PROMISE: &str =
     "Lock and Campaign have one holder at a time, also when callers give up and retry.";
 const SESSION_EXPIRED: &str = "session is expired";
+const NO_SPACE: &str = "database space exceeded";
+/// A call counts as made under NOSPACE if a write was rejected this close to it, in microseconds.
+const NO_SPACE_MARGIN: u64 = 2_000_000;
 const SHOWN: usize = 3;
 const NEVER: i64 = i64::MAX;
 
@@ -51,7 +55,7 @@ struct Queue<'c, 'a> {
 /// A violation's title and explanation.
 type Judgement = Result<Option<(&'static str, String)>, Gap>;
 
-/// Whether the key is in the lock's queue. Members write such keys on behalf of a Lock or Campaign call.
+/// Whether the key is in a lock's queue. Members write such keys on behalf of a Lock or Campaign call.
 pub fn is_queued(key: &str) -> bool {
     key.starts_with(QUEUE)
 }
@@ -61,8 +65,9 @@ pub fn judge(case: &Case<'_>) -> Finding {
     let mut violations = queue.unrequested();
     let (mut won, mut expired, mut abandoned) = (0, 0, 0);
     for (number, operation) in case.of(Workload::Lock) {
-        let Call::Acquire { name, lease, .. } = &operation.call else {
-            continue;
+        let (name, lease) = match &operation.call {
+            Call::Acquire { name, lease, .. } if name == QUEUE => (name, lease),
+            _ => continue,
         };
         let key = queue_key(name, *lease);
         let (judged, count) = match &operation.outcome {
@@ -202,7 +207,29 @@ impl<'c, 'a> Queue<'c, 'a> {
         self.is_known(ceiling)?;
         let is_over = ceiling == NEVER || self.lease_end(lease) < ceiling;
         let why = format!("{key} was deleted while the call waited, although its lease lasted");
-        Ok((!is_over).then_some(("A waiting call lost its place", why)))
+        let is_excused = is_over || self.lacked_room(operation);
+        Ok((!is_excused).then_some(("A waiting call lost its place", why)))
+    }
+
+    /// Whether another call with the same lease gave up during this one, under the NOSPACE alarm. That call can only
+    /// delete the key.
+    fn lacked_room(&self, waiting: &Operation) -> bool {
+        let operations = || self.case.recording.operations.iter();
+        let has_given_up = operations().any(|it| {
+            it.call == waiting.call
+                && it.client != waiting.client
+                && !it.is_ok()
+                && (waiting.invoked..=waiting.completed).contains(&it.completed)
+        });
+        let time =
+            waiting.invoked.saturating_sub(NO_SPACE_MARGIN)..waiting.completed + NO_SPACE_MARGIN;
+        let is_full = |it: &Operation| match &it.outcome {
+            Outcome::Refused(why) | Outcome::Unknown(why) => {
+                why.contains(NO_SPACE) && time.contains(&it.completed)
+            }
+            Outcome::Ok { .. } => false,
+        };
+        has_given_up && operations().any(is_full)
     }
 
     fn unrequested(&self) -> Vec<Violation> {
@@ -352,5 +379,16 @@ mod tests {
         let mut recording = end(store);
         recording.operations[waiter].outcome = Outcome::Unknown(SESSION_EXPIRED.into());
         assert!(explanations(&recording).contains("while the call waited"));
+        // A retry that gives up is an excuse only under NOSPACE.
+        let mut retry = recording.operations[waiter].clone();
+        (retry.client, retry.outcome) = ("lock.4".into(), Outcome::Unknown("canceled".into()));
+        recording.operations.push(retry.clone());
+        assert!(explanations(&recording).contains("while the call waited"));
+        (retry.call, retry.outcome) = (
+            Call::Grant { id: 2, ttl: 5 },
+            Outcome::Refused(NO_SPACE.into()),
+        );
+        recording.operations.push(retry);
+        assert_eq!(explanations(&recording), "");
     }
 }

@@ -20,6 +20,7 @@
 //! | [`lease`] | a key lives as long as its lease, not less and not much more, and survives an outage |
 //! | [`lock`] | guarded writes happen in the order of their fencing tokens |
 //! | [`lock_queue`] | Lock and Campaign have one holder at a time, also when callers retry |
+//! | [`lock_left`] | no key stays in a lock's queue for a caller that has given up |
 //! | [`users`] | a request is allowed exactly when the user has permission |
 //! | [`compaction`] | a revision is readable until it is compacted |
 //! | [`undo`] | an undo restores the values of its target revision |
@@ -47,6 +48,7 @@ pub mod lease;
 pub mod linearizable;
 pub mod liveness;
 pub mod lock;
+pub mod lock_left;
 pub mod lock_queue;
 pub mod log;
 pub mod oracle;
@@ -84,6 +86,7 @@ pub const JUDGES: &[Judge] = &[
     lease::judge,
     lock::judge,
     |case| vec![lock_queue::judge(case)],
+    |case| vec![lock_left::judge(case)],
     compaction::judge,
     users::judge,
     |case| vec![undo::judge(case.recording)],

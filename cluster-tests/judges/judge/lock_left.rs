@@ -1,0 +1,175 @@
+//! Checks that no key stays in a lock's queue for a caller that has given up.
+//!
+//! It looks only at [`BLOCKED_QUEUE`], where no call ever wins. In other queues, a call can win just as its caller gives
+//! up, and its member can't know that.
+
+use super::case::Case;
+use super::finding::{Finding, Violation};
+use crate::record::call::{Answer, Call, queue_key};
+use crate::record::operation::Operation;
+use crate::record::timeline::Life;
+use crate::schedule::fault::{DiskFault, Fault};
+use crate::workload::{BLOCKED_QUEUE, Workload};
+use std::collections::BTreeMap;
+
+pub const JUDGE: &str = "lock-left";
+const PROMISE: &str = "No key stays in a lock's queue for a caller that has given up.";
+/// The time to leave in a healthy cluster, even under a full quota or NOSPACE, in microseconds.
+const PROMPTLY: u64 = 3_000_000;
+/// The time to leave after a fault. A member waits ten seconds for a write that the fault has lost.
+const AFTER_FAULT: u64 = 15_000_000;
+/// Calls that begin this soon after a fault can still suffer from it.
+const SETTLING: u64 = 5_000_000;
+const SHOWN: usize = 3;
+
+/// The calls with one lease, and their numbers.
+type Round<'a> = Vec<(usize, &'a Operation)>;
+
+pub fn judge(case: &Case<'_>) -> Finding {
+    let (mut rounds, mut reads) = (BTreeMap::<i64, Round<'_>>::new(), Vec::new());
+    for (number, operation) in case.of(Workload::Lock) {
+        match (&operation.call, operation.answer()) {
+            (Call::Acquire { name, lease, .. }, _) if name == BLOCKED_QUEUE => {
+                rounds.entry(*lease).or_default().push((number, operation));
+            }
+            (Call::Range(range), Some((_, Answer::Range(found))))
+                if range.key.starts_with(BLOCKED_QUEUE) =>
+            {
+                reads.push((number, operation.invoked, found));
+            }
+            _ => {}
+        }
+    }
+    let (mut judged, mut violations) = (0, Vec::new());
+    for (lease, round) in &rounds {
+        let mut due = reads
+            .iter()
+            .filter(|it| is_due(case, round, it.1))
+            .peekable();
+        judged += u64::from(due.peek().is_some());
+        // A key on another lease is about to expire.
+        if let Some((read, at, _)) = due.find(|it| it.2.kvs.iter().any(|pair| pair.lease == *lease))
+        {
+            let key = queue_key(BLOCKED_QUEUE, *lease);
+            let why = format!("{key} was still in the queue, long after its calls had ended");
+            violations.push(Violation {
+                operations: round.iter().map(|it| it.0).chain([*read]).collect(),
+                offender: Some(*read),
+                key: Some(key),
+                at: Some(*at),
+                ..Violation::new("A key outlived its caller", why)
+            });
+        }
+    }
+    if judged == 0 {
+        return Finding::not_applicable(JUDGE, PROMISE, "no caller gave up in time to be judged");
+    }
+    violations.truncate(SHOWN);
+    let summary = format!("{judged} callers gave up, and kept their leases");
+    Finding::of(JUDGE, PROMISE, judged, summary, violations)
+}
+
+/// Whether the round's key must be gone by `now`.
+fn is_due(case: &Case<'_>, round: &Round<'_>, now: u64) -> bool {
+    let calls = || round.iter().map(|it| it.1);
+    let began = calls().map(|it| it.invoked).min().unwrap_or(0);
+    let ended = calls().map(|it| it.completed).max().unwrap_or(0);
+    // A member that stops forgets its calls.
+    let has_stopped = case.recording.lives.iter().any(|it| {
+        matches!(it.life, Life::Down | Life::PowerCut | Life::Gone)
+            && (began..now + SETTLING).contains(&it.at)
+            && calls().any(|call| call.node == it.node)
+    });
+    let faults = || {
+        case.windows()
+            .filter(|it| it.began <= now && it.fault != Fault::OverQuota)
+    };
+    if has_stopped
+        || calls().any(Operation::is_ok)
+        || faults().any(|it| can_restart_a_member(&it.fault))
+    {
+        return false;
+    }
+    let links = case.recording.links.iter().map(|it| it.at);
+    let lives = case
+        .recording
+        .lives
+        .iter()
+        .filter(|it| it.at > 0)
+        .map(|it| it.at);
+    let changes = links.chain(lives).filter(|at| *at <= now);
+    match changes.chain(faults().map(|it| it.ended)).max() {
+        Some(trouble) if trouble + SETTLING > began => now > trouble.max(ended) + AFTER_FAULT,
+        Some(_) | None => now > ended + PROMPTLY,
+    }
+}
+
+/// Whether a member can stop serving within its process, at any time after this fault has begun.
+fn can_restart_a_member(fault: &Fault) -> bool {
+    match fault {
+        Fault::Disk { trouble, .. } => !matches!(
+            trouble,
+            DiskFault::Slow { .. } | DiskFault::NearlyFull { .. }
+        ),
+        _ => matches!(
+            fault,
+            Fault::Damage { .. }
+                | Fault::DamageRunning { .. }
+                | Fault::BadSector
+                | Fault::OldDisk
+                | Fault::Diverge
+                | Fault::Members { .. }
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::judge::model_store::ModelStore;
+    use crate::record::call::Range;
+    use crate::record::recording::Recording;
+    use crate::record::timeline::LifeChange;
+
+    /// A caller gives up, and the queue is read `after` that.
+    fn read_after(after: u64, is_withdrawn: bool) -> Recording {
+        let mut store = ModelStore::new();
+        let (name, lease, value) = (BLOCKED_QUEUE.to_owned(), 7, None);
+        store.unknown("lock.9", Call::Acquire { name, lease, value }, true);
+        if is_withdrawn {
+            store.delete("member", &queue_key(BLOCKED_QUEUE, lease));
+        }
+        store.now += after;
+        store.call(
+            "lock.9",
+            Call::Range(Range::prefix(format!("{BLOCKED_QUEUE}/"))),
+        );
+        store.end()
+    }
+
+    fn verdict(recording: &Recording) -> (u64, usize) {
+        let finding = judge(&Case::new(recording));
+        (finding.evaluated, finding.violations.len())
+    }
+
+    #[test]
+    fn flags_a_key_that_stays_for_longer_than_leaving_takes() {
+        assert_eq!(verdict(&read_after(PROMPTLY, true)), (1, 0));
+        assert_eq!(verdict(&read_after(PROMPTLY, false)), (1, 1));
+        assert_eq!(verdict(&read_after(PROMPTLY / 2, false)), (0, 0));
+    }
+
+    #[test]
+    fn only_the_death_of_its_own_member_excuses_a_key() {
+        for (node, after, expected) in [
+            (1, 2 * AFTER_FAULT, 0),
+            (2, PROMPTLY, 0),
+            (2, 2 * AFTER_FAULT, 1),
+        ] {
+            let mut recording = read_after(after, false);
+            let (at, life) = (2000, Life::Down);
+            recording.lives.push(LifeChange { at, node, life });
+            assert_eq!(verdict(&recording).1, expected, "{node} {after}");
+        }
+    }
+}
