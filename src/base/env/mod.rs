@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`network_dns`] | name lookups, without the C library |
 //! | `race` | tries several addresses or name servers, the next one after a short wait |
+//! | `address_order` | lets a client take turns among a name's addresses |
 //! | [`network`] [`network_tcp`] `network_unix` | connect and listen; streams are boxed so that TLS or a simulated link fits |
 //! | `connection_limit` | the maximum number of connections for a listener |
 //! | `send_file` | sends a file to a socket with `sendfile` |
@@ -35,6 +36,7 @@
 //! | [`network_memory`] | a network inside one process |
 //! | [`disk_memory`] | a disk in memory whose power can be cut |
 
+mod address_order;
 mod aligned_buffer;
 pub mod allocator;
 pub mod cgroup;
@@ -75,6 +77,8 @@ mod traffic;
 pub mod user;
 pub mod write_buffer;
 
+#[doc(hidden)]
+pub use address_order::AddressOrder;
 pub use aligned_buffer::AlignedBuffer;
 pub use clock::{Clock, Randomness};
 pub use disk::{Disk, DiskFile};

@@ -13,7 +13,7 @@ use super::connection_limit::connections_max;
 use super::network::{BoxFuture, Listener, Network, Stream};
 use super::network_dns::Dialed;
 use super::race::first_success;
-use super::{network_dns, network_unix};
+use super::{address_order, network_dns, network_unix};
 use crate::env::tasks::spawn;
 use rustix::net::{netdevice, sockopt};
 use socket2::SockRef;
@@ -92,12 +92,15 @@ async fn connect_by_name(address: &str) -> io::Result<TcpStream> {
 }
 
 async fn connect_any(mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    address_order::arrange(&mut addresses);
     // Try an IPv6 address second, however many IPv4 addresses there are.
     if let Some(at @ 2..) = addresses.iter().position(SocketAddr::is_ipv6) {
         addresses[1..=at].rotate_right(1);
     }
-    let connect = async |address| reject_self(TcpStream::connect(address).await?);
-    first_success(addresses.into_iter().map(connect).collect()).await
+    let connect = async |address| Ok((reject_self(TcpStream::connect(address).await?)?, address));
+    let (stream, address) = first_success(addresses.into_iter().map(connect).collect()).await?;
+    address_order::reached(address);
+    Ok(stream)
 }
 
 /// If nothing listens on a local port, a dial can get that same port for its own end, and so connect to itself. That would
@@ -316,6 +319,23 @@ mod tests {
             let address: SocketAddr = listener.local_address().parse().unwrap();
             assert_eq!(address.ip(), found[0].ip());
         });
+    }
+
+    #[tokio::test]
+    async fn only_a_caller_with_an_order_takes_turns_among_addresses() {
+        let (mut listeners, mut all) = (Vec::new(), Vec::new());
+        for _ in 0..3 {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            all.push(listener.local_addr().unwrap());
+            listeners.push(listener);
+        }
+        let dial = async || connect_any(all.clone()).await.unwrap().peer_addr().unwrap();
+        let order = address_order::AddressOrder::default();
+        for expected in [0, 1, 2, 0] {
+            assert_eq!(order.apply(dial()).await, all[expected]);
+            assert_eq!(dial().await, all[0]);
+        }
+        assert_eq!(order.machines(), 3);
     }
 
     #[tokio::test]
