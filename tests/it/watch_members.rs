@@ -49,6 +49,28 @@ async fn stopping_member_ends_its_watch_streams_with_unavailable() {
 }
 
 #[tokio::test]
+async fn stopping_member_reports_progress_to_the_watchers_that_asked_for_it() {
+    let mut cluster = Cluster::started(1);
+    cluster.put(0, "first", "x").await;
+    let mut watching = Watching::open(&cluster, 0).await;
+    let mut created = Vec::new();
+    for progress_notify in [false, true] {
+        let mut request = single("a");
+        request.progress_notify = progress_notify;
+        watching.create(request).await;
+        created.push(watching.next().await);
+    }
+    cluster.put(0, "other", "x").await;
+    cluster.stop(0);
+    let last = watching.next().await;
+    assert_eq!(
+        (last.watch_id, revision(&last)),
+        (created[1].watch_id, revision(&created[1]) + 1)
+    );
+    assert_eq!(watching.end().await.code(), Code::Unavailable);
+}
+
+#[tokio::test]
 async fn watch_continues_across_a_snapshot_install() {
     let cluster = Cluster::started_with_snapshots(3, 50);
     let leader = cluster.leader().await;

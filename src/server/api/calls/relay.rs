@@ -56,6 +56,7 @@ const HEADER_BYTES_MAX: usize = 12 << 10;
 
 pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A cheap call that changes nothing, and that only users with the root role can make.

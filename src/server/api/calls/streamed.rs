@@ -22,13 +22,16 @@ use http_body::Body;
 use quorate_base::memory::Pool;
 use quorate_base::types::OWN_FORMAT;
 use quorate_client::STALE_BACKUP;
-use quorate_node::{Availability, NodeError};
+use quorate_node::{Availability, Node, NodeError};
 use quorate_store::state_machine::Caller;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
+
+/// How long a watch has to report its progress when this member stops. It normally ends by itself much sooner.
+const LAST_PROGRESS_MAX: Duration = Duration::from_millis(500);
 
 impl EtcdService {
     /// Starts a call with one request and either many responses or one response that can take arbitrarily long. If the
@@ -152,6 +155,7 @@ impl EtcdService {
             info.tab.set_relayed();
         }
         let is_backup = path == relay::SNAPSHOT;
+        let reports_progress = path == relay::WATCH && !is_relayed;
         let deadline = call.deadline;
         let stopped = status::failed(NodeError::Stopped, deadline);
         // A stream that depends on this member's log can be ended with an error if entries stop arriving. The client
@@ -181,7 +185,7 @@ impl EtcdService {
                         tokio::time::sleep(FIXED_DELAY).await;
                         Err(status::failed(cause, deadline))
                     }
-                    () = node.streams_end(), if !is_backup => Err(stopped),
+                    () = must_end(&node, reports_progress), if !is_backup => Err(stopped),
                 }
             }
         });
@@ -255,6 +259,15 @@ impl EtcdService {
 
 fn can_be_held(headers: &HeaderMap, metadata: Metadata) -> bool {
     !metadata.require_leader && gives_up(headers)
+}
+
+/// Returns when this member stops, and a stream must end.
+async fn must_end(node: &Node, reports_progress: bool) {
+    node.streams_end().await;
+    if reports_progress {
+        // Boxed, so that it doesn't enlarge the future of every stream.
+        Box::pin(tokio::time::sleep(LAST_PROGRESS_MAX)).await;
+    }
 }
 
 /// Returns when the client's timeout expires, or never if there is none.

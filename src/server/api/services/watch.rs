@@ -23,7 +23,8 @@ use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchRespons
 use quorate_store::auth::{AuthStore, Refusal};
 use quorate_store::state_machine::{Caller, verdict};
 use quorate_store::watch::{Ask, Events, Interest, LongEvents, Notice, WatchId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
@@ -99,6 +100,8 @@ pub(in crate::api) async fn watch(
     let interval = call.node().watches.jittered(interval);
     let mut progress_ticks = interval_at(Instant::now() + interval, interval);
     progress_ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let node = call.node().clone();
+    let mut stopping = pin!(node.streams_end());
     let mut session = Session {
         changes: call.node().replica.auth_changes(),
         stream: call.node().watches.open(),
@@ -120,24 +123,8 @@ pub(in crate::api) async fn watch(
                 }
             },
             message = when_due(&mut session.postponed) => session.take_or_postpone(message).await,
-            notice = session.stream.next() => {
-                // If this member stops, clients reopen the stream on another one.
-                let notice = notice.map_err(|error| status::failed(error, session.call.deadline))?;
-                session.call.check_not_filling()?;
-                session.call.check_logged_in()?;
-                // Check permissions first, so that no event written after a revocation is delivered.
-                let judged = match session.changes.has_changed() {
-                    Ok(true) => {
-                        session.changes.mark_unchanged();
-                        session.recheck_permissions().await
-                    }
-                    Ok(false) | Err(_) => Ok(()),
-                };
-                match judged {
-                    Ok(()) => session.send_notice(notice).await,
-                    ended => ended,
-                }
-            }
+            notice = session.stream.next() => session.deliver(notice).await,
+            () = &mut stopping => Box::pin(session.end_with_progress()).await,
             Ok(()) = session.changes.changed() => session.recheck_permissions().await,
             _ = progress_ticks.tick() => {
                 session.notify_idle_watchers();
@@ -165,6 +152,44 @@ async fn when_due(postponed: &mut Option<(WatchRequest, Instant)>) -> WatchReque
 }
 
 impl Session {
+    async fn deliver(&mut self, notice: Result<Notice, NodeError>) -> Result<(), End> {
+        // If this member stops, clients reopen the stream on another one.
+        let notice = notice.map_err(|error| self.failed(error))?;
+        self.call.check_not_filling().map_err(End::Unserved)?;
+        self.call.check_logged_in().map_err(End::Unserved)?;
+        // Check permissions first, so that no event written after a revocation is delivered.
+        if self.changes.has_changed().unwrap_or(false) {
+            self.changes.mark_unchanged();
+            self.recheck_permissions().await?;
+        }
+        self.send_notice(notice).await
+    }
+
+    /// Tells the watchers how far they are, and ends the stream. A quiet watcher would otherwise resume from its last
+    /// event, which may have been compacted. Watchers that didn't ask for progress notifications get none, because
+    /// their programs may not expect a response without events.
+    async fn end_with_progress(&mut self) -> Result<(), End> {
+        let wanted = self.watchers.iter().filter(|(_, it)| it.progress);
+        let wanted = wanted.map(|(id, _)| *id);
+        let mut owed: BTreeSet<_> = wanted
+            .filter(|id| self.stream.request_progress(Some(*id)))
+            .collect();
+        while !owed.is_empty() {
+            let notice = self.stream.next().await;
+            if let Ok(Notice::Progress { id: Some(id), .. } | Notice::Compacted { id, .. }) =
+                &notice
+            {
+                owed.remove(id);
+            }
+            self.deliver(notice).await?;
+        }
+        Err(self.failed(NodeError::Stopped))
+    }
+
+    fn failed(&self, error: NodeError) -> End {
+        End::Unserved(status::failed(error, self.call.deadline))
+    }
+
     async fn take_or_postpone(&mut self, message: WatchRequest) -> Result<(), End> {
         match self.take(message.clone()).await {
             Err(End::Unserved(_)) if self.call.must_stay_open() && self.retries < RETRIES_MAX => {
