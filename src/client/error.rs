@@ -1,11 +1,13 @@
 //! Why a call failed, and whether it is worth trying again.
 
 use super::reason::Reason;
+use quorate_proto::etcdserverpb::WatchResponse;
 use std::fmt;
 use tonic::{Code, Status};
 
 /// The metadata key under which a status keeps the endpoint that returned it.
 pub(super) const ENDPOINT: &str = "endpoint";
+const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 #[derive(Clone, thiserror::Error)]
 pub enum ClientError {
@@ -51,9 +53,29 @@ impl ClientError {
         }
     }
 
-    /// Whether the revision that a list or a watch needs is gone.
+    /// The error for the last response of a watch, which has a compact revision.
+    #[doc(hidden)]
+    pub fn of_canceled_watch(response: &WatchResponse) -> Self {
+        match Reason::parse(&response.cancel_reason) {
+            Reason::HistoryReplaced => Status::out_of_range(&response.cancel_reason).into(),
+            _ => Status::out_of_range(COMPACTED).into(),
+        }
+    }
+
+    /// Whether the revision that a list or a watch needs is gone, so that the caller must read the keys again. The cause
+    /// is a compaction, or a [replaced history](Self::is_history_replaced).
     pub fn is_compacted(&self) -> bool {
-        self.reason() == Reason::Compacted
+        matches!(self.reason(), Reason::Compacted | Reason::HistoryReplaced)
+    }
+
+    /// Whether a watch ended because it reached another cluster, or because the cluster's revision went back.
+    pub fn is_history_replaced(&self) -> bool {
+        self.reason() == Reason::HistoryReplaced
+    }
+
+    /// Whether the members reject the client's certificate, or the client rejects theirs.
+    pub fn is_tls_rejection(&self) -> bool {
+        self.reason() == Reason::TlsRejected
     }
 
     /// Whether the call could succeed on another member, or later.

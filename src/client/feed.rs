@@ -1,14 +1,14 @@
 //! Streams that a task fills: the keys under a prefix, and their changes.
 
 use super::error::ClientError;
-use super::fields::{copy, revision_of, span};
+use super::fields::{copy, span};
 use super::retry::Client;
 use super::watch::Watch;
 use bytes::Bytes;
 use futures_util::Stream;
 use prost::Message;
 use quorate_base::types::Revision;
-use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{RangeRequest, ResponseHeader, WatchCreateRequest};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use std::future::poll_fn;
@@ -23,7 +23,6 @@ const FIRST_PAGE_KEYS: usize = 64;
 /// Later pages aim for this size. Small pages would be slow, because etcd counts all remaining keys for each page.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_GROWTH_MAX: usize = 8;
-const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
 /// A stream of results, which ends after an error. It reads at most two responses ahead, and stops when it is dropped.
 #[must_use]
@@ -125,7 +124,7 @@ impl Client {
     }
 
     /// Every change of a key from now on. It waits through elections and outages. It fails if a change that it hasn't delivered is
-    /// [compacted](ClientError::is_compacted), which a [`Mirror`](super::Mirror) handles for you.
+    /// [compacted](ClientError::is_compacted), or the cluster's history is replaced. A [`Mirror`](super::Mirror) handles both for you.
     pub async fn watch(&self, key: impl AsRef<[u8]>) -> Result<Feed<Change>, ClientError> {
         self.changes_from_now((copy(key), Bytes::new())).await
     }
@@ -138,7 +137,8 @@ impl Client {
         self.changes_from_now(span(prefix)).await
     }
 
-    /// Like [`Self::watch_prefix`], but begins with the first change after `revision`.
+    /// Like [`Self::watch_prefix`], but begins with the first change after `revision`. If the cluster hasn't
+    /// reached that revision, its [history was replaced](ClientError::is_history_replaced).
     pub fn watch_prefix_after(&self, prefix: impl AsRef<[u8]>, revision: Revision) -> Feed<Change> {
         self.changes_after(span(prefix), revision)
     }
@@ -146,14 +146,25 @@ impl Client {
     /// Gets the current revision from a linearizable read, because the watch may go to a member that lags.
     async fn changes_from_now(&self, span: (Bytes, Bytes)) -> Result<Feed<Change>, ClientError> {
         let now = self.read_key(span.0.clone()).await?;
-        Ok(self.changes_after(span, revision_of(now.header)))
+        Ok(self.changes_after_read(span, &now.header.unwrap_or_default()))
     }
 
     pub(super) fn changes_after(&self, span: (Bytes, Bytes), revision: Revision) -> Feed<Change> {
-        let mut changes = Changes::new(self, span, revision);
+        let header = ResponseHeader {
+            revision,
+            ..ResponseHeader::default()
+        };
+        self.changes_after_read(span, &header)
+    }
+
+    fn changes_after_read(&self, span: (Bytes, Bytes), read: &ResponseHeader) -> Feed<Change> {
+        let mut changes = Changes::new(self, span, read);
         Feed::new(async move |out| {
             loop {
-                out.send(changes.next().await?).await.ok();
+                let batch = changes.next().await?;
+                if !batch.is_empty() {
+                    out.send(batch).await.ok();
+                }
             }
         })
     }
@@ -164,8 +175,8 @@ pub(super) struct Pages {
     client: Client,
     /// `None` after the last page.
     request: Option<RangeRequest>,
-    /// 0 until the first page is read.
-    pub(super) revision: Revision,
+    /// The first page's header. Its revision is 0 until then.
+    pub(super) header: ResponseHeader,
 }
 
 impl Pages {
@@ -179,7 +190,7 @@ impl Pages {
         Self {
             client: client.clone(),
             request: Some(request),
-            revision: 0,
+            header: ResponseHeader::default(),
         }
     }
 
@@ -188,15 +199,15 @@ impl Pages {
             return Ok(None);
         };
         let page = self.client.read(request.clone()).await?;
-        if self.revision == 0 {
-            self.revision = revision_of(page.header);
+        if self.header.revision == 0 {
+            self.header = page.header.unwrap_or_default();
         }
         if let Some(last) = page.kvs.last().filter(|_| page.more) {
             let fitting = page.kvs.len().saturating_mul(PAGE_BYTES) / page.encoded_len();
             self.request = Some(RangeRequest {
                 key: [&last.key[..], &[0]].concat().into(),
                 limit: limit(fitting.clamp(1, page.kvs.len() * PAGE_GROWTH_MAX)),
-                revision: self.revision,
+                revision: self.header.revision,
                 ..request
             });
         }
@@ -212,35 +223,33 @@ fn limit(keys: usize) -> i64 {
 pub(super) struct Changes(Watch<'static>);
 
 impl Changes {
-    pub(super) fn new(client: &Client, (key, range_end): (Bytes, Bytes), after: Revision) -> Self {
+    pub(super) fn new(
+        client: &Client,
+        (key, range_end): (Bytes, Bytes),
+        read: &ResponseHeader,
+    ) -> Self {
         let request = WatchCreateRequest {
             key,
             range_end,
-            start_revision: after.saturating_add(1),
-            // Progress notifications advance the resume revision. Without them, a watch of a quiet range would resume
-            // at a revision that was compacted long ago.
-            progress_notify: true,
             ..WatchCreateRequest::default()
         };
-        Self(Watch::new(client, request).waiting_for_leader())
+        let watch = Watch::new(client, request).after(read);
+        Self(watch.waiting_for_leader().reporting_all_progress())
     }
 
-    /// The changes of one or more whole revisions.
+    /// The changes of whole revisions. There are none if a member has only confirmed that nothing changed.
     pub(super) async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
-        loop {
-            let response = self.0.next().await.transpose()?;
-            let response = response.filter(|it| !it.canceled);
-            let response = response.ok_or_else(|| Status::out_of_range(COMPACTED))?;
-            let changes = response.events.into_iter().filter_map(|event| {
-                Some(match event.r#type() {
-                    EventType::Put => Change::Put(event.kv?),
-                    EventType::Delete => Change::Delete(event.kv?),
-                })
-            });
-            let changes = Vec::from_iter(changes);
-            if !changes.is_empty() {
-                return Ok(changes);
-            }
+        let response = self.0.next().await;
+        let response = response.ok_or_else(|| Status::cancelled("the watch has ended"))??;
+        if response.canceled {
+            return Err(ClientError::of_canceled_watch(&response));
         }
+        let changes = response.events.into_iter().filter_map(|event| {
+            Some(match event.r#type() {
+                EventType::Put => Change::Put(event.kv?),
+                EventType::Delete => Change::Delete(event.kv?),
+            })
+        });
+        Ok(changes.collect())
     }
 }

@@ -10,6 +10,7 @@ use quorate_base::types::Revision;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse};
 use quorate_proto::mvccpb::KeyValue;
+use tonic::Status;
 
 impl Client {
     /// Puts a key, and returns the write's revision. [`Self::put`] takes a whole request instead.
@@ -46,9 +47,21 @@ impl Client {
         Ok(self.delete_span((copy(key), Bytes::new())).await? > 0)
     }
 
-    /// Deletes all keys with a prefix, and returns their number.
+    /// Deletes all keys with a prefix, and returns their number. An empty prefix is rejected, because it is usually a
+    /// setting that is missing.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<i64, WriteError> {
+        if prefix.as_ref().is_empty() {
+            let text = "the prefix is empty. To delete every key, call delete_all";
+            return Err(WriteError::NotApplied(
+                Status::invalid_argument(text).into(),
+            ));
+        }
         self.delete_span(span(prefix)).await
+    }
+
+    /// Deletes every key in the cluster, and returns their number.
+    pub async fn delete_all(&self) -> Result<i64, WriteError> {
+        self.delete_span(span("")).await
     }
 
     async fn delete_span(&self, (key, range_end): (Bytes, Bytes)) -> Result<i64, WriteError> {

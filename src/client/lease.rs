@@ -1,12 +1,13 @@
 //! Renews a lease, once or continuously.
 
+use super::backoff::{self, Backoff};
 use super::calls::lease;
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member};
 use super::link::{Link, unless};
 use super::reason::Reason;
-use super::retry::{Client, Repeat};
+use super::retry::{Client, FOREVER, Repeat};
 use super::watch::require_leader;
 use quorate_base::types::LeaseId;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// The delay before reopening a stream. Matches etcd's client.
+/// The delay before reopening a stream, until the backoff raises it. Matches etcd's client.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
 /// The timeout for the first response, which is needed because the TTL isn't known until then. The dial timeout is
 /// added to it.
@@ -65,6 +66,9 @@ pub struct KeepAlive<'c> {
     /// When the lease counts as expired, unless a response arrives first.
     pub(super) deadline: Instant,
     refusal: Option<ClientError>,
+    backoff: Backoff,
+    /// When the first renewal since the last response was due.
+    trying_since: Instant,
 }
 
 struct Open {
@@ -91,6 +95,8 @@ impl KeepAlive<'_> {
             answer_max: first,
             deadline: Instant::now() + first,
             refusal: None,
+            backoff: Backoff::between(REOPEN_AFTER, backoff::LONGEST),
+            trying_since: Instant::now(),
         }
     }
 
@@ -109,9 +115,11 @@ impl KeepAlive<'_> {
     }
 
     fn renewed(&mut self, ttl_seconds: i64, at: Instant) {
-        let life = Duration::from_secs(ttl_seconds.unsigned_abs());
+        let life = Duration::from_secs(ttl_seconds.unsigned_abs()).min(FOREVER);
         (self.due, self.deadline) = (at + life / 3, at + life);
         self.answer_max = (life / 3).max(REOPEN_AFTER);
+        self.trying_since = self.due;
+        self.backoff.reset();
     }
 
     /// The error, if renewal stopped because a member rejected it. The lease itself may still exist.
@@ -156,9 +164,9 @@ impl KeepAlive<'_> {
                 Ok(Ok(None)) | Err(_) => {
                     // The connection to an unresponsive member may be dead.
                     if let Some(open) = self.open.take() {
-                        open.connection.forget();
+                        open.connection.forget(&open.link);
                     }
-                    self.due = Instant::now() + REOPEN_AFTER;
+                    self.due = Instant::now() + self.backoff.next(self.client.randomness());
                 }
             }
         }
@@ -170,7 +178,7 @@ impl KeepAlive<'_> {
         let question = LeaseKeepAliveRequest { id: self.id };
         let open = match &mut self.open {
             Some(open) => open,
-            None => match open(&self.client, question).await? {
+            None => match open(&self.client, question, self.trying_since).await? {
                 Some(open) => self.open.insert(open),
                 None => return Ok(None),
             },
@@ -186,7 +194,13 @@ impl KeepAlive<'_> {
                 open.is_asked = false;
                 Ok(answer)
             }
-            Err(status) => judge(&self.client, status, &open.connection, &open.identity),
+            Err(status) => judge(
+                &self.client,
+                status,
+                &open.connection,
+                &open.link,
+                &open.identity,
+            ),
         }
     }
 }
@@ -195,9 +209,10 @@ impl KeepAlive<'_> {
 async fn open(
     client: &Client,
     question: LeaseKeepAliveRequest,
+    trying_since: Instant,
 ) -> Result<Option<Open>, ClientError> {
     let identity = client.wait_for_identity().await?;
-    let (connection, link) = client.reach().await;
+    let (connection, link) = client.reach(trying_since).await?;
     let (questions, messages) = mpsc::channel(1);
     questions.try_send(question).unwrap_or_default();
     let request = require_leader(identity.signed(ReceiverStream::new(messages)));
@@ -214,7 +229,7 @@ async fn open(
             is_asked: true,
             asked_at,
         })),
-        Err(status) => judge(client, status, &connection, &identity),
+        Err(status) => judge(client, status, &connection, &link, &identity),
     }
 }
 
@@ -223,15 +238,18 @@ fn judge<T>(
     client: &Client,
     status: Status,
     connection: &Connection,
+    link: &Link,
     identity: &Identity,
 ) -> Result<Option<T>, ClientError> {
     let is_refusal = matches!(
         status.code(),
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument
     ) || (status.code() == Code::Unimplemented && client.endpoint_count() == 1);
-    if !is_from_member(&status) {
-        connection.forget();
-    } else if !client.has_another(identity, Reason::parse(status.message())) && is_refusal {
+    client.observe(connection, link, &status);
+    if is_from_member(&status)
+        && !client.has_another(identity, Reason::parse(status.message()))
+        && is_refusal
+    {
         return Err(connection.refusal(status));
     }
     Ok(None)

@@ -13,16 +13,20 @@
 //! | file | below them |
 //! |---|---|
 //! | [`endpoint`] [`connection`] [`channel`] [`link`] | parsing endpoints; dialing them through the environment's network; HTTP/2; silence |
+//! | [`admission`] [`backoff`] | whether TLS has rejected a connection; the pauses between attempts |
 //! | [`retry`] [`calls`] [`outcome`] | the client and its retry rules; the table of unary calls; whether a write was applied |
 //! | [`error`] [`reason`] [`fields`] | why a call failed; the fields of messages |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
 //! | [`session`] [`place`] [`queue_key`] [`seats`] | the queue of a lock, built on keys alone so that it works with any etcd |
+//! | [`position`] | where a watch resumes, and whether it still can |
 //!
 //! [`Watch`] and [`KeepAlive`] fail over to the next member when they lose their connection. They have no task of their
 //! own, so they only make progress while they are awaited.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
+mod admission;
+mod backoff;
 mod calls;
 mod channel;
 mod connection;
@@ -41,6 +45,7 @@ mod mirror;
 mod options;
 mod outcome;
 mod place;
+mod position;
 mod queue_key;
 mod reason;
 mod retry;
@@ -54,6 +59,8 @@ mod watch;
 pub use quorate_base::{env, tls, types};
 pub use quorate_proto as proto;
 
+#[doc(hidden)]
+pub use backoff::Backoff;
 #[doc(hidden)]
 pub use channel::USER_AGENT;
 pub use credentials::Credentials;

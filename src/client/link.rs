@@ -3,12 +3,13 @@
 //! A frozen process or a dead machine closes no connection. Pings would find that out too late, because etcd disconnects a client that
 //! pings more often than every five seconds. So a caller that has heard nothing for a while makes a health check instead.
 
+use super::admission::Observed;
 use super::channel::Channel;
 use super::error::is_from_member;
 use http::uri::Authority;
 use parking_lot::Mutex;
+use quorate_base::env::ConnectionTraffic;
 use quorate_base::env::network::without_security;
-use quorate_base::env::{ConnectionTraffic, Network};
 use quorate_proto::health::HealthCheckRequest;
 use quorate_proto::health::health_client::HealthClient;
 use std::error::Error;
@@ -22,22 +23,32 @@ use tonic::Status;
 
 /// How long a connection may be quiet while a response is due.
 const QUIET_CALL: Duration = Duration::from_millis(400);
-/// How long a connection may be quiet while a watch waits. This is also how often an idle watcher's connection is
-/// probed.
+/// How long a connection may be quiet while a watch waits. A live member's responses to progress requests arrive sooner.
 const QUIET_WATCH: Duration = Duration::from_millis(2500);
 const NO_RESPONSE: &str = "the member doesn't respond";
 
-/// Cheap to clone.
-#[derive(Clone)]
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Call,
+    /// A stream that never ends by itself.
+    Stream,
+}
+
 pub(super) struct Link {
     pub(super) channel: Channel,
     pulse: Arc<Pulse>,
+    /// A clone of [`Pulse::streams`], if this handle is for a stream.
+    _stream: Option<Arc<()>>,
 }
+
+type OnSilence = Box<dyn Fn(&Link) + Send + Sync>;
 
 struct Pulse {
     /// The member is silent if not one byte arrives for this long after a probe.
     probe_timeout: Duration,
-    on_silence: Box<dyn Fn() + Send + Sync>,
+    on_silence: OnSilence,
+    /// Its clones count the open streams.
+    streams: Arc<()>,
     traffic: Arc<ConnectionTraffic>,
     /// The bytes received, and when that number was first seen.
     heard: Mutex<(u64, Instant)>,
@@ -46,34 +57,61 @@ struct Pulse {
 }
 
 impl Link {
-    pub(super) async fn dial(
-        network: &dyn Network,
+    /// `traffic` must count the bytes of `stream`.
+    pub(super) async fn over(
+        stream: Observed,
         address: &str,
+        traffic: Arc<ConnectionTraffic>,
         probe_timeout: Duration,
-        on_silence: Box<dyn Fn() + Send + Sync>,
-    ) -> Result<Self, String> {
+        on_silence: OnSilence,
+    ) -> io::Result<Self> {
         // The HTTP/2 authority for requests. A Unix socket has none, so use a placeholder.
         let place = without_security(address).unwrap_or(address);
         let authority = match place.starts_with("unix:") {
             true => "localhost",
             false => place,
         };
-        let authority = authority.parse::<Authority>().map_err(|it| cause(&it))?;
-        let stream = network.connect(address).await;
-        let traffic = Arc::<ConnectionTraffic>::default();
-        let stream = stream.map_err(|it| cause(&it))?.counted(traffic.clone());
+        let authority = authority.parse::<Authority>().map_err(io::Error::other)?;
         let channel = Channel::over(stream, authority).await;
         Ok(Self {
-            channel: channel.map_err(|error| cause(&error))?,
+            channel: channel.map_err(io::Error::other)?,
+            _stream: None,
             pulse: Arc::new(Pulse {
                 probe_timeout,
                 on_silence,
+                streams: Arc::default(),
                 traffic,
                 heard: Mutex::new((0, Instant::now())),
                 is_probed: AtomicBool::new(false),
                 is_silent: watch::Sender::new(false),
             }),
         })
+    }
+
+    /// Returns another handle, unless the server's limit of concurrent streams leaves no room. Streams keep one place
+    /// free, because calls and probes would otherwise wait behind them forever.
+    pub(super) fn share(&self, purpose: Purpose) -> Option<Self> {
+        let (streams, is_stream) = (self.streams(), purpose == Purpose::Stream);
+        let has_room =
+            streams == 0 || streams + usize::from(is_stream) < self.channel.streams_max();
+        has_room.then(|| self.handle(purpose))
+    }
+
+    fn handle(&self, purpose: Purpose) -> Self {
+        Self {
+            channel: self.channel.clone(),
+            pulse: self.pulse.clone(),
+            _stream: (purpose == Purpose::Stream).then(|| self.pulse.streams.clone()),
+        }
+    }
+
+    pub(super) fn streams(&self) -> usize {
+        Arc::strong_count(&self.pulse.streams) - 1
+    }
+
+    /// Whether both are handles of one connection.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.pulse, &other.pulse)
     }
 
     /// Succeeds if the member responds, even with an error.
@@ -105,7 +143,7 @@ impl Link {
             if due <= now {
                 due = now + quiet_max;
                 if !self.pulse.is_probed.swap(true, Relaxed) {
-                    tokio::spawn(self.clone().check());
+                    tokio::spawn(self.handle(Purpose::Call).check());
                 }
             }
             if timeout_at(due, verdict.wait_for(|it| *it)).await.is_ok() {
@@ -138,7 +176,7 @@ impl Link {
         if has_failed && self.quiet_since() == before {
             // `is_probed` stays set, because a silent link is never probed again.
             self.pulse.is_silent.send_replace(true);
-            (self.pulse.on_silence)();
+            (self.pulse.on_silence)(&self);
         } else {
             self.quiet_since();
             self.pulse.is_probed.store(false, Relaxed);
@@ -159,7 +197,9 @@ pub(super) async fn unless<T>(
 }
 
 /// The innermost error. The outer ones only say "transport error".
-fn cause(error: &(dyn Error + 'static)) -> String {
+pub(super) fn cause(error: &(dyn Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |it| (*it).source());
-    causes.last().unwrap_or(error).to_string()
+    let innermost = causes.last().unwrap_or(error);
+    let status = innermost.downcast_ref::<Status>();
+    status.map_or_else(|| innermost.to_string(), |it| it.message().to_owned())
 }

@@ -4,6 +4,7 @@
 //! password changes, and in etcd also when the member that issued it stops. A member that rejects a token hasn't
 //! executed anything yet, so the client logs in again and repeats the call, even a write.
 
+use super::backoff::Backoff;
 use super::channel::Channel;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
@@ -11,7 +12,7 @@ use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX, Repeat};
 use quorate_proto::etcdserverpb::AuthenticateRequest;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 impl Client {
@@ -114,6 +115,8 @@ impl Client {
         Q: Clone,
         Answering: Future<Output = Result<Response<A>, Status>>,
     {
+        // The shared pauses would never grow here, because each login succeeds.
+        let mut backoff = Backoff::default();
         for refusals in 1.. {
             let identity = self.identity_by(deadline).await?;
             let answer = self.tries(repeat, question, send, &identity, deadline);
@@ -125,7 +128,7 @@ impl Client {
                 {
                     // Back off, because members apply an auth change at slightly different times.
                     if refusals > 1 {
-                        self.pause().await;
+                        sleep(backoff.next(self.randomness())).await;
                     }
                 }
                 answered => return answered,

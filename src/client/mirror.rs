@@ -1,20 +1,25 @@
 //! A local copy of a prefix: a list, then a watch, and a new list whenever the watch can't go on.
 
+use super::backoff::Backoff;
 use super::error::ClientError;
 use super::feed::{Change, Changes, Pages};
 use super::fields::{copy, span};
 use super::retry::Client;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_base::types::Revision;
+use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mvccpb::KeyValue;
 use rpds::RedBlackTreeMapSync;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-/// The pause before a mirror lists its prefix again after an error.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// The range of the pauses before a mirror lists its prefix again after an error.
+const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
 
 /// The keys under a prefix, at one revision. Cheap to clone, and it never changes.
 #[derive(Clone, Debug, Default)]
@@ -67,39 +72,64 @@ impl Snapshot {
     }
 }
 
-/// Keeps a [`Snapshot`] current through failovers and compactions, until the mirror's last clone is dropped. While the
-/// cluster can't be reached, the snapshot stays as it is.
+/// Keeps a [`Snapshot`] current through failovers, compactions and restores, until the mirror's last clone is dropped.
+/// While the cluster can't be reached, the snapshot stays as it is, and its [age](Self::age) grows.
 #[derive(Clone)]
-pub struct Mirror(watch::Receiver<Result<Snapshot, ClientError>>);
+pub struct Mirror {
+    latest: watch::Receiver<Result<Snapshot, ClientError>>,
+    confirmed: Arc<Mutex<Instant>>,
+}
+
+/// The task behind a [`Mirror`].
+struct Follower {
+    client: Client,
+    span: (Bytes, Bytes),
+    latest: watch::Sender<Result<Snapshot, ClientError>>,
+    confirmed: Arc<Mutex<Instant>>,
+}
 
 impl Client {
     /// Returns once the prefix has been read.
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror, ClientError> {
         let (client, span) = (self.clone(), span(prefix));
         let first = Box::pin(load(&client, &span)).await?;
-        let (latest, mirror) = watch::channel(Ok(first.clone()));
+        let (sender, latest) = watch::channel(Ok(first.snapshot.clone()));
+        let confirmed = Arc::new(Mutex::new(first.at));
+        let follower = Follower {
+            client,
+            span,
+            latest: sender,
+            confirmed: confirmed.clone(),
+        };
         tokio::spawn(async move {
             tokio::select! {
-                () = Box::pin(follow(&client, &span, first, &latest)) => {}
-                () = latest.closed() => {}
+                () = Box::pin(follower.follow(first)) => {}
+                () = follower.latest.closed() => {}
             }
         });
-        Ok(Mirror(mirror))
+        Ok(Mirror { latest, confirmed })
     }
 }
 
 impl Mirror {
-    /// Fails while the cluster refuses the mirror, as when a permission was revoked. The mirror keeps trying.
+    /// Fails while the cluster refuses the mirror, as when a permission or the certificate was revoked. The mirror keeps
+    /// trying.
     pub fn current(&self) -> Result<Snapshot, ClientError> {
-        self.0.has_changed().map_err(|_| stopped())?;
-        self.0.borrow().clone()
+        self.latest.has_changed().map_err(|_| stopped())?;
+        self.latest.borrow().clone()
+    }
+
+    /// How long ago a member last sent a change, or confirmed that there was none. While the mirror is connected, that
+    /// happens about once a second.
+    pub fn age(&self) -> Duration {
+        self.confirmed.lock().elapsed()
     }
 
     /// Waits for a snapshot that is newer than the one that this method returned last. It can skip revisions, but never shows a
     /// part of one. Cancel safe.
     pub async fn changed(&mut self) -> Result<Snapshot, ClientError> {
-        self.0.changed().await.map_err(|_| stopped())?;
-        self.0.borrow_and_update().clone()
+        self.latest.changed().await.map_err(|_| stopped())?;
+        self.latest.borrow_and_update().clone()
     }
 }
 
@@ -107,9 +137,18 @@ fn stopped() -> ClientError {
     Status::cancelled("the mirror has stopped, because its runtime was shut down").into()
 }
 
-async fn load(client: &Client, span: &(Bytes, Bytes)) -> Result<Snapshot, ClientError> {
+/// The result of a list.
+struct Loaded {
+    snapshot: Snapshot,
+    header: ResponseHeader,
+    /// When the list began.
+    at: Instant,
+}
+
+async fn load(client: &Client, span: &(Bytes, Bytes)) -> Result<Loaded, ClientError> {
     'list: loop {
         let (mut pages, mut snapshot) = (Pages::new(client, span.clone()), Snapshot::default());
+        let at = Instant::now();
         loop {
             match pages.next().await {
                 Ok(Some(page)) => page.iter().for_each(|pair| snapshot.insert(pair)),
@@ -118,37 +157,53 @@ async fn load(client: &Client, span: &(Bytes, Bytes)) -> Result<Snapshot, Client
                 Err(error) => return Err(error),
             }
         }
-        snapshot.revision = pages.revision;
-        return Ok(snapshot);
+        let header = pages.header;
+        snapshot.revision = header.revision;
+        return Ok(Loaded {
+            snapshot,
+            header,
+            at,
+        });
     }
 }
 
-async fn follow(
-    client: &Client,
-    span: &(Bytes, Bytes),
-    mut snapshot: Snapshot,
-    latest: &watch::Sender<Result<Snapshot, ClientError>>,
-) {
-    let mut changes = Changes::new(client, span.clone(), snapshot.revision);
-    loop {
-        match changes.next().await {
-            Ok(batch) => batch.iter().for_each(|change| snapshot.apply(change)),
-            Err(mut error) => {
-                snapshot = loop {
-                    if !error.is_compacted() {
-                        if !error.is_passing() {
-                            drop(latest.send_replace(Err(error)));
-                        }
-                        sleep(RETRY_AFTER).await;
-                    }
-                    match load(client, span).await {
-                        Ok(snapshot) => break snapshot,
-                        Err(next) => error = next,
-                    }
-                };
-                changes = Changes::new(client, span.clone(), snapshot.revision);
-            }
+impl Follower {
+    async fn follow(&self, mut loaded: Loaded) {
+        let mut backoff = Backoff::between(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
+        let mut was_working = true;
+        loop {
+            let mut changes = Changes::new(&self.client, self.span.clone(), &loaded.header);
+            let mut error = loop {
+                match changes.next().await {
+                    Ok(batch) => self.apply(&mut loaded.snapshot, &batch),
+                    Err(error) => break error,
+                }
+                was_working = true;
+                backoff.reset();
+            };
+            loaded = loop {
+                let is_urgent = std::mem::take(&mut was_working) && error.is_compacted();
+                if !error.is_compacted() && !error.is_passing() {
+                    drop(self.latest.send_replace(Err(error)));
+                }
+                if !is_urgent {
+                    sleep(backoff.next(self.client.randomness())).await;
+                }
+                match load(&self.client, &self.span).await {
+                    Ok(loaded) => break loaded,
+                    Err(next) => error = next,
+                }
+            };
+            drop(self.latest.send_replace(Ok(loaded.snapshot.clone())));
+            *self.confirmed.lock() = loaded.at;
         }
-        drop(latest.send_replace(Ok(snapshot.clone())));
+    }
+
+    fn apply(&self, snapshot: &mut Snapshot, batch: &[Change]) {
+        if !batch.is_empty() {
+            batch.iter().for_each(|change| snapshot.apply(change));
+            drop(self.latest.send_replace(Ok(snapshot.clone())));
+        }
+        *self.confirmed.lock() = Instant::now();
     }
 }

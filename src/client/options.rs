@@ -1,5 +1,6 @@
 //! Connects in one line: to a list of endpoints, with TLS or a password, or as the environment says.
 
+use super::backoff;
 use super::credentials::Credentials;
 use super::endpoint::{address, with_scheme};
 use super::error::ClientError;
@@ -12,7 +13,7 @@ use quorate_base::tls::{ClientTls, ClientTlsSettings};
 use std::env::{self, VarError};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
 /// The default time limit for opening a connection. Matches etcdctl.
@@ -45,20 +46,28 @@ impl Client {
     }
 
     /// Waits until one member responds. Later calls avoid each of the other endpoints until it has responded too.
-    async fn find_member(&self) {
-        self.connections().iter().for_each(|it| it.forget());
+    async fn find_member(&self) -> Result<(), ClientError> {
+        let began = Instant::now();
+        self.connections().iter().for_each(|it| it.avoid());
         let first = self.connections().iter().map(async |connection| {
             loop {
-                let connection = connection.clone();
+                let tested = connection.clone();
                 // Run the test in its own task, so that it finishes even if another member responds first.
-                let test = tokio::spawn(async move { connection.test().await });
-                match test.await {
-                    Ok(true) => return,
-                    _ => self.pause().await,
+                if let Ok(true) = tokio::spawn(async move { tested.test().await }).await {
+                    return Ok(());
                 }
+                self.check_admitted(began)?;
+                let soonest = Instant::now() + backoff::SHORTEST;
+                sleep_until(
+                    connection
+                        .waits_until()
+                        .map_or(soonest, |it| it.max(soonest)),
+                )
+                .await;
             }
         });
-        FuturesUnordered::from_iter(first).next().await;
+        let first = FuturesUnordered::from_iter(first).next().await;
+        first.unwrap_or(Err(ClientError::TimedOut))
     }
 }
 
@@ -128,7 +137,7 @@ impl Options {
         self
     }
 
-    /// Replaces [`CALL_TIMEOUT`].
+    /// Replaces [`CALL_TIMEOUT`]. `Duration::MAX` means no limit.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -154,14 +163,16 @@ impl Options {
         }
         let (credentials, env) = (self.credentials()?, Env::real());
         let worker = env.threads.worker("tls").map_err(Status::from)?;
+        let has_certificate = self.tls.certificate.is_some();
         let tls = ClientTls::new(self.tls, worker);
         if has_files {
             tls.check().map_err(|error| invalid(format!("{error:#}")))?;
         }
         let network = tls.over(env.network);
-        let mut client = Client::new(&network, &endpoints, self.dial_timeout, self.timeout);
+        let mut client = Client::new(&network, &endpoints, self.dial_timeout, self.timeout)
+            .with_certificate_shown(has_certificate);
         let found = timeout(self.timeout, client.find_member()).await;
-        found.map_err(|_| client.unreachable())?;
+        found.map_err(|_| client.unreachable())??;
         if let Some(credentials) = credentials {
             client = client.with_credentials(credentials);
         }

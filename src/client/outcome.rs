@@ -1,10 +1,10 @@
 //! Calls that outlast an election, and know whether a write that failed may have been applied.
 
 use super::calls::kv;
-use super::channel::Channel;
+use super::channel::{Channel, was_never_sent};
 use super::error::{ClientError, WriteError, is_from_member};
 use super::reason::{Reason, is_too_large_to_receive};
-use super::retry::{Client, LAST_TRY, Repeat, was_never_sent};
+use super::retry::{Client, LAST_TRY, Repeat};
 use super::watch::require_leader;
 use parking_lot::Mutex;
 use prost::Message;

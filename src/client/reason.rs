@@ -9,6 +9,10 @@ pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 pub const BEHIND: &str = ": it is too far behind the leader";
 /// The start of the error message for a write that exceeds the quota of a prefix.
 pub const OVER_QUOTA: &str = "quorate: prefix quota exceeded";
+/// The start of the client's own message when it ends a watch because the cluster was rebuilt or restored.
+pub(super) const HISTORY_REPLACED: &str = "the cluster's history was replaced";
+/// The start of the client's own message when TLS keeps it from connecting.
+pub(super) const TLS_REJECTED: &str = "the TLS handshake was rejected";
 
 /// Why a call was rejected. An error has its own variant only if some code acts on it. The rest are `Other`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,6 +53,8 @@ pub enum Reason {
     OverQuota,
     /// An import of another cluster's history was rejected, because this cluster already holds different data.
     OtherHistory,
+    HistoryReplaced,
+    TlsRejected,
     Other,
 }
 
@@ -100,6 +106,8 @@ impl Reason {
             None if text == DISK_FULL => Self::Stale,
             // Check this first, because the rest of the message contains the key prefix, which could match any phrase.
             None if text.starts_with(OVER_QUOTA) => Self::OverQuota,
+            None if text.starts_with(HISTORY_REPLACED) => Self::HistoryReplaced,
+            None if text.starts_with(TLS_REJECTED) => Self::TlsRejected,
             None => {
                 let ending = ENDINGS.iter().find(|it| text.ends_with(it.0));
                 let found = ending.or_else(|| PHRASES.iter().find(|it| text.contains(it.0)));

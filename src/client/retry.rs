@@ -1,26 +1,30 @@
 //! The client and its retry rules.
 
-use super::channel::Channel;
-use super::connection::Connection;
+use super::backoff::{self, Backoff};
+use super::channel::{Channel, is_refused_stream, was_never_sent};
+use super::connection::{Connection, Dialer};
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
-use super::link::Link;
-use super::reason::Reason;
+use super::link::{Link, Purpose};
+use super::reason::{Reason, TLS_REJECTED};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
-use quorate_base::env::Network;
+use quorate_base::env::clock::SystemRandomness;
+use quorate_base::env::{Network, Randomness};
 use quorate_base::types::HAS_ALTERNATIVES;
 use std::future::{Future, pending};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
 
-/// The pause between two rounds over all endpoints. Matches etcd's client.
-const BACKOFF: Duration = Duration::from_millis(25);
+/// Longer time limits count as this one, which can still be added to an instant and sent to a member.
+pub(super) const FOREVER: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+/// How long a read pauses in total at one endpoint before it gives up. etcd's client takes that long for its attempts.
+const READ_PAUSES_MAX: Duration = Duration::from_millis(2500);
 /// Maximum attempts for a read. Matches etcd's client.
 pub(super) const READ_TRIES_MAX: usize = 100;
 /// A call that members keep rejecting gives up this long before its deadline, so that it reports their error instead of
@@ -39,7 +43,9 @@ pub struct Client {
     next: Arc<AtomicUsize>,
     /// If set, every unary call tries this endpoint first instead.
     preferred: Arc<parking_lot::Mutex<Option<usize>>>,
-    dial_timeout: Duration,
+    dialer: Arc<Dialer>,
+    /// All calls share their pauses, so that a new call during a long outage doesn't start again with short ones.
+    backoff: Arc<parking_lot::Mutex<Backoff>>,
     pub(super) timeout: Duration,
     pub(super) credentials: Option<Credentials>,
     observer: Option<Observer>,
@@ -58,6 +64,15 @@ pub(super) enum Repeat {
     UnlessSent,
 }
 
+/// What a call's attempts have come to so far.
+#[derive(Default)]
+struct Tally {
+    sent: usize,
+    /// How many attempts lost their connection.
+    lost: usize,
+    paused: Duration,
+}
+
 impl Client {
     /// `endpoints` must not be empty. `timeout` covers a whole call, including its retries.
     pub fn new(
@@ -67,23 +82,55 @@ impl Client {
         timeout: Duration,
     ) -> Self {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
-        let has_several = endpoints.len() > 1;
-        let connections = endpoints
-            .iter()
-            .map(|it| Connection::new(Arc::clone(network), it, dial_timeout, has_several))
-            .map(Arc::new)
-            .collect();
+        let timeout = timeout.min(FOREVER);
+        let dialer = Dialer {
+            network: Arc::clone(network),
+            randomness: Arc::new(SystemRandomness),
+            timeout: dial_timeout.min(FOREVER),
+            // Even a call with a short timeout gets several dials.
+            pause_max: backoff::LONGEST.min(timeout / 5),
+            has_alternatives: endpoints.len() > 1,
+            has_certificate: false,
+        };
         Self {
-            connections,
+            connections: endpoints
+                .iter()
+                .map(|it| Connection::new(it, &dialer))
+                .collect(),
             next: Arc::default(),
             preferred: Arc::default(),
-            dial_timeout,
+            // Half as long, so that a call's last attempt still has time to report the member's error.
+            backoff: Arc::new(Backoff::of_calls(dialer.pause_max / 2).into()),
+            dialer: Arc::new(dialer),
             timeout,
             credentials: None,
             observer: None,
             request_bytes_max: usize::MAX,
             response_bytes_max: usize::MAX,
         }
+    }
+
+    /// Takes the jitter from `randomness`. Call this before the first call.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_randomness(self, randomness: Arc<dyn Randomness>) -> Self {
+        self.with_dialer(|it| it.randomness = randomness)
+    }
+
+    /// Says whether the network shows a client certificate, so that the client can recognize etcd's way of rejecting a
+    /// revoked one. Call this before the first call.
+    #[must_use]
+    pub fn with_certificate_shown(self, is_shown: bool) -> Self {
+        self.with_dialer(|it| it.has_certificate = is_shown)
+    }
+
+    fn with_dialer(mut self, change: impl FnOnce(&mut Dialer)) -> Self {
+        change(Arc::make_mut(&mut self.dialer));
+        let old = self.connections.iter();
+        self.connections = old
+            .map(|it| Connection::new(&it.address, &self.dialer))
+            .collect();
+        self
     }
 
     /// Makes unary calls try the endpoint at `index` first, instead of each endpoint in turn.
@@ -120,13 +167,21 @@ impl Client {
         Err(Status::resource_exhausted(text).into())
     }
 
-    pub(super) fn observe(&self, connection: &Connection, status: &Status) {
-        if status.code() != Code::Unavailable || !is_from_member(status) {
+    /// Updates an endpoint's health after a call or a stream on `link` has failed.
+    pub(super) fn observe(&self, connection: &Connection, link: &Link, status: &Status) {
+        if !is_from_member(status) {
+            // A refused stream is no reason to dial again. The new connection would only exceed the limit too.
+            if !is_refused_stream(status) {
+                connection.forget(link);
+            }
+            return;
+        }
+        if status.code() != Code::Unavailable {
             return;
         }
         let reason = Reason::parse(status.message());
         if reason.is_unserved() || reason == Reason::NoLeader {
-            connection.rest();
+            connection.rest(link);
         }
         if let Some(observer) = &self.observer {
             observer(&connection.address, status.message());
@@ -150,8 +205,17 @@ impl Client {
         self.connections.len()
     }
 
+    /// Like [`Self::endpoint_count`], but counts each address of a name.
+    pub(super) fn machine_count(&self) -> usize {
+        self.connections.iter().map(|it| it.machines()).sum()
+    }
+
     pub(super) fn dial_timeout(&self) -> Duration {
-        self.dial_timeout
+        self.dialer.timeout
+    }
+
+    pub(super) fn randomness(&self) -> &dyn Randomness {
+        &*self.dialer.randomness
     }
 
     /// The deadline of a call that starts now.
@@ -159,9 +223,45 @@ impl Client {
         Instant::now() + self.timeout
     }
 
-    /// Waits between two attempts of an operation that is retried indefinitely.
+    /// Waits between two attempts of a call. The pauses grow until any call succeeds.
     pub(super) async fn pause(&self) {
-        tokio::time::sleep(BACKOFF).await;
+        let pause = self.backoff.lock().next(self.randomness());
+        sleep(pause).await;
+    }
+
+    /// Waits between two rounds over the endpoints. Returns how long it paused for members that did respond.
+    async fn pause_round(&self) -> Duration {
+        let began = Instant::now();
+        let dials: Option<Vec<_>> = self.connections.iter().map(|it| it.waits_until()).collect();
+        match dials.into_iter().flatten().min() {
+            // No endpoint is connected, and the dials have their own backoff.
+            Some(next_dial) => {
+                sleep_until(next_dial.max(began + Duration::from_millis(1))).await;
+                Duration::ZERO
+            }
+            None => {
+                self.pause().await;
+                began.elapsed()
+            }
+        }
+    }
+
+    /// Fails if the latest dial of every endpoint has failed since `since`, and most of them reject the TLS handshake.
+    /// So one member that is down can't hide a rejection, and one that is misconfigured can't turn an outage into one.
+    pub(super) fn check_admitted(&self, since: Instant) -> Result<(), ClientError> {
+        let mut rejections = Vec::new();
+        for connection in self.connections() {
+            match connection.failed_since(since) {
+                Some(Some(why)) => rejections.push(format!("{}: {why}", connection.address)),
+                Some(None) => {}
+                None => return Ok(()),
+            }
+        }
+        if rejections.len() * 2 <= self.endpoint_count() {
+            return Ok(());
+        }
+        let text = format!("{TLS_REJECTED} ({})", rejections.join("; "));
+        Err(Status::unauthenticated(text).into())
     }
 
     pub(super) async fn call<Q, A, Answering>(
@@ -190,7 +290,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     Some(result) = calls.next() => return result,
-                    () = tokio::time::sleep(HEDGE_AFTER), if calls.len() + 1 < self.endpoint_count() => calls.push(call()),
+                    () = sleep(HEDGE_AFTER), if calls.len() + 1 < self.endpoint_count() => calls.push(call()),
                     else => pending().await,
                 }
             }
@@ -202,16 +302,21 @@ impl Client {
         }
     }
 
-    /// Connects to the next reachable member, in order to open a stream. Keeps trying for as long as the caller waits.
-    pub(super) async fn reach(&self) -> (Arc<Connection>, Link) {
+    /// Connects to the next reachable member, in order to open a stream. Keeps trying for as long as the caller waits,
+    /// unless the endpoints have rejected the client since `since`.
+    pub(super) async fn reach(
+        &self,
+        since: Instant,
+    ) -> Result<(Arc<Connection>, Link), ClientError> {
         let mut next = self.next.fetch_add(1, Ordering::Relaxed);
         for attempt in 0_usize.. {
+            self.check_admitted(since)?;
             if attempt > 0 && attempt.is_multiple_of(self.connections.len()) {
-                tokio::time::sleep(BACKOFF).await;
+                self.pause_round().await;
             }
             let connection = self.pick(&mut next);
-            if let Some(link) = connection.link().await {
-                return (connection.clone(), link);
+            if let Some(link) = connection.link(Purpose::Stream).await {
+                return Ok((connection.clone(), link));
             }
         }
         unreachable!("the attempts do not end")
@@ -232,14 +337,17 @@ impl Client {
     {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         let mut next = self.preferred.lock().unwrap_or(first);
-        let mut sent = 0;
+        let mut tally = Tally::default();
         for attempt in 0.. {
-            if attempt > 0 && attempt % self.connections.len() == 0 {
-                tokio::time::sleep(BACKOFF).await;
+            if attempt > 0 {
+                self.check_admitted(deadline - self.timeout)?;
+                if attempt % self.connections.len() == 0 {
+                    tally.paused += self.pause_round().await;
+                }
             }
             let connection = self.pick(&mut next);
             // If dialing fails, nothing was sent, so any call can move to the next endpoint.
-            let Some(link) = connection.link().await else {
+            let Some(link) = connection.link(Purpose::Call).await else {
                 continue;
             };
             let mut request = identity.signed(question.clone());
@@ -267,43 +375,53 @@ impl Client {
                 outcome = send(link.channel.clone(), request) => outcome,
                 status = silence => Err(status),
             };
-            match outcome {
-                Ok(response) => return Ok(response.into_inner()),
-                Err(status) if was_never_sent(&status) => connection.forget(),
-                Err(status) => {
-                    sent += 1;
-                    self.observe(connection, &status);
-                    if !is_from_member(&status) {
-                        connection.forget();
-                    }
-                    // Past the deadline, report a timeout no matter which error the transport returned.
-                    if Instant::now() >= deadline {
-                        return Err(ClientError::TimedOut);
-                    }
-                    let reason = Reason::parse(status.message());
-                    let is_unserved = reason.is_unserved();
-                    // A member that isn't serving rejects calls quickly, so the attempt limit alone would end the call
-                    // long before its deadline. Keep retrying until shortly before the deadline instead.
-                    let has_tries_left = sent < READ_TRIES_MAX
-                        || (is_unserved && Instant::now() + LAST_TRY < deadline);
-                    let is_harmless = is_unserved || repeat == Repeat::WhileUnavailable;
-                    let may_repeat =
-                        (is_harmless && status.code() == Code::Unavailable && has_tries_left)
-                            || (reason.is_about_one_member() && sent < self.endpoint_count());
-                    if !may_repeat {
-                        return Err(connection.refusal(status));
-                    }
+            let status = match outcome {
+                Ok(response) => {
+                    self.backoff.lock().reset();
+                    return Ok(response.into_inner());
                 }
+                Err(status) => status,
+            };
+            self.observe(connection, &link, &status);
+            let is_rejected = link.channel.admission.rejection().is_some();
+            if was_never_sent(&status) || (is_rejected && repeat == Repeat::WhileUnavailable) {
+                continue;
+            }
+            // Past the deadline, report a timeout no matter which error the transport returned.
+            if Instant::now() >= deadline {
+                return Err(ClientError::TimedOut);
+            }
+            if !self.may_repeat(repeat, &status, &mut tally, deadline) {
+                return Err(connection.refusal(status));
             }
         }
         Err(ClientError::TimedOut)
     }
-}
 
-/// Whether the connection failed before it accepted the request. This happens, for example, when the server rejects the
-/// client's certificate just after the TLS handshake appeared to succeed.
-pub(super) fn was_never_sent(status: &Status) -> bool {
-    let first = std::error::Error::source(status);
-    let mut sources = std::iter::successors(first, |error| error.source());
-    sources.any(|error| error.downcast_ref().is_some_and(hyper::Error::is_canceled))
+    /// Counts an attempt that was sent and has failed, and decides whether to make another.
+    fn may_repeat(
+        &self,
+        repeat: Repeat,
+        status: &Status,
+        tally: &mut Tally,
+        deadline: Instant,
+    ) -> bool {
+        let reason = Reason::parse(status.message());
+        let is_lost = !is_from_member(status) && status.code() != Code::Unavailable;
+        tally.sent += 1;
+        tally.lost += usize::from(is_lost);
+        let is_harmless = reason.is_unserved() || repeat == Repeat::WhileUnavailable;
+        if is_lost {
+            // Every open connection may have been dead. If a new one fails too, the cause is unlikely to pass.
+            return is_harmless && tally.lost <= self.endpoint_count();
+        }
+        let endpoints = u32::try_from(self.endpoint_count()).unwrap_or(u32::MAX);
+        // A member that isn't serving rejects calls quickly, so the limits alone would end the call long before its
+        // deadline. Keep retrying until shortly before the deadline instead.
+        let has_tries_left = (tally.sent < READ_TRIES_MAX
+            && tally.paused < READ_PAUSES_MAX / endpoints)
+            || (reason.is_unserved() && Instant::now() + LAST_TRY < deadline);
+        (is_harmless && status.code() == Code::Unavailable && has_tries_left)
+            || (reason.is_about_one_member() && tally.sent < self.machine_count())
+    }
 }

@@ -1,11 +1,14 @@
 //! Opens a backup stream.
 
+use super::backoff::Backoff;
 use super::calls::maintenance;
 use super::error::{ClientError, is_from_member};
+use super::link::unless;
 use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX};
 use quorate_base::types::OWN_FORMAT;
 use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use tokio::time::{Instant, sleep};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Streaming};
 
@@ -29,10 +32,10 @@ impl Client {
         is_own: bool,
         accepts_stale: bool,
     ) -> Result<Streaming<SnapshotResponse>, ClientError> {
-        let mut refusals = 0;
+        let (mut refusals, mut backoff, began) = (0, Backoff::default(), Instant::now());
         loop {
             let identity = self.wait_for_identity().await?;
-            let (connection, link) = self.reach().await;
+            let (connection, link) = self.reach(began).await?;
             let mut request = identity.signed(SnapshotRequest {});
             for (key, is_set) in [(OWN_FORMAT, is_own), (STALE_BACKUP, accepts_stale)] {
                 if is_set {
@@ -40,15 +43,15 @@ impl Client {
                     metadata.insert(key, MetadataValue::from_static("1"));
                 }
             }
-            match maintenance(link.channel)
-                .max_decoding_message_size(self.response_bytes_max)
-                .snapshot(request)
-                .await
-            {
+            let mut maintenance = maintenance(link.channel.clone())
+                .max_decoding_message_size(self.response_bytes_max);
+            match unless(link.fails_call(), maintenance.snapshot(request)).await {
                 Ok(response) => return Ok(response.into_inner()),
-                Err(status) if !is_from_member(&status) => connection.forget(),
+                Err(status) if !is_from_member(&status) => {
+                    self.observe(&connection, &link, &status);
+                }
                 Err(status) => {
-                    self.observe(&connection, &status);
+                    self.observe(&connection, &link, &status);
                     refusals += 1;
                     let may_pass = status.code() == Code::Unavailable
                         || self.has_another(&identity, Reason::parse(status.message()));
@@ -57,7 +60,7 @@ impl Client {
                     }
                 }
             }
-            self.pause().await;
+            sleep(backoff.next(self.randomness())).await;
         }
     }
 }

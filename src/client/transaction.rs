@@ -111,8 +111,17 @@ impl Op {
         Self::delete_range((copy(key), Bytes::new()))
     }
 
+    /// With an empty prefix, the cluster rejects the whole transaction, as it does for an empty key.
     pub fn delete_prefix(prefix: impl AsRef<[u8]>) -> Self {
-        Self::delete_range(span(prefix))
+        match prefix.as_ref() {
+            [] => Self::delete(""),
+            prefix => Self::delete_range(span(prefix)),
+        }
+    }
+
+    /// Deletes every key in the cluster.
+    pub fn delete_all() -> Self {
+        Self::delete_range(span(""))
     }
 
     fn range((key, range_end): (Bytes, Bytes)) -> Self {

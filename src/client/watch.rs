@@ -1,22 +1,26 @@
 //! A watch that resumes where it left off when it loses its member.
 
+use super::backoff::Backoff;
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member, is_passing};
 use super::link::{Link, unless};
+use super::position::Position;
 use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX};
-use quorate_base::types::Revision;
+use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+    RangeRequest, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse,
 };
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
@@ -27,23 +31,36 @@ const QUESTIONS_MAX: usize = 16;
 const SAME_OUTAGE: Duration = Duration::from_secs(120);
 /// The watch ID of a response that applies to every watcher on a stream.
 const EVERY_WATCHER: i64 = -1;
+/// A watch that has been quiet for this long requests progress, so that a compaction can't overtake its position.
+const PROGRESS_AFTER: Duration = Duration::from_secs(1);
+/// If a connection has many streams, each of them waits longer, so that together they send one request in this time.
+const PROGRESS_SPACING: Duration = Duration::from_millis(5);
+/// The wait doubles this many times while requests go unanswered. etcd's gRPC proxy ignores them, and logs each.
+const PROGRESS_DOUBLINGS_MAX: u32 = 6;
 
 /// A single watcher. It only connects to members that have a leader, and fails once every endpoint has reported that it
 /// has no leader. It borrows nothing, so its lifetime can be `'static`.
 pub struct Watch<'c> {
     client: Client,
     lifetime: PhantomData<&'c ()>,
-    /// The create request for the next stream. Its start revision is updated so that the watch resumes where it left
-    /// off. A start revision of 0 means the current revision.
+    /// The caller's request. Each stream replaces its start revision with the position.
     request: WatchCreateRequest,
+    position: Position,
     open: Option<Open>,
     /// The fragments received so far of an incomplete response.
     parts: Option<WatchResponse>,
     /// How many times in a row the watch was rejected.
     refusals: usize,
-    /// When members reported that they have no leader.
+    /// When members reported that they have no leader, since the last event.
     leaderless: Vec<Instant>,
     waits_for_leader: bool,
+    /// Whether the caller also gets the progress notifications that it hasn't asked for.
+    reports_all_progress: bool,
+    backoff: Backoff,
+    /// When to open the next stream. It is stored so that a caller that keeps canceling can't skip the pause.
+    reopen_at: Instant,
+    /// When the watch began, or lost the last stream that a member had accepted.
+    trying_since: Instant,
     has_ended: bool,
 }
 
@@ -53,6 +70,44 @@ struct Open {
     identity: Identity,
     questions: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
+    /// Whether the member was behind a revision that the watch has seen, and a read has yet to show why.
+    is_behind: bool,
+    /// When the last response arrived, or the last progress request was sent.
+    quiet_since: Instant,
+    /// How many progress requests the watch has sent since the last response.
+    unanswered: u32,
+    /// How many of the caller's progress requests have no response yet.
+    owed: AtomicUsize,
+}
+
+impl Open {
+    /// Returns `false` if the queue is full.
+    fn request_progress(&self) -> bool {
+        let union = RequestUnion::ProgressRequest(WatchProgressRequest {});
+        let question = WatchRequest {
+            request_union: Some(union),
+        };
+        self.questions.try_send(question).is_ok()
+    }
+
+    /// Waits for the next response, and requests progress while there is none. Cancel safe.
+    async fn message(&mut self) -> Result<Option<WatchResponse>, Status> {
+        loop {
+            let streams = u32::try_from(self.link.streams()).unwrap_or(u32::MAX);
+            let quiet_max = PROGRESS_AFTER.max(PROGRESS_SPACING * streams);
+            let due =
+                self.quiet_since + quiet_max * (1 << self.unanswered.min(PROGRESS_DOUBLINGS_MAX));
+            let heard = unless(self.link.fails_watch(), self.answers.message());
+            let heard = timeout_at(due, heard).await;
+            self.quiet_since = Instant::now();
+            if let Ok(heard) = heard {
+                self.unanswered = 0;
+                return heard;
+            }
+            self.unanswered = self.unanswered.saturating_add(1);
+            self.request_progress();
+        }
+    }
 }
 
 impl Watch<'_> {
@@ -60,24 +115,46 @@ impl Watch<'_> {
         Self {
             client: client.clone(),
             lifetime: PhantomData,
+            position: Position::starting_at(request.start_revision),
             request,
             open: None,
             parts: None,
             refusals: 0,
             leaderless: Vec::new(),
             waits_for_leader: false,
+            reports_all_progress: false,
+            backoff: Backoff::default(),
+            reopen_at: Instant::now(),
+            trying_since: Instant::now(),
             has_ended: false,
         }
     }
 
     /// Makes the watch keep waiting while the cluster has no leader, instead of failing.
-    pub(super) fn waiting_for_leader(mut self) -> Self {
+    #[must_use]
+    pub fn waiting_for_leader(mut self) -> Self {
         self.waits_for_leader = true;
         self
     }
 
-    /// Returns the next response, which has events or reports progress. If a compaction cancels the watch, that is
-    /// returned as the last response. Returns `None` after the watch has ended. Cancel safe.
+    /// Starts after the read that returned `header`, instead of at the request's start revision. The watch then also
+    /// notices if the cluster's history is replaced before its first stream opens.
+    #[must_use]
+    pub fn after(mut self, header: &ResponseHeader) -> Self {
+        self.position = Position::after(header);
+        self
+    }
+
+    pub(super) fn reporting_all_progress(mut self) -> Self {
+        self.reports_all_progress = true;
+        self
+    }
+
+    /// Returns the next response, which has events or reports progress. Returns `None` after the watch has ended.
+    /// Cancel safe.
+    ///
+    /// If a compaction cancels the watch, that is returned as the last response. So is a history that was replaced, for
+    /// example by a restore: the response then has the cluster's revision as `compact_revision`, and a `cancel_reason`.
     pub async fn next(&mut self) -> Option<Result<WatchResponse, ClientError>> {
         while !self.has_ended {
             let found = match self.receive().await {
@@ -87,6 +164,7 @@ impl Watch<'_> {
             };
             if let Some(found) = found {
                 self.has_ended |= found.as_ref().map_or(true, |answer| answer.canceled);
+                self.open.take_if(|_| self.has_ended);
                 return Some(found);
             }
         }
@@ -95,77 +173,113 @@ impl Watch<'_> {
 
     /// Requests a progress notification: a response without events that reports the watch's revision.
     pub fn request_progress(&self) {
-        let union = RequestUnion::ProgressRequest(WatchProgressRequest {});
-        let question = WatchRequest {
-            request_union: Some(union),
-        };
         // The request is dropped if no stream is open or the queue is full.
-        if let Some(open) = &self.open {
-            open.questions.try_send(question).unwrap_or_default();
+        if let Some(open) = self.open.as_ref().filter(|it| it.request_progress()) {
+            open.owed.fetch_add(1, Relaxed);
         }
     }
 
-    /// Returns `None` if the stream was lost. The next call opens a new one.
+    /// Returns `None` if there is no response yet, for example because the stream was lost. The next call continues.
     async fn receive(&mut self) -> Result<Option<WatchResponse>, ClientError> {
-        let open = match &mut self.open {
-            Some(open) => open,
-            None => {
-                self.parts = None;
-                let opened = self.open().await?;
-                self.open.insert(opened)
-            }
+        let Some(open) = &mut self.open else {
+            return Box::pin(self.open()).await.map(|()| None);
         };
-        let heard = match unless(open.link.fails_watch(), open.answers.message()).await {
+        if open.is_behind {
+            return Box::pin(self.check_history()).await;
+        }
+        let heard = match open.message().await {
             Ok(Some(answer)) if !(answer.created && answer.canceled) => return Ok(Some(answer)),
             heard => heard,
         };
-        let (connection, identity) = (open.connection.clone(), open.identity.clone());
+        let Some(lost) = self.open.take() else {
+            return Ok(None);
+        };
+        self.trying_since = Instant::now();
+        self.back_off();
         match heard {
             Ok(Some(refusal)) => {
-                if !self.has_another(&identity, Reason::parse(&refusal.cancel_reason)) {
-                    return Ok(Some(refusal));
-                }
+                let why = Reason::parse(&refusal.cancel_reason);
+                Ok((!self.has_another(&lost.identity, why)).then_some(refusal))
             }
-            Ok(None) => {}
+            Ok(None) => Ok(None),
             Err(status) => {
-                self.open = None;
-                self.judge(status, &connection, &identity)?;
+                self.judge(status, &lost.connection, &lost.link, &lost.identity)?;
+                Ok(None)
             }
         }
-        self.open = None;
-        self.client.pause().await;
-        Ok(None)
     }
 
-    /// Opens a stream and sends the create request on it.
-    async fn open(&mut self) -> Result<Open, ClientError> {
-        loop {
-            let identity = self.client.wait_for_identity().await?;
-            let (connection, link) = self.client.reach().await;
-            let (questions, messages) = mpsc::channel(QUESTIONS_MAX);
-            let create = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
-            };
-            self.client.check_size(&create)?;
-            questions.try_send(create).unwrap_or_default();
-            let mut client_of_one = WatchClient::new(link.channel.clone())
-                .max_decoding_message_size(self.client.response_bytes_max);
-            let request = require_leader(identity.signed(ReceiverStream::new(messages)));
-            let opened = unless(link.fails_call(), client_of_one.watch(request)).await;
-            match opened {
-                Ok(response) => {
-                    return Ok(Open {
-                        connection,
-                        link,
-                        identity,
-                        questions,
-                        answers: response.into_inner(),
-                    });
-                }
-                Err(status) => self.judge(status, &connection, &identity)?,
-            }
-            self.client.pause().await;
+    fn back_off(&mut self) {
+        self.reopen_at = Instant::now() + self.backoff.next(self.client.randomness());
+    }
+
+    /// Makes one attempt to open a stream, and sends the create request on it.
+    async fn open(&mut self) -> Result<(), ClientError> {
+        if self.reopen_at > Instant::now() {
+            sleep_until(self.reopen_at).await;
         }
+        let identity = self.client.wait_for_identity().await?;
+        let (connection, link) = self.client.reach(self.trying_since).await?;
+        let (questions, messages) = mpsc::channel(QUESTIONS_MAX);
+        let create = WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+                start_revision: self.position.next,
+                // A member that stops then reports the watch's last position.
+                progress_notify: true,
+                ..self.request.clone()
+            })),
+        };
+        self.client.check_size(&create)?;
+        questions.try_send(create).unwrap_or_default();
+        let mut client_of_one = WatchClient::new(link.channel.clone())
+            .max_decoding_message_size(self.client.response_bytes_max);
+        let request = require_leader(identity.signed(ReceiverStream::new(messages)));
+        let response = match unless(link.fails_call(), client_of_one.watch(request)).await {
+            Ok(response) => response,
+            Err(status) => {
+                self.back_off();
+                return self.judge(status, &connection, &link, &identity);
+            }
+        };
+        self.parts = None;
+        self.open = Some(Open {
+            connection,
+            link,
+            identity,
+            questions,
+            answers: response.into_inner(),
+            is_behind: false,
+            quiet_since: Instant::now(),
+            unanswered: 0,
+            owed: AtomicUsize::new(0),
+        });
+        Ok(())
+    }
+
+    /// Finds out whether the member merely lags, or the cluster's revision went back. Returns the watch's last response
+    /// in the second case.
+    async fn check_history(&mut self) -> Result<Option<WatchResponse>, ClientError> {
+        let request = RangeRequest {
+            // The caller can read the first key of its range. A watch takes an empty key for the lowest one.
+            key: self.request.key.clone().max(Bytes::from_static(&[0])),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        let header = match self.client.read(request).await {
+            Ok(response) => response.header.unwrap_or_default(),
+            Err(error) if error.is_passing() => {
+                self.open = None;
+                self.back_off();
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        if let Some(open) = &mut self.open {
+            open.is_behind = false;
+        }
+        let why = self.position.other_cluster(&header);
+        let why = why.or_else(|| self.position.went_back(&header));
+        Ok(why.map(|why| replaced(header, why)))
     }
 
     /// Handles a stream's error. Returns `Ok` if a new stream might succeed. An error ends the watch.
@@ -173,20 +287,20 @@ impl Watch<'_> {
         &mut self,
         status: Status,
         connection: &Connection,
+        link: &Link,
         identity: &Identity,
     ) -> Result<(), ClientError> {
+        self.client.observe(connection, link, &status);
         if !is_from_member(&status) {
-            connection.forget();
             return Ok(());
         }
-        self.client.observe(connection, &status);
         let reason = Reason::parse(status.message());
         let has_no_leader = !self.waits_for_leader
             && status.code() == Code::Unavailable
             && reason == Reason::NoLeader;
         self.leaderless.retain(|at| at.elapsed() < SAME_OUTAGE);
         self.leaderless.extend(has_no_leader.then(Instant::now));
-        let may_pass = is_passing(&status) && self.leaderless.len() < self.client.endpoint_count();
+        let may_pass = is_passing(&status) && self.leaderless.len() < self.client.machine_count();
         match may_pass || self.has_another(identity, reason) {
             true => Ok(()),
             false => Err(connection.refusal(status)),
@@ -204,18 +318,26 @@ impl Watch<'_> {
                 || is_perhaps_the_token && self.client.replaces(refused))
     }
 
-    /// Updates the resume revision from a response, and returns what the caller should see, if anything.
+    /// Updates the position from a response, and returns what the caller should see, if anything.
     fn take(&mut self, answer: WatchResponse) -> Option<Result<WatchResponse, ClientError>> {
-        let header_revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        if answer.canceled && answer.compact_revision == 0 {
-            return Some(Err(ClientError::Canceled(answer.cancel_reason)));
+        let (header, open) = (answer.header.unwrap_or_default(), self.open.as_mut());
+        if answer.canceled {
+            return Some(match answer.compact_revision {
+                0 => Err(ClientError::Canceled(answer.cancel_reason)),
+                _ => Ok(answer),
+            });
         }
-        if answer.created && !answer.canceled {
+        if answer.created {
+            if let Some(why) = self.position.other_cluster(&header) {
+                return Some(Ok(replaced(header, why)));
+            }
+            open?.is_behind = self.position.went_back(&header).is_some();
+            self.position.created(&header);
             self.refusals = 0;
-            // A watch without a start revision resumes after the revision at which it was created.
-            self.next_is(header_revision + 1, self.request.start_revision == 0);
             return None;
         }
+        // Not earlier, because a member can accept every stream and end it at once.
+        self.backoff.reset();
         let answer = match self.parts.take() {
             Some(mut first) => {
                 first.events.extend(answer.events);
@@ -228,18 +350,35 @@ impl Watch<'_> {
             self.parts = Some(answer);
             return None;
         }
-        match answer.events.last().and_then(|event| event.kv.as_ref()) {
-            Some(kv) => self.next_is(kv.mod_revision + 1, true),
-            // Before etcd 3.5.8, a progress notification for all watchers can be ahead of this watcher's events.
-            None => self.next_is(header_revision + 1, answer.watch_id != EVERY_WATCHER),
-        }
-        Some(Ok(answer))
+        let is_wanted = match answer.events.last().and_then(|event| event.kv.as_ref()) {
+            Some(kv) => {
+                self.position.reached(kv.mod_revision);
+                self.leaderless.clear();
+                true
+            }
+            None if answer.watch_id == EVERY_WATCHER => {
+                self.position.reported(header.revision, Instant::now());
+                let owed = open?.owed.get_mut();
+                owed.checked_sub(1).map(|left| *owed = left).is_some()
+            }
+            None => {
+                self.position.reached(header.revision);
+                self.request.progress_notify
+            }
+        };
+        (is_wanted || self.reports_all_progress).then_some(Ok(answer))
     }
+}
 
-    fn next_is(&mut self, revision: Revision, applies: bool) {
-        if applies && revision > self.request.start_revision {
-            self.request.start_revision = revision;
-        }
+/// The last response of a watch whose history is gone. It looks like a compaction, because callers must react in the
+/// same way.
+fn replaced(header: ResponseHeader, cancel_reason: String) -> WatchResponse {
+    WatchResponse {
+        header: Some(header),
+        canceled: true,
+        compact_revision: header.revision.max(1),
+        cancel_reason,
+        ..WatchResponse::default()
     }
 }
 

@@ -61,7 +61,8 @@ pub fn start(config: Config, env: Env) -> anyhow::Result<Member> {
     let socket = socket.to_str();
     let socket = socket.context("the data directory's path is not valid UTF-8")?;
     let endpoints = [format!("unix:{socket}")];
-    let client = Client::new(&env.network, &endpoints, DIAL_TIMEOUT, CALL_TIMEOUT);
+    let client = Client::new(&env.network, &endpoints, DIAL_TIMEOUT, CALL_TIMEOUT)
+        .with_randomness(env.randomness.clone());
     let (stop, stopping) = watch::channel(false);
     let (set_ready, is_ready) = watch::channel(false);
     let (set_leadership, leadership) = watch::channel(Leadership::default());

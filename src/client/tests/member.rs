@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(super) const UNAVAILABLE: i32 = 14;
+/// An ending without any gRPC status.
+pub(super) const CUT_SHORT: Option<(i32, &str)> = Some((-1, ""));
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The responses on one stream, and its final status. Without a status, the stream stays open.
@@ -101,7 +103,7 @@ async fn perform(stage: Stage, request: http::Request<Incoming>) -> http::Respon
         return refusal.body(body(Vec::new(), true)).unwrap();
     }
     let mut frames: Vec<_> = act.answers.iter().map(|answer| framed(answer)).collect();
-    if let Some((code, text)) = act.ending {
+    if let Some((code @ 0.., text)) = act.ending {
         let mut trailers = http::HeaderMap::new();
         trailers.insert("grpc-status", code.into());
         trailers.insert("grpc-message", text.parse().unwrap());

@@ -1,6 +1,7 @@
-//! Tests of the client against scripted members: [`retries`], [`streams`] and [`credentials`].
+//! Tests of the client against scripted members: [`dials`], [`retries`], [`streams`] and [`credentials`].
 
 mod credentials;
+mod dials;
 mod member;
 mod outcomes;
 mod retries;

@@ -1,6 +1,6 @@
 //! Tests of which calls are retried, and on which member.
 
-use super::member::{Act, Stage, UNAVAILABLE, client, client_with_timeout, member};
+use super::member::{Act, CUT_SHORT, Stage, UNAVAILABLE, client, client_with_timeout, member};
 use crate::ClientError;
 use crate::reason::NO_LEADER;
 use prost::Message;
@@ -54,6 +54,21 @@ async fn read_is_retried_on_the_next_member() {
 }
 
 #[tokio::test]
+async fn response_without_a_status_counts_as_a_lost_connection() {
+    let network = MemoryNetwork::default();
+    let cut = || Act {
+        ending: CUT_SHORT,
+        ..success()
+    };
+    let only = member(&network, "only:1", vec![cut(), success(), cut(), success()]).await;
+    let client = client(&network, &["only:1"]);
+    client.range(RangeRequest::default()).await.unwrap();
+    let error = client.set("k", "v").await.unwrap_err();
+    assert!(matches!(&error, crate::WriteError::Unknown(cause) if cause.is_passing()));
+    assert_eq!(left(&only), 1);
+}
+
+#[tokio::test]
 async fn read_rejected_as_invalid_is_not_retried() {
     let network = MemoryNetwork::default();
     let only = member(
@@ -101,7 +116,7 @@ async fn call_is_retried_beyond_the_attempt_limit_while_quorum_is_lost() {
     let network = MemoryNetwork::default();
     let refusals = (0..150).map(|_| refusal(UNAVAILABLE, NOT_SERVING));
     let only = member(&network, "only:1", refusals.chain([success()]).collect()).await;
-    let client = client_with_timeout(&network, &["only:1"], Duration::from_secs(60));
+    let client = client_with_timeout(&network, &["only:1"], Duration::from_secs(600));
     client.put(PutRequest::default()).await.unwrap();
     assert_eq!(left(&only), 0);
 }

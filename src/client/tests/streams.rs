@@ -1,6 +1,6 @@
 //! Tests of watch and keep-alive streams.
 
-use super::member::{Act, Stage, TIMEOUT, UNAVAILABLE, client, member};
+use super::member::{Act, CUT_SHORT, Stage, TIMEOUT, UNAVAILABLE, client, member};
 use crate::{Client, KeepAlive, Watch};
 use bytes::Bytes;
 use prost::Message;
@@ -125,33 +125,77 @@ async fn incomplete_fragmented_response_is_requested_again() {
 }
 
 #[tokio::test]
-async fn watch_resume_revision_ignores_stream_wide_progress_notifications() {
+async fn watch_resumes_after_its_own_progress_but_not_after_one_stream_wide_notification() {
     let network = MemoryNetwork::default();
-    let progress = |of, revision| Act {
-        answers: vec![created(10), answer(revision, |answer| answer.watch_id = of)],
-        ending: Some((UNAVAILABLE, "going down")),
+    let progress = |now, of, revision| Act {
+        answers: vec![created(now), answer(revision, |it| it.watch_id = of)],
+        ending: CUT_SHORT,
     };
-    let acts = vec![progress(-1, 20), progress(0, 30)];
+    let acts = vec![
+        progress(10, -1, 20),
+        progress(20, 0, 30),
+        delivers(created(31), 31),
+    ];
     let only = member(&network, "only:1", acts).await;
     let client = client(&network, &["only:1"]);
-    let mut watch = watch(&client);
-    for revision in [20, 30] {
-        let progress = watch.next().await.unwrap().unwrap();
-        assert_eq!(progress.header.unwrap().revision, revision);
-    }
-    // The member never responds on the third stream, so only wait until it is opened.
-    let waiting = tokio::time::timeout(TIMEOUT, async {
-        tokio::select! {
-            _ = watch.next() => {}
-            () = async {
-                while starts(&only).len() < 3 {
-                    tokio::task::yield_now().await;
-                }
-            } => {}
-        }
-    });
-    waiting.await.unwrap();
+    // The caller asked for neither notification, so it sees only the event.
+    let first = watch(&client).next().await.unwrap().unwrap();
+    assert_eq!(revisions(&first), [31]);
     assert_eq!(starts(&only), [0, 11, 31]);
+}
+
+fn delivers(created: Vec<u8>, revision: i64) -> Act {
+    Act {
+        answers: vec![
+            created,
+            answer(revision, |it| it.events = vec![event(revision)]),
+        ],
+        ending: CUT_SHORT,
+    }
+}
+
+#[tokio::test]
+async fn watch_ends_in_another_history_but_resumes_at_a_member_that_lags() {
+    let header = |cluster_id, revision| {
+        Some(ResponseHeader {
+            cluster_id,
+            revision,
+            ..ResponseHeader::default()
+        })
+    };
+    let created_in = |id, revision| {
+        answer(0, |it| {
+            (it.created, it.header) = (true, header(id, revision));
+        })
+    };
+    for (id, member_at, cluster_at, ending) in [
+        (1, 5, 11, None),
+        (1, 5, 6, Some("revision went back from 11 to 6")),
+        (2, 50, 50, Some("ID changed from 1 to 2")),
+    ] {
+        let network = MemoryNetwork::default();
+        let read = Act {
+            // A range response also has the header as its first field.
+            answers: vec![answer(0, |it| it.header = header(id, cluster_at))],
+            ending: Some((0, "")),
+        };
+        let acts = vec![
+            delivers(created_in(1, 10), 11),
+            delivers(created_in(id, member_at), 12),
+            read,
+        ];
+        member(&network, "only:1", acts).await;
+        let mut changes = client(&network, &["only:1"]).watch_prefix_after("k", 10);
+        changes.next().await.unwrap().unwrap();
+        match (changes.next().await.unwrap(), ending) {
+            (Ok(change), None) => assert_eq!(change.into_pair().mod_revision, 12),
+            (Err(error), Some(words)) => {
+                assert!(error.is_history_replaced() && error.is_compacted());
+                assert!(error.to_string().contains(words), "{error}");
+            }
+            other => panic!("{other:?}"),
+        }
+    }
 }
 
 #[tokio::test]

@@ -144,7 +144,9 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
             .ok()
             .and_then(|it| session.dial_log.cause(&it));
         let report = report.map_err(|error| match cause {
-            Some(cause) if error.is_passing() => Status::unavailable(cause).into(),
+            Some(cause) if error.is_passing() || error.is_tls_rejection() => {
+                Status::unavailable(cause).into()
+            }
             _ => error,
         });
         let view = report.as_ref().ok().map(|it| View::of_report(endpoint, it));

@@ -92,7 +92,8 @@ fn client(discovery: &TokenDiscovery, env: &Env) -> anyhow::Result<Client> {
         &endpoints,
         discovery.dial_timeout,
         discovery.request_timeout,
-    );
+    )
+    .with_randomness(env.randomness.clone());
     let user = discovery.user.as_ref();
     let credentials = user.and_then(|user| Credentials::password(&user.name, &user.password));
     Ok(match credentials {

@@ -80,10 +80,11 @@ fn boot(lab: &Lab) -> Result<Boot> {
         threads: Arc::new(Inline),
         ..Env::real()
     };
+    let randomness = env.randomness.clone();
     let (stop, stopping) = watch::channel(false);
     let served = runtime.spawn(quorate::server::serve(config(lab)?, env, stopping));
     let address = CLIENTS.trim_start_matches("http://").to_owned();
-    let client = Client::new(&network, &[address], TIMEOUT, TIMEOUT);
+    let client = Client::new(&network, &[address], TIMEOUT, TIMEOUT).with_randomness(randomness);
     Ok(Boot {
         runtime,
         client,
