@@ -57,6 +57,7 @@ mod range_stream;
 mod reclaim;
 mod request_log;
 mod request_table;
+mod resuming;
 mod scripts;
 mod service;
 mod teams;

@@ -19,6 +19,11 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::mvccpb::event::EventType;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::time::Duration;
+
+/// The pause before an observer reads a history that was replaced. It would otherwise spin if its endpoints belong to
+/// different clusters.
+const READ_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(session: &Session, options: Elect) -> Result<Done, Failure> {
     let Elect {
@@ -91,7 +96,8 @@ async fn observe(session: &Session, prefix: &Bytes) -> Failure {
     }
 }
 
-/// Waits for a leader if there is none, then prints its proposals until its key is deleted.
+/// Waits for a leader if there is none, then prints its proposals until its key is deleted. Also returns if
+/// the history that it follows is gone, so that the caller reads the leader again.
 async fn observe_one(session: &Session, prefix: &Bytes) -> Result<(), Failure> {
     let lost = |error: ClientError| {
         session.advise(format!("the cause was: {error}"));
@@ -100,35 +106,36 @@ async fn observe_one(session: &Session, prefix: &Bytes) -> Result<(), Failure> {
     let oldest = by_age(prefix, SortOrder::Ascend);
     let client = session.client().await?;
     let found = client.range(oldest).await.map_err(lost)?;
-    let revision = found.header.map_or(0, |header| header.revision);
-    let (header, leader, next) = match found.kvs.first() {
-        Some(leader) => (found.header, leader.clone(), revision + 1),
+    let read = found.header.unwrap_or_default();
+    let (header, leader) = match found.kvs.first() {
+        Some(leader) => (read, leader.clone()),
         None => {
-            let first = first_put(client, prefix, revision + 1).await;
-            let (header, leader) = first.map_err(lost)?;
+            let first = first_put(client, prefix, &read).await;
+            let Some((header, leader)) = first.map_err(lost)? else {
+                return Ok(());
+            };
             let header = ResponseHeader {
                 revision: leader.mod_revision,
                 ..header
             };
-            let next = leader.mod_revision + 1;
-            (Some(header), leader, next)
+            (header, leader)
         }
     };
     let key = leader.key.clone();
     let shown = RangeResponse {
-        header,
+        header: Some(header),
         kvs: vec![leader],
         ..RangeResponse::default()
     };
     session.show(&Answer::Range(shown, false))?;
     let request = WatchCreateRequest {
         key,
-        start_revision: next,
         ..WatchCreateRequest::default()
     };
-    let mut watch = Watch::new(client, request);
-    loop {
-        let answer = next_answer(&mut watch).await.map_err(lost)?;
+    let mut watch = Watch::new(client, request)
+        .after(&header)
+        .waiting_for_leader();
+    while let Some(answer) = next_answer(&mut watch).await.map_err(lost)? {
         for event in answer.events {
             if event.r#type() == EventType::Delete {
                 return Ok(());
@@ -142,39 +149,41 @@ async fn observe_one(session: &Session, prefix: &Bytes) -> Result<(), Failure> {
             session.show(&Answer::Range(proposal, false))?;
         }
     }
+    Ok(())
 }
 
 /// The first key that is put under the prefix, and the header it came with.
 async fn first_put(
     client: &Client,
     prefix: &Bytes,
-    start_revision: i64,
-) -> Result<(ResponseHeader, KeyValue), ClientError> {
+    read: &ResponseHeader,
+) -> Result<Option<(ResponseHeader, KeyValue)>, ClientError> {
     let request = WatchCreateRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
-        start_revision,
         ..WatchCreateRequest::default()
     };
-    let mut watch = Watch::new(client, request);
-    loop {
-        let answer = next_answer(&mut watch).await?;
+    let mut watch = Watch::new(client, request).after(read).waiting_for_leader();
+    while let Some(answer) = next_answer(&mut watch).await? {
         let put = answer
             .events
             .into_iter()
             .find(|event| event.r#type() == EventType::Put);
         if let Some(kv) = put.and_then(|event| event.kv) {
-            return Ok((answer.header.unwrap_or_default(), kv));
+            return Ok(Some((answer.header.unwrap_or_default(), kv)));
         }
     }
+    Ok(None)
 }
 
-/// Fails if the watch was canceled.
-async fn next_answer(watch: &mut Watch<'_>) -> Result<WatchResponse, ClientError> {
-    let answer = watch
-        .next()
-        .await
-        .transpose()?
-        .filter(|answer| !answer.canceled);
-    answer.ok_or_else(|| ClientError::Canceled("the server canceled the watch".to_owned()))
+/// Returns `None` if the watch's history was compacted or replaced.
+async fn next_answer(watch: &mut Watch<'_>) -> Result<Option<WatchResponse>, ClientError> {
+    let answer = watch.next().await.transpose()?;
+    if answer
+        .as_ref()
+        .is_some_and(|it| !it.cancel_reason.is_empty())
+    {
+        tokio::time::sleep(READ_AGAIN_AFTER).await;
+    }
+    Ok(answer.filter(|answer| !answer.canceled))
 }

@@ -10,7 +10,7 @@ use super::{exec, go, terminal};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_base::env::process::input_of;
-use quorate_client::Watch;
+use quorate_client::{ClientError, Watch};
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use quorate_proto::mvccpb::Event;
 use std::ffi::{OsStr, OsString};
@@ -141,7 +141,8 @@ async fn handle_response(
     answer: WatchResponse,
 ) -> Result<(), Failure> {
     if answer.canceled {
-        complain("watch was canceled (etcdserver: mvcc: required revision has been compacted)");
+        let error = ClientError::of_canceled_watch(&answer);
+        complain(&format!("watch was canceled ({error})"));
     }
     let revision = answer.header.as_ref().map_or(0, |header| header.revision);
     if answer.events.is_empty() && !answer.canceled {

@@ -70,7 +70,7 @@ impl<'c> Follower<'c> {
             progress_notify: true,
             ..WatchCreateRequest::default()
         };
-        Watch::new(old, request)
+        Watch::new(old, request).waiting_for_leader()
     }
 
     /// The last revision applied to the new cluster.
@@ -99,13 +99,16 @@ impl<'c> Follower<'c> {
             Some(Err(error)) if !error.is_passing() && error.reason() != Reason::NoLeader => {
                 return Err(error.into());
             }
-            // A watch ends when its member has no leader. Open a new one.
+            // The error can pass, so open a new watch.
             Some(Err(_)) | None => {
                 self.watch = Self::watch(self.old, self.revision);
                 tokio::time::sleep(PAUSE).await;
                 return Ok(Vec::new());
             }
         };
+        if !answer.cancel_reason.is_empty() {
+            return Err(Failure::error(answer.cancel_reason));
+        }
         if answer.compact_revision > 0 {
             return Err(Failure::error(format!(
                 "the old cluster has compacted revisions that were not copied yet (up to \

@@ -4,7 +4,7 @@ use super::current_revision;
 use crate::outcome::Failure;
 use bytes::Bytes;
 use quorate_base::types::Revision;
-use quorate_client::{Client, Watch};
+use quorate_client::{Client, Reason, Watch};
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use quorate_proto::mvccpb::Event;
 use quorate_proto::mvccpb::event::EventType;
@@ -89,6 +89,9 @@ pub async fn replay(
         };
         let closed = || Failure::error("cannot read the history: the server closed the watch");
         let answer = answer.ok_or_else(closed)??;
+        if Reason::parse(&answer.cancel_reason) == Reason::HistoryReplaced {
+            return Err(Failure::error(answer.cancel_reason));
+        }
         if answer.compact_revision > 0 {
             return Ok(Some(answer.compact_revision));
         }

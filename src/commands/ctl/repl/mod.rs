@@ -84,10 +84,12 @@ async fn run_script(
     session: &Session,
     perform: impl AsyncFn(Line) -> Option<Done>,
 ) -> Result<Done, Failure> {
-    for text in input::unbuffered().lines() {
-        let text = text.map_err(|error| {
-            Failure::invalid_input(format!("cannot read the next command: {error}"))
-        })?;
+    let unreadable =
+        |error| Failure::invalid_input(format!("cannot read the next command: {error}"));
+    // Wait on another thread, so that the client notices meanwhile if a member closes its connection.
+    let reader = session.env.threads.worker("stdin").map_err(unreadable)?;
+    let next_line = || input::unbuffered().lines().next().transpose();
+    while let Some(text) = reader.run(next_line).await.flatten().map_err(unreadable)? {
         session.dial_log.begin_command();
         match perform(line::parse(&text, &session.global)).await {
             None => break,

@@ -40,6 +40,8 @@ struct Records {
     outcomes: BTreeMap<String, Outcome>,
     /// Why each member last said that it is unavailable.
     reasons: BTreeMap<String, String>,
+    /// The addresses whose latest connection has received something, which shows that TLS has accepted it.
+    accepted: BTreeSet<String>,
     /// The failed connections that the user has been told about. `None` if they are only reported at the end.
     announced: Option<BTreeSet<String>>,
 }
@@ -64,11 +66,13 @@ impl Network for LoggingNetwork {
             }
             self.dial_log.record(address, outcome);
             let stream = stream?;
+            self.dial_log.0.lock().accepted.remove(address);
             let peer = stream.peer().to_owned();
             let logging = LoggingStream {
                 stream,
                 address: address.to_owned(),
                 dial_log: self.dial_log.clone(),
+                has_received: false,
             };
             Ok(Stream::new(logging, peer))
         })
@@ -85,6 +89,7 @@ struct LoggingStream {
     stream: Stream,
     address: String,
     dial_log: DialLog,
+    has_received: bool,
 }
 
 impl LoggingStream {
@@ -115,7 +120,11 @@ impl AsyncRead for LoggingStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        let space = buffer.remaining();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
+        if buffer.remaining() < space && !std::mem::replace(&mut self.has_received, true) {
+            self.dial_log.0.lock().accepted.insert(self.address.clone());
+        }
         Poll::Ready(read.inspect_err(|error| self.record(error)))
     }
 }
@@ -259,6 +268,7 @@ impl DialLog {
                 .reasons
                 .get(address)
                 .filter(|_| hides_reason(failure));
+            let was_accepted = records.accepted.contains(address);
             let address = endpoint(address);
             let what = match outcome {
                 Outcome::Connected if let Some(reason) = reason => {
@@ -276,6 +286,10 @@ impl DialLog {
                     if failure.contains("transport error") && is_secure.is_none() =>
                 {
                     "closed the connection. If the port uses TLS, connect with https://".to_owned()
+                }
+                Outcome::Connected if failure.contains("transport error") && was_accepted => {
+                    is_any_reached = true;
+                    "the connection was lost. The member may have stopped or restarted".to_owned()
                 }
                 Outcome::Connected if failure.contains("transport error") && has_certificate => {
                     format!("closed the connection. {CHECK_CERTIFICATE}")
@@ -378,5 +392,8 @@ mod tests {
         );
         let text = dial_log.explain("transport error", true);
         assert!(text.contains(CHECK_CERTIFICATE), "{text}");
+        dial_log.0.lock().accepted.insert("tls://member:1".into());
+        let text = dial_log.explain("transport error", true);
+        assert!(!text.contains("certificate"), "{text}");
     }
 }

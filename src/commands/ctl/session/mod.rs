@@ -133,6 +133,7 @@ impl Session {
             .collect();
         let dial_timeout = self.global.dial_timeout;
         let client = Client::new(&self.env.network, &endpoints, dial_timeout, timeout)
+            .with_certificate_shown(self.global.cert.is_some())
             .with_message_limits(self.global.max_request_bytes, self.global.max_recv_bytes);
         let dial_log = self.dial_log.clone();
         let client =

@@ -1,12 +1,13 @@
 //! Retries that let long commands survive a change of leader.
 
-use quorate_client::{ClientError, Reason};
+use quorate_base::env::clock::SystemRandomness;
+use quorate_client::{Backoff, ClientError, Reason};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// After an outage this long the command fails. The user can run it again.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
-/// The pause between two attempts.
+/// The pause before asking again for something that a member will have soon.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Repeats `call` while the cluster is unavailable. The request can take effect more than once.
@@ -14,10 +15,12 @@ pub(crate) async fn retry<T, Call>(call: impl Fn() -> Call) -> Result<T, ClientE
 where
     Call: Future<Output = Result<T, ClientError>>,
 {
-    let start = Instant::now();
+    let (start, mut backoff) = (Instant::now(), Backoff::default());
     loop {
         match call().await {
-            Err(error) if error.is_passing() && start.elapsed() < OUTAGE_MAX => sleep(PAUSE).await,
+            Err(error) if error.is_passing() && start.elapsed() < OUTAGE_MAX => {
+                sleep(backoff.next(&SystemRandomness)).await;
+            }
             result => return result,
         }
     }
