@@ -97,6 +97,7 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         }
         _ if let Some(words) = ctl::with_command_first(&arguments) => start(program, words),
         ("etcdctl", _) => ctl::run(&arguments, &[kubectl::described], &Env::real()),
+        (_, Some(name)) if ctl::LOCK_HELPERS.contains(&name) => ctl::run_lock_helper(name),
         (_, Some("serve")) => serve(arguments.split_off(1)),
         (_, Some("init")) => init::main(&arguments[1..]),
         (_, Some("dev")) => dev::run(arguments.split_off(1), &Env::real()),

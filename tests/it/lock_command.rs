@@ -1,9 +1,11 @@
-//! `quorate lock` and `quorate elect`: `--wait`, and what happens to a command that loses its lock.
+//! `quorate lock` and `quorate elect`: `--wait`, signals, and what happens to a command that loses its lock.
 
 use crate::harness::process::{BINARY, Server, TIMEOUT, command, serve, signal};
-use rustix::process::Signal;
+use crate::harness::terminal::Terminal;
+use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::symlink;
+use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Instant;
 
@@ -22,7 +24,7 @@ impl Holder {
             .args(line.split(' '))
             .args(["--", "/bin/sh", "-c", &script]);
         client.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = client.spawn().unwrap();
+        let mut child = client.process_group(0).spawn().unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap());
         let mut key = String::new();
         output.read_line(&mut key).unwrap();
@@ -34,15 +36,45 @@ impl Holder {
         self.key.rsplit_once('/').unwrap().1
     }
 
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.output.read_line(&mut line).unwrap();
+        line
+    }
+
+    fn signal_group(&self, signal: Signal) {
+        kill_process_group(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    fn end(self) -> (String, String) {
+        self.end_with(Some(1))
+    }
+
     /// The rest of the output and the error. The pipe ends only when every process of the command has exited.
-    fn end(mut self) -> (String, String) {
+    fn end_with(mut self, code: Option<i32>) -> (String, String) {
         let mut rest = String::new();
         self.output.read_to_string(&mut rest).unwrap();
         let ended = self.child.wait_with_output().unwrap();
-        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert_eq!(ended.status.code(), code, "{ended:?}");
         (rest, String::from_utf8(ended.stderr).unwrap())
     }
 }
+
+fn etcdctl(server: &Server) -> Command {
+    let path = server.place.data_dir.with_file_name("etcdctl");
+    symlink(BINARY, &path).unwrap();
+    let mut etcdctl = command(&path);
+    etcdctl.env("ETCDCTL_ENDPOINTS", &server.place.endpoint);
+    etcdctl
+}
+
+fn is_held(server: &Server, key: &str) -> bool {
+    !server.text(&["get", key]).is_empty()
+}
+
+/// Prints the signals that it receives, and exits with 7 after SIGUSR2.
+const REPORTS_SIGNALS: &str = "for s in HUP INT QUIT TERM USR1; do trap \"echo $s\" $s; done; trap 'exit 7' USR2; ready; \
+                               for _ in $(seq 900); do sleep 0.05; done";
 
 const CLEANS_UP: &str =
     "trap 'sleep 0.1 && echo cleaned up; exit' TERM; (ready; sleep 45; echo finished) & wait";
@@ -68,9 +100,7 @@ fn command_is_stopped_when_no_member_renews_its_lease() {
     let server = Server::started(&[]);
     let mut holder = Holder::start(server.client(), "lock --ttl 4 job", CLEANS_UP);
     server.signal(Signal::STOP);
-    let mut said = String::new();
-    holder.output.read_line(&mut said).unwrap();
-    assert_eq!(said, "cleaned up\n");
+    assert_eq!(holder.line(), "cleaned up\n");
     server.signal(Signal::CONT);
     assert!(holder.end().1.contains("its lease could not be renewed"));
 }
@@ -87,7 +117,7 @@ fn process_that_ignores_sigterm_is_killed_although_its_parent_has_exited() {
 #[test]
 fn process_that_was_orphaned_before_the_loss_is_stopped() {
     let server = Server::started(&[]);
-    let script = "( (sleep 45; echo finished) & ); ready; sleep 45";
+    let script = "trap '' HUP; ( (sleep 45; echo finished) & ); ready; sleep 45";
     let holder = Holder::start(server.client(), "lock job", script);
     // The `lock` process must survive SIGHUP, or nothing would be left to stop the command.
     signal(&holder.child, Signal::HUP);
@@ -147,14 +177,10 @@ fn lock_passes_on_beside_a_frozen_member_at_any_position_in_the_endpoints() {
 #[test]
 fn command_finishes_with_keep_running_and_under_the_name_etcdctl() {
     let server = Server::started(&[]);
-    let etcdctl = server.place.data_dir.with_file_name("etcdctl");
-    symlink(BINARY, &etcdctl).unwrap();
-    let mut etcdctl = command(&etcdctl);
-    etcdctl.env("ETCDCTL_ENDPOINTS", &server.place.endpoint);
     // The command outlasts the TTL, by which time the loss has been noticed.
     let holders = [
         (server.client(), "lock --ttl 3 --keep-running one"),
-        (etcdctl, "lock --ttl 3 other"),
+        (etcdctl(&server), "lock --ttl 3 other"),
     ];
     let holders = holders.map(|(client, line)| {
         let holder = Holder::start(client, line, "ready; sleep 6; echo finished");
@@ -186,4 +212,141 @@ fn wait_gives_up_with_its_own_exit_code_and_leaves_the_queue() {
     assert_eq!(keys.trim(), holder.key);
     server.run(&["del", &holder.key]);
     holder.end();
+}
+
+#[test]
+fn signals_are_passed_on_and_the_lock_is_held_until_the_command_ends() {
+    let server = Server::started(&[]);
+    for line in ["lock job", "elect job me", "lock --keep-running job"] {
+        let mut holder = Holder::start(server.client(), line, REPORTS_SIGNALS);
+        for (sent, name) in [
+            (Signal::TERM, "TERM\n"),
+            (Signal::INT, "INT\n"),
+            (Signal::USR1, "USR1\n"),
+        ] {
+            signal(&holder.child, sent);
+            assert_eq!(holder.line(), name, "{line}");
+        }
+        let key = holder.key.clone();
+        assert!(is_held(&server, &key));
+        signal(&holder.child, Signal::USR2);
+        assert_eq!(holder.end_with(Some(7)).0, "");
+        assert!(!is_held(&server, &key));
+    }
+}
+
+#[test]
+fn signal_to_the_process_group_reaches_the_command_once() {
+    let server = Server::started(&[]);
+    let mut holder = Holder::start(server.client(), "lock job", REPORTS_SIGNALS);
+    for (sent, name) in [(Signal::INT, "INT\n"), (Signal::TERM, "TERM\n")] {
+        holder.signal_group(sent);
+        assert_eq!(holder.line(), name);
+    }
+    signal(&holder.child, Signal::USR2);
+    assert_eq!(holder.end_with(Some(7)).0, "");
+}
+
+#[test]
+fn hangup_stays_ignored_under_nohup() {
+    let server = Server::started(&[]);
+    let mut nohup = command("nohup".as_ref());
+    nohup
+        .arg(BINARY)
+        .env("ETCDCTL_ENDPOINTS", &server.place.endpoint);
+    let holder = Holder::start(nohup, "lock job", REPORTS_SIGNALS);
+    holder.signal_group(Signal::HUP);
+    signal(&holder.child, Signal::USR2);
+    assert_eq!(holder.end_with(Some(7)).0, "");
+}
+
+#[test]
+fn command_and_its_children_are_stopped_when_the_wrapper_is_killed() {
+    // This child ignores SIGTERM, and has left its parent, its process group and its environment behind.
+    const HIDES: &str = "(setsid env -i /bin/sh -c \"trap '' TERM; echo $(ready); sleep 45; echo finished\" &); \
+                         sleep 45; echo finished";
+    let server = Server::started(&[]);
+    let holder = Holder::start(server.client(), "elect first me", CLEANS_UP);
+    signal(&holder.child, Signal::KILL);
+    assert_eq!(holder.end_with(None).0, "cleaned up\n");
+    for (line, kills_group) in [("lock --ttl 4 second", false), ("lock --ttl 4 third", true)] {
+        let holder = Holder::start(server.client(), line, HIDES);
+        assert!(is_held(&server, &holder.key));
+        match kills_group {
+            true => holder.signal_group(Signal::KILL),
+            false => signal(&holder.child, Signal::KILL),
+        }
+        assert_eq!(holder.end_with(None).0, "", "{line}");
+    }
+}
+
+#[test]
+fn command_is_stopped_when_its_guard_is_killed_or_the_wrapper_is_frozen() {
+    let server = Server::started(&[]);
+    let script = "trap 'echo cleaned up; exit' TERM; ready; kill -9 $PPID; sleep 45 & wait";
+    let (output, error) = Holder::start(server.client(), "lock job", script).end();
+    assert_eq!(output, "cleaned up\n");
+    assert!(error.contains("lock-guard was killed"), "{error}");
+
+    // The wrapper sends a SIGTERM of its own if it wakes up before the command has exited.
+    let script = "trap \"trap '' TERM; echo cleaned up; exit\" TERM; ready; sleep 45 & wait";
+    let mut holder = Holder::start(server.client(), "lock --ttl 4 job", script);
+    signal(&holder.child, Signal::STOP);
+    assert_eq!(holder.line(), "cleaned up\n");
+    signal(&holder.child, Signal::CONT);
+    // The command has exited with 0, but it didn't finish its job.
+    assert_eq!(holder.end().0, "");
+}
+
+#[test]
+fn background_jobs_end_before_the_lock_is_released_but_daemons_stay() {
+    let server = Server::started(&[]);
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = server.client();
+    client.current_dir(dir.path());
+    let script = "await='for _ in $(seq 900); do [ -e $file ] && break; sleep 0.05; done'; \
+                  file=later setsid /bin/sh -c \"$await; echo daemon\" & \
+                  (file=now; trap \"echo stopping; $await; exit\" TERM; ready; touch ready; sleep 45; echo finished) & \
+                  file=ready; eval \"$await\"; exit 3";
+    let mut holder = Holder::start(client, "lock job", script);
+    assert_eq!(holder.line(), "stopping\n");
+    assert!(is_held(&server, &holder.key));
+    std::fs::write(dir.path().join("now"), "").unwrap();
+    holder.child.wait().unwrap();
+    assert!(!is_held(&server, &holder.key));
+    std::fs::write(dir.path().join("later"), "").unwrap();
+    assert_eq!(holder.end_with(Some(3)).0, "daemon\n");
+}
+
+#[test]
+fn command_outlives_a_killed_wrapper_with_keep_running_and_under_the_name_etcdctl() {
+    let server = Server::started(&[]);
+    let script = "ready; while kill -0 $PPID; do sleep 0.05; done; sleep 0.2; echo finished";
+    for (client, line) in [
+        (server.client(), "lock --keep-running one"),
+        (etcdctl(&server), "lock other"),
+    ] {
+        let mut holder = Holder::start(client, line, script);
+        signal(&holder.child, Signal::KILL);
+        holder.child.wait().unwrap();
+        assert_eq!(holder.end_with(None).0, "finished\n");
+    }
+}
+
+#[test]
+fn command_can_use_the_terminal_and_be_suspended_and_interrupted() {
+    let server = Server::started(&[]);
+    let script = "echo name?; read name < /dev/tty; trap \"echo INT; exit 7\" INT; echo hello $name; while :; do sleep 0.05; done";
+    let line = format!(
+        "set -m; $Q lock --ttl 60 job -- sh -c '{script}'; echo suspended; fg > /dev/null; echo code $?; read line"
+    );
+    let mut terminal = Terminal::run(&server, &line);
+    terminal.expect("name?");
+    terminal.press("\x1a");
+    terminal.expect("suspended");
+    terminal.press("you\n");
+    terminal.expect("hello you");
+    terminal.press("\x03");
+    terminal.expect("INT");
+    terminal.expect("code 7");
 }

@@ -103,10 +103,10 @@ pub fn children() -> io::Result<Vec<u32>> {
     Ok(by_parent()?.remove(&std::process::id()).unwrap_or_default())
 }
 
-/// This process's running descendants, parents first, apart from the children in `spared` and their descendants.
-pub fn descendants(spared: &[u32]) -> io::Result<Vec<u32>> {
+/// A process's running descendants, parents first, apart from the children in `spared` and their descendants.
+pub fn descendants(process: u32, spared: &[u32]) -> io::Result<Vec<u32>> {
     let mut by_parent = by_parent()?;
-    let mut found = by_parent.remove(&std::process::id()).unwrap_or_default();
+    let mut found = by_parent.remove(&process).unwrap_or_default();
     found.retain(|child| !spared.contains(child));
     let mut next = 0;
     while let Some(parent) = found.get(next) {
@@ -116,17 +116,17 @@ pub fn descendants(spared: &[u32]) -> io::Result<Vec<u32>> {
     Ok(found)
 }
 
-/// The running processes that were started with `NAME=value` in their environment, as far as this user can read it.
-pub fn with_variable(setting: &[u8]) -> io::Result<Vec<u32>> {
-    let has_it = |id: &u32| {
-        let all = fs::read(format!("/proc/{id}/environ")).unwrap_or_default();
-        all.split(|&byte| byte == 0).any(|it| it == setting)
-    };
-    Ok(by_parent()?
-        .into_values()
-        .flatten()
-        .filter(has_it)
-        .collect())
+/// The IDs that relate a process to others. Those from outside this PID namespace are 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Relations {
+    pub parent: u32,
+    pub group: u32,
+    pub session: u32,
+}
+
+/// Returns `None` if the process has exited, or if `/proc` can't tell.
+pub fn relations(process: u32) -> Option<Relations> {
+    has_own_proc().ok()?.then(|| read_relations(process))?
 }
 
 /// Sends a signal. Does nothing if the process has exited, or belongs to another user.
@@ -139,8 +139,7 @@ pub fn send_signal(process: u32, signal: Signal) {
 /// The running processes, by their parent.
 fn by_parent() -> io::Result<BTreeMap<u32, Vec<u32>>> {
     let mut all = BTreeMap::<u32, Vec<u32>>::new();
-    // The IDs of another namespace's `/proc` would name the wrong processes.
-    if fs::read_link("/proc/self")?.as_os_str() != std::process::id().to_string().as_str() {
+    if !has_own_proc()? {
         return Ok(all);
     }
     for entry in fs::read_dir("/proc")? {
@@ -148,22 +147,35 @@ fn by_parent() -> io::Result<BTreeMap<u32, Vec<u32>>> {
         let Some(id) = name.to_str().and_then(|name| name.parse().ok()) else {
             continue;
         };
-        // A process that has just exited no longer has this file.
-        let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
-        if let Some(parent) = parent_of_living(&stat) {
-            all.entry(parent).or_default().push(id);
+        if let Some(relations) = read_relations(id) {
+            all.entry(relations.parent).or_default().push(id);
         }
     }
     Ok(all)
 }
 
-/// The parent ID in the line that [`read_stat`] parses, or `None` for a zombie or dead process.
-fn parent_of_living(stat: &str) -> Option<u32> {
+/// The IDs of another namespace's `/proc` would name the wrong processes.
+fn has_own_proc() -> io::Result<bool> {
+    Ok(fs::read_link("/proc/self")?.as_os_str() == std::process::id().to_string().as_str())
+}
+
+fn read_relations(process: u32) -> Option<Relations> {
+    // A process that has just exited no longer has this file. Its name can be any bytes.
+    let stat = fs::read(format!("/proc/{process}/stat")).ok()?;
+    parse_relations(&String::from_utf8_lossy(&stat))
+}
+
+/// Parses the same line as [`read_stat`]. Returns `None` for a zombie or dead process.
+fn parse_relations(stat: &str) -> Option<Relations> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_ascii_whitespace();
-    let state = fields.next()?;
-    let parent = fields.next()?.parse().ok()?;
-    (!matches!(state, "Z" | "X")).then_some(parent)
+    fields.next().filter(|state| !matches!(*state, "Z" | "X"))?;
+    let mut number = || fields.next()?.parse().ok();
+    Some(Relations {
+        parent: number()?,
+        group: number()?,
+        session: number()?,
+    })
 }
 
 /// This process's command-line arguments.
@@ -231,9 +243,10 @@ mod tests {
 
     #[test]
     fn children_are_listed_until_they_exit() {
-        assert_eq!(parent_of_living("42 (a) b) S 7 42"), Some(7));
-        assert_eq!(parent_of_living("42 (a) Z 7 42"), None);
-        assert_eq!(parent_of_living(""), None);
+        let parsed = parse_relations("42 (a) b) S 7 42 5").unwrap();
+        assert_eq!((parsed.parent, parsed.group, parsed.session), (7, 42, 5));
+        assert_eq!(parse_relations("42 (a) Z 7 42 5"), None);
+        assert_eq!(parse_relations(""), None);
         let sleep = std::process::Command::new("sleep").arg("600").spawn();
         let mut sleep = sleep.unwrap();
         assert!(children().unwrap().contains(&sleep.id()));

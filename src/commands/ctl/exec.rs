@@ -1,23 +1,12 @@
 //! Runs the child command of `watch`, `lock` or `elect`, and reports its failure in Go's wording.
 
 use super::go;
-use quorate_base::env::process::{
-    adopt_orphans, children, descendants, send_signal, with_variable,
-};
-use rustix::process::Signal;
-use std::ffi::{OsStr, OsString};
-use std::io::ErrorKind;
+use std::ffi::OsString;
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
-use tokio::process::{Child, Command};
-use tokio::time::{Instant, sleep};
-
-/// Only a parent is notified of an exit, so a command's descendants must be polled.
-const POLL: Duration = Duration::from_millis(20);
-/// A process can outlast SIGKILL if it belongs to another user, or waits for a disk.
-const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+use std::process::{Command, ExitStatus, Stdio};
+use tokio::process::Child;
 
 /// The failure of a child command.
 #[derive(Debug)]
@@ -27,104 +16,54 @@ pub(super) struct Ended {
     pub(super) code: u8,
 }
 
-/// Runs a non-empty command to completion, with `variables` added to its environment. As in etcdctl, it inherits stdout
-/// and stderr.
+impl Ended {
+    /// A failure that isn't the command's own.
+    pub(super) fn error(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            code: 1,
+        }
+    }
+}
+
+/// Runs a non-empty command to completion, with `variables` added to its environment.
 pub(super) async fn run(
     command: &[OsString],
     variables: &[(&str, OsString)],
     input: Stdio,
 ) -> Result<(), Ended> {
-    Running::start_with(command, variables, input)?.wait().await
+    wait(&mut start(command, variables, input)?).await
 }
 
-/// A command that was started as for [`run`].
-pub(super) struct Running {
-    child: Child,
-    /// The first variable that was added to the command's environment, as `NAME=value`. The processes that the command
-    /// starts inherit it, so it identifies them.
-    mark: Option<Vec<u8>>,
+pub(super) fn start(
+    command: &[OsString],
+    variables: &[(&str, OsString)],
+    input: Stdio,
+) -> Result<Child, Ended> {
+    let mut prepared = tokio::process::Command::from(prepare(command));
+    let child = prepared
+        .envs(variables.iter().cloned())
+        .stdin(input)
+        .spawn();
+    child.map_err(|error| Ended::error(not_started(command, &error)))
 }
 
-impl Running {
-    pub(super) fn start(
-        command: &[OsString],
-        variables: &[(&str, OsString)],
-    ) -> Result<Self, Ended> {
-        Self::start_with(command, variables, Stdio::null())
-    }
+/// As in etcdctl, the command inherits stdout and stderr, and has no stdin.
+pub(super) fn prepare(command: &[OsString]) -> Command {
+    let mut prepared = Command::new(command.first().cloned().unwrap_or_default());
+    prepared.args(command.iter().skip(1)).stdin(Stdio::null());
+    prepared
+}
 
-    fn start_with(
-        command: &[OsString],
-        variables: &[(&str, OsString)],
-        input: Stdio,
-    ) -> Result<Self, Ended> {
-        let (program, arguments) = match command {
-            [program, arguments @ ..] => (program.as_os_str(), arguments),
-            [] => (OsStr::new(""), command),
-        };
-        let child = Command::new(program)
-            .args(arguments)
-            .envs(variables.iter().map(|(name, value)| (name, value)))
-            .stdin(input)
-            .spawn();
-        let mark = variables.first();
-        let mark = mark.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
-        child
-            .map(|child| Self { child, mark })
-            .map_err(|error| Ended {
-                text: not_started(program, &error),
-                code: 1,
-            })
-    }
+pub(super) async fn wait(child: &mut Child) -> Result<(), Ended> {
+    let failed = |error| Ended::error(format!("wait: {}", go::system_error(&error)));
+    outcome(child.wait().await.map_err(failed)?)
+}
 
-    /// Cancel safe.
-    pub(super) async fn wait(&mut self) -> Result<(), Ended> {
-        match self.child.wait().await {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(ended(status)),
-            Err(error) => Err(Ended {
-                text: format!("wait: {}", go::system_error(&error)),
-                code: 1,
-            }),
-        }
-    }
-
-    /// Sends SIGTERM to the command and to the processes that it has started, and SIGKILL to those that remain after
-    /// `grace`. Each process is signaled separately, because a shell forwards neither signal. A separate process group
-    /// isn't an option, because the command would lose the terminal.
-    pub(super) async fn stop(mut self, grace: Duration) {
-        let command = self.child.id();
-        // Spare our other children. They were inherited from a shell that replaced itself with this program.
-        let mut others = children().unwrap_or_default();
-        others.retain(|&child| Some(child) != command);
-        // Adopt orphans, so that a process whose parent exits is still found among our descendants.
-        adopt_orphans().unwrap_or_default();
-        let mut running = || {
-            // Without `/proc`, only the command itself is known.
-            let own = command.filter(|_| matches!(self.child.try_wait(), Ok(None)));
-            let mut all = descendants(&others).unwrap_or_default();
-            // Find the processes that were orphaned before this call, by the mark in their environment.
-            let marked = self.mark.as_deref().and_then(|it| with_variable(it).ok());
-            let orphans =
-                Vec::from_iter(marked.into_iter().flatten().filter(|it| !all.contains(it)));
-            all.extend(orphans);
-            all.retain(|&it| Some(it) != command);
-            Vec::from_iter(own.into_iter().chain(all))
-        };
-        for (signal, limit) in [(Signal::TERM, grace), (Signal::KILL, KILL_TIMEOUT)] {
-            let deadline = Instant::now() + limit;
-            let mut left = running();
-            // Send SIGTERM only once, because its handler may start cleanup processes, which must be allowed to run.
-            let mut is_due = true;
-            while !left.is_empty() && Instant::now() < deadline {
-                for process in left.into_iter().filter(|_| is_due) {
-                    send_signal(process, signal);
-                }
-                is_due = signal == Signal::KILL;
-                sleep(POLL).await;
-                left = running();
-            }
-        }
+pub(super) fn outcome(status: ExitStatus) -> Result<(), Ended> {
+    match status.success() {
+        true => Ok(()),
+        false => Err(ended(status)),
     }
 }
 
@@ -134,7 +73,8 @@ pub(super) fn quoted(command: &[OsString]) -> String {
     format!("[{}]", words.collect::<Vec<_>>().join(" "))
 }
 
-fn not_started(program: &OsStr, error: &std::io::Error) -> String {
+pub(super) fn not_started(command: &[OsString], error: &io::Error) -> String {
+    let program = command.first().cloned().unwrap_or_default();
     let is_path = program.as_bytes().contains(&b'/');
     let is_unknown = matches!(
         error.kind(),
@@ -196,7 +136,7 @@ mod tests {
     async fn end_of(words: &[&str]) -> Result<(), (String, u8)> {
         let words: Vec<OsString> = words.iter().map(OsString::from).collect();
         let variables = [("QUORATE_TEST", OsString::from("7"))];
-        let ended = run(&words, &variables, Stdio::null()).await;
+        let ended = run(&words, &variables).await;
         ended.map_err(|ended| (ended.text, ended.code))
     }
 

@@ -1,25 +1,27 @@
 //! The logic that `lock` and `elect` share: queue for a lock or leadership, then hold it until a signal arrives, the
 //! child command exits, or it is lost.
 
-use super::exec::{Ended, Running};
+use super::exec::{self, Ended};
 use super::go;
 use super::options::Holding;
 use super::outcome::{Done, Failure, complain};
 use super::print::Answer;
 use super::session::Session;
 use super::signal::{Signals, fatal_signal};
+use super::supervise;
 use super::terminal::own_name;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use quorate_client::{self as client, Place, Reason};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::process::Stdio;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// The time between SIGTERM and SIGKILL for a command that has lost its lock.
-const STOP_GRACE: Duration = Duration::from_secs(10);
 /// The exit code when `--wait` has passed. It is `EX_TEMPFAIL` of `sysexits.h`, which means "try again later".
 const STILL_HELD_CODE: u8 = 75;
 /// The default lease TTL of a session in etcd's client.
@@ -76,6 +78,9 @@ impl Claim<'_> {
             Some(()) = OptionFuture::from(limit.map(sleep)) => return Err(self.still_held()),
         }
         if !self.command.is_empty() {
+            if signals.next().now_or_never().is_some() {
+                return Err(Failure::error("context canceled"));
+            }
             return self.run_command(lease, &place).await;
         }
         let own_key = RangeRequest {
@@ -108,12 +113,21 @@ impl Claim<'_> {
         place: &Place<'_>,
     ) -> Result<(), Failure> {
         let failed = |ended: Ended| Failure::new(ended.text, ended.code);
-        let stops = !self.options.keep_running && own_name() != "etcdctl";
+        let is_etcdctl = own_name() == "etcdctl";
+        let stops = !self.options.keep_running && !is_etcdctl;
         // Catch SIGHUP too, so that closing the terminal doesn't end the renewals while the command is still running.
         let _caught = fatal_signal()?;
-        let mut running = Running::start(self.command, &(self.variables)(place)).map_err(failed)?;
+        let (variables, lost) = ((self.variables)(place), Notify::new());
+        let ttl = Duration::from_secs(self.ttl_seconds.unsigned_abs());
+        let mut running = Box::pin(async {
+            match stops {
+                true => supervise::guarded(self.command, &variables, ttl, lost.notified()).await,
+                false if is_etcdctl => exec::run(self.command, &variables, Stdio::null()).await,
+                false => supervise::with_signals(self.command, &variables).await,
+            }
+        });
         let cause = tokio::select! {
-            ended = running.wait() => {
+            ended = &mut running => {
                 // Keep the command's exit code even if the release fails. Otherwise a script would repeat a finished
                 // job.
                 if let Err(error) = place.leave().await {
@@ -125,7 +139,7 @@ impl Claim<'_> {
             () = place.lost(), if stops => "its key was deleted, or its lease has ended",
         };
         if !stops {
-            running.wait().await.map_err(failed)?;
+            running.await.map_err(failed)?;
             return Err(Failure::error(
                 "session expired while the command was running",
             ));
@@ -134,7 +148,8 @@ impl Claim<'_> {
         complain(&format!(
             "Lost {name}, because {cause}. Stopping the command."
         ));
-        running.stop(STOP_GRACE).await;
+        lost.notify_one();
+        running.await.unwrap_or_default();
         Err(Failure::error(
             "the lock was lost while the command was running, so the command was stopped",
         ))

@@ -16,6 +16,7 @@
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
 //! | [`obstacles`] | the warning about a key without a lease in a lock's queue |
+//! | [`supervise`] | passes signals on to a lock's command, and stops it with the lock |
 //! | [`partial_file`] | the temporary file of an unfinished download |
 //! | [`data`] | work on files, like etcdutl |
 //! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] [`verify_newest`] | the archive in a bucket |
@@ -73,6 +74,7 @@ mod run;
 mod signal;
 mod snapshot;
 mod suggestion;
+mod supervise;
 mod teams;
 mod terminal;
 mod txn;
@@ -87,3 +89,4 @@ pub use data::{as_data_arguments, backup_revision, run_data, run_etcdutl};
 pub use manual::OtherCommand;
 pub use replaced_backup::reason_to_keep_backup;
 pub use run::{run, with_command_first};
+pub use supervise::{LOCK_HELPERS, run_lock_helper};
