@@ -37,6 +37,12 @@ pub enum NodeError {
         allowed_mib: usize,
         limit_mib: usize,
     },
+    /// The write's reply turned out larger than it was measured, because another write came first.
+    #[error(
+        "the write was applied, but its response is too large for this member's memory limit; don't repeat the write; read \
+         the keys in pages, or raise the memory limit"
+    )]
+    AppliedWithoutReply,
     #[error(
         "a key has {bytes} bytes, but a member with a memory limit stores keys of at most {KEY_BYTES_MAX}; nothing was \
          changed; shorten the key, for example by hashing it, or start the members with --memory-limit-bytes=-1"

@@ -2,7 +2,7 @@
 
 use crate::harness::auth::{delete, put};
 use crate::harness::{Cluster, Member, eventually, http};
-use quorate::config::Config;
+use quorate::config::{Config, MemoryLimit};
 use quorate::env::network::BoxFuture;
 use quorate::env::threads::{Job, Joiner, RealThreads};
 use quorate::env::{Env, Threads, Worker};
@@ -17,35 +17,55 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
+use tokio::sync::RwLock;
 
 const KEYS: usize = 10_000;
 const KEYS_PER_TXN: usize = 100;
-/// Enough deletes for the transaction to outlast two elections in a debug build.
-const DELETES: usize = 2_000;
+const PAUSING_THREAD: &str = "pausing-apply";
+/// While this is locked, a [`PAUSING_THREAD`] stops after the first step of a huge delete.
+static PAUSE: RwLock<()> = RwLock::const_new(());
 
-/// A transaction of `DELETES` range deletes. Each range also covers the earlier ones, so it takes as long as deleting
-/// far more keys.
-fn long_delete() -> TxnRequest {
-    let deletes = (1..=DELETES).map(|number| RequestOp {
-        request: Some(Request::RequestDeleteRange(DeleteRangeRequest {
-            range_end: format!("k{:07}", number * KEYS / DELETES).into(),
-            ..delete("k")
-        })),
-    });
-    TxnRequest {
-        success: deletes.collect(),
-        ..TxnRequest::default()
+/// Real threads, except that the apply thread is a [`PAUSING_THREAD`].
+struct PausingApply;
+
+impl Threads for PausingApply {
+    fn worker(&self, name: &str) -> io::Result<Worker> {
+        RealThreads.worker(if name == "apply" {
+            PAUSING_THREAD
+        } else {
+            name
+        })
+    }
+
+    fn spawn(&self, name: &str, body: Job) -> io::Result<Joiner> {
+        RealThreads.spawn(name, body)
+    }
+
+    fn runtime(&self, name: &str, future: BoxFuture<'static, ()>) -> io::Result<()> {
+        RealThreads.runtime(name, future)
     }
 }
 
 async fn filled_cluster() -> Cluster {
+    quorate_base::mark::observe(|mark| {
+        if mark == "batch-step-staged" && std::thread::current().name() == Some(PAUSING_THREAD) {
+            drop(PAUSE.blocking_read());
+        }
+    });
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
+        // Under this limit, deleting all keys takes several steps.
         let config = Config {
-            max_txn_ops: DELETES,
+            memory_limit: MemoryLimit::Bytes(64 << 20),
             ..cluster.config(number)
         };
-        cluster.start_with(number, config);
+        let env = Env {
+            threads: Arc::new(PausingApply),
+            ..cluster.env(number)
+        };
+        cluster.members[number] = Some(Member::spawn(|stop| {
+            quorate::server::serve(config, env, stop)
+        }));
     }
     cluster.gets_all_features(0).await;
     let mut kv = cluster.kv(cluster.leader().await);
@@ -98,7 +118,12 @@ async fn members_stay_ready_and_renew_leases_through_elections_during_a_huge_del
         eventually("the grant on every member", read).await;
     }
     let mut kv = cluster.kv(0);
-    tokio::spawn(async move { kv.txn(long_delete()).await });
+    let _pause = PAUSE.write().await;
+    let all = DeleteRangeRequest {
+        range_end: "l".into(),
+        ..delete("k")
+    };
+    tokio::spawn(async move { kv.delete_range(all).await });
     let mut leader = None;
     for number in 0..3 {
         let deletes = async || {

@@ -5,14 +5,17 @@ use crate::harness::watching::{Watching, all};
 use crate::harness::{Cluster, eventually};
 use futures_util::future::join_all;
 use quorate::config::{Config, MemoryLimit};
+use quorate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate::proto::etcdserverpb::range_request::SortOrder;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest,
 };
 use quorate::proto::mvccpb::Event;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinHandle;
 use tonic::{Code, Status};
 
 const VALUE_BYTES: usize = 500_000;
@@ -375,6 +378,124 @@ async fn write_whose_reply_can_never_fit_is_rejected_and_changes_nothing() {
     let deleted = kv.delete_range(delete_before("l")).await.unwrap();
     assert_eq!(deleted.into_inner().deleted, 40);
     all_is_returned(&cluster).await;
+}
+
+fn put_of(key: &str) -> Request {
+    Request::RequestPut(PutRequest {
+        key: key.to_owned().into(),
+        ..PutRequest::default()
+    })
+}
+
+/// Puts `key` if it is new, and otherwise runs `failure`.
+fn if_new(key: &str, failure: impl IntoIterator<Item = Request>) -> TxnRequest {
+    TxnRequest {
+        compare: vec![Compare {
+            key: key.to_owned().into(),
+            target_union: Some(TargetUnion::Version(0)),
+            ..Compare::default()
+        }],
+        failure: txn_of(failure).success,
+        ..txn_of([put_of(key)])
+    }
+}
+
+fn send(cluster: &Cluster, txn: TxnRequest) -> JoinHandle<Result<TxnResponse, Status>> {
+    let mut kv = cluster.kv(0).max_decoding_message_size(usize::MAX);
+    tokio::spawn(async move { Ok(kv.txn(txn).await?.into_inner()) })
+}
+
+async fn metric_reaches(cluster: &Cluster, name: &str, value: u64) {
+    eventually(name, async || {
+        (metric(cluster, name).await == value).then_some(())
+    })
+    .await;
+}
+
+/// Sends [`if_new`] so that `key` is new when the transaction is admitted, but not when it is applied.
+async fn lose_race(
+    cluster: &Cluster,
+    key: &str,
+    failure: Vec<Request>,
+) -> Result<TxnResponse, Status> {
+    cluster.gates[0].hang();
+    let winner = send(cluster, txn_of([put_of(key)]));
+    metric_reaches(cluster, "etcd_server_proposals_pending", 1).await;
+    let loser = send(cluster, if_new(key, failure));
+    metric_reaches(cluster, "etcd_server_proposals_pending", 2).await;
+    cluster.gates[0].release();
+    winner.await.unwrap().unwrap();
+    loser.await.unwrap()
+}
+
+#[tokio::test]
+async fn limit_holds_for_the_branch_that_a_race_chooses() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let list = |limit| Request::RequestRange(first(limit));
+    let won = send(&cluster, if_new("a", [list(0)])).await.unwrap();
+    assert!(won.unwrap().succeeded);
+    let fits = lose_race(&cluster, "b", vec![list(20)]).await.unwrap();
+    assert!(!fits.succeeded && prost::Message::encoded_len(&fits) > 20 * VALUE_BYTES);
+
+    let nested = Request::RequestTxn(txn_of([list(0)]));
+    for (key, failure) in [("c", list(0)), ("d", nested)] {
+        let status = lose_race(&cluster, key, vec![failure])
+            .await
+            .map(drop)
+            .unwrap_err();
+        assert_eq!(status.code(), Code::ResourceExhausted, "{status}");
+        assert!(status.message().contains("changed nothing"), "{status}");
+    }
+
+    let delete = Request::RequestDeleteRange(DeleteRangeRequest {
+        prev_kv: true,
+        ..delete_before("l")
+    });
+    for (key, failure) in [("e", vec![put_of("written"), list(0)]), ("f", vec![delete])] {
+        let status = lose_race(&cluster, key, failure)
+            .await
+            .map(drop)
+            .unwrap_err();
+        assert_eq!(status.code(), Code::Unknown, "{status}");
+        assert!(
+            status.message().contains("the write was applied"),
+            "{status}"
+        );
+    }
+    assert!(cluster.get(0, "written", false).await.is_some());
+    assert_eq!(self::list(&cluster, first(1)).await.unwrap().count, 0);
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
+async fn long_compares_enter_the_log_one_at_a_time_and_other_writes_pass_them() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let compare = Compare {
+        key: "k".into(),
+        range_end: "l".into(),
+        result: CompareResult::NotEqual.into(),
+        target: CompareTarget::Value.into(),
+        target_union: Some(TargetUnion::Value("other".into())),
+    };
+    let long = TxnRequest {
+        compare: vec![compare; 128],
+        ..txn_of([put_of("long")])
+    };
+    cluster.gates[0].hang();
+    let long = [(); 4].map(|()| send(&cluster, long.clone()));
+    metric_reaches(&cluster, "quorate_long_reads_pending", 3).await;
+    let quiet = send(&cluster, if_new("quiet", []));
+    metric_reaches(&cluster, "etcd_server_proposals_pending", 2).await;
+    cluster.gates[0].release();
+    let revision = |it: TxnResponse| it.succeeded.then(|| it.header.unwrap().revision).unwrap();
+    let quiet = revision(quiet.await.unwrap().unwrap());
+    let long = join_all(long)
+        .await
+        .into_iter()
+        .map(|it| revision(it.unwrap().unwrap()));
+    assert_eq!(long.filter(|it| *it > quiet).count(), 3);
 }
 
 #[tokio::test]

@@ -2,6 +2,9 @@
 
 use super::{Pool, Reservation, SMALL_BYTES};
 
+/// Scanning this many keys counts as long. It takes about half a millisecond.
+const LONG_SCAN_KEYS: usize = 2048;
+
 /// A read reserves memory for each row. If that fails, it drops the remaining rows but still counts them, so that its
 /// caller knows how much to wait for. The default allows everything.
 #[derive(Default)]
@@ -12,7 +15,9 @@ pub struct Allowance<'r> {
     /// A larger result can never be sent.
     bytes_max: Option<usize>,
     measures_lists: bool,
+    defers_long_reads: bool,
     refuses_long_scans: bool,
+    scanned_keys: usize,
     has_refused_scan: bool,
     needed: usize,
     is_exceeded: bool,
@@ -48,6 +53,19 @@ impl<'r> Allowance<'r> {
         }
     }
 
+    /// Replaces the size above which the result can never be sent.
+    pub fn at_most(self, bytes_max: Option<usize>) -> Self {
+        Self { bytes_max, ..self }
+    }
+
+    /// Lets a transaction leave its long reads for later, because its client is on this member.
+    pub fn deferring_long_reads(self) -> Self {
+        Self {
+            defers_long_reads: true,
+            ..self
+        }
+    }
+
     /// Makes a read that got no memory keep counting its rows, even if it is large enough for the `Lists` pool. By
     /// default, such a read stops counting.
     pub fn measuring_lists(self, measures_lists: bool) -> Self {
@@ -73,8 +91,18 @@ impl<'r> Allowance<'r> {
         !self.has_refused_scan
     }
 
-    pub fn is_unlimited(&self) -> bool {
-        self.bytes_max.is_none() && self.reservation.is_none() && !self.refuses_long_scans
+    /// Counts scanned keys. Like [`Self::take_long_scan`], once all reads together have scanned many.
+    pub fn take_scan(&mut self, keys: usize) -> bool {
+        self.scanned_keys += keys;
+        self.scanned_keys < LONG_SCAN_KEYS || self.take_long_scan()
+    }
+
+    pub fn refuses_long_scans(&self) -> bool {
+        self.refuses_long_scans
+    }
+
+    pub fn defers_long_reads(&self) -> bool {
+        self.defers_long_reads
     }
 
     /// Whether a refused read should stop counting.

@@ -120,6 +120,12 @@ impl Budget {
         self.response_max().map(|it| it / 2 * 3)
     }
 
+    /// The most that the pairs in a write's reply can total. That is half of [`Self::write_max`], because each pair
+    /// counts twice there, plus an eighth, because the data can grow between the measurement and the write.
+    pub fn reply_max(self) -> Option<usize> {
+        self.write_max().map(|it| it / 16 * 9)
+    }
+
     pub fn response_max(self) -> Option<usize> {
         self.limit.and(self.pool(Pool::Lists))
     }

@@ -1,9 +1,10 @@
-//! Reserves memory and disk space for a write before it is proposed.
+//! Reserves memory, disk space and a turn for a write before it is proposed.
 //!
 //! This must happen first, because a write can't be delayed or refused once it is in the log. An ordinary put needs no
 //! reservation, and passes without waiting.
 
 use super::api::Reads;
+use super::long_txn::Places;
 use super::reply_size::reply_bytes;
 use super::turn::ReadLimits;
 use super::write_size::{deletion_time, may_be_too_large};
@@ -11,8 +12,10 @@ use crate::NodeError;
 use crate::disk_budget::delete_space::SpaceClaim;
 use crate::replica::Replica;
 use quorate_base::memory::{Budget, Reservation, SMALL_BYTES};
+use quorate_store::mvcc::HeldMemory;
 use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// The resources that have been reserved for a write.
@@ -20,6 +23,8 @@ use tokio::time::Instant;
 pub struct Admission {
     /// Keep this until the write is applied.
     pub disk_space: Option<SpaceClaim>,
+    /// The places of a long transaction. Keep them until the write is applied.
+    pub places: Vec<OwnedSemaphorePermit>,
     /// Keep this until the reply is sent.
     pub reply_memory: Option<Reservation>,
     /// If set, the server's timeout restarts and is extended by this much. The client's deadline doesn't change.
@@ -30,6 +35,7 @@ pub struct Admission {
 struct Preview {
     may_be_too_large: bool,
     reply_bytes: usize,
+    places: Places,
     deletion_time: Option<Duration>,
 }
 
@@ -38,6 +44,10 @@ impl Preview {
         Self {
             may_be_too_large: may_be_too_large(replica, command, budget),
             reply_bytes: reply_bytes(replica, caller, command),
+            places: match command {
+                Command::Txn(txn) => Places::of(&replica.store(), txn),
+                _ => Places::default(),
+            },
             deletion_time: deletion_time(replica, command),
         }
     }
@@ -62,16 +72,43 @@ impl Reads {
             let size = Box::pin(self.check_write_size(caller, command, budget, limits)).await?;
             (admission.disk_space, held_bytes) = (size.disk_space, size.held_bytes);
         }
+        // The order matters. Earlier lists may need memory to finish and make room, so a call that waits for room must not
+        // hold any. And other clients' compares shouldn't wait for a call that waits for memory.
+        if let places @ 1.. = preview.places.lists {
+            let permit = Box::pin(self.turn_for_lists(places, limits)).await?;
+            admission.places.push(permit);
+        }
         let reply_max = self.replica.memory.budget().response_max().unwrap_or(0);
         let bytes = preview.reply_bytes.max(held_bytes).min(reply_max);
         if bytes > SMALL_BYTES {
             admission.reply_memory = Some(Box::pin(self.reserve_reply(bytes, limits)).await?);
         }
-        let has_waited = is_measured || admission.reply_memory.is_some();
+        if let places @ 1.. = preview.places.compares {
+            let _slot = self.replica.meters.long_read()?;
+            let permit = Box::pin(self.compares.enter(places, async {}, limits)).await?;
+            admission.places.push(permit);
+        }
+        let has_waited =
+            is_measured || admission.reply_memory.is_some() || !admission.places.is_empty();
         admission.extra_time = preview
             .deletion_time
             .or(has_waited.then_some(Duration::ZERO));
         Ok(admission)
+    }
+
+    /// Also waits until there is memory to put off more lists. Without it, the apply thread would have to read them.
+    async fn turn_for_lists(
+        &self,
+        places: u32,
+        limits: ReadLimits<'_>,
+    ) -> Result<OwnedSemaphorePermit, NodeError> {
+        let _slot = self.replica.meters.long_read()?;
+        let room = async {
+            let mut memory = self.replica.store().held_memory();
+            // This fails only if a snapshot has replaced the store, and all of its ranges have been read.
+            memory.wait_for(HeldMemory::has_room).await.ok();
+        };
+        self.lists.enter(places, room, limits).await
     }
 
     /// How much longer than the request timeout a huge delete may take.

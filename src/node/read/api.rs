@@ -1,5 +1,6 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
+use super::long_txn::Lane;
 use super::queue::{LIST_COST, ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
@@ -19,6 +20,9 @@ pub struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) availability: Arc<AvailabilityWatch>,
     pub(super) disk_budget: Arc<DiskBudget>,
+    /// Where transactions with long compares, and those with long lists, take turns.
+    pub(super) compares: Lane,
+    pub(super) lists: Lane,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
     /// The thread for short reads that began on Raft's loop, but have to wait for the disk.
@@ -39,6 +43,8 @@ impl Reads {
             replica: availability.replica.clone(),
             availability: availability.clone(),
             disk_budget,
+            compares: Lane::default(),
+            lists: Lane::default(),
             queue: ReadQueue::new(
                 threads.worker("readers")?,
                 availability.replica.pacing.clone(),

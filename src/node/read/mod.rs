@@ -13,6 +13,7 @@
 //! | [`admission`] | what a write needs before it is proposed |
 //! | [`reply_size`] | writes that return large values wait for memory |
 //! | [`write_size`] | writes that can never fit are rejected |
+//! | [`long_txn`] | transactions with long compares or lists take turns |
 //! | [`unfinished`] | the long reads of a transaction that has been applied |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
@@ -24,6 +25,7 @@ mod api;
 mod backup;
 mod hashing;
 mod insight;
+mod long_txn;
 mod queue;
 mod range_stream;
 mod ranges;

@@ -97,8 +97,23 @@ impl Reads {
         cost: usize,
         read: impl Fn(&Store, &mut Allowance<'_>) -> Result<T, RequestError> + Send + Sync + 'static,
     ) -> Result<(T, Reservation), NodeError> {
+        let memory = &self.replica.memory;
+        let (reserved, budget) = (memory.reserve(Pool::Responses), memory.budget());
+        let found = self.in_turn_from(reserved, budget.response_max(), limits, cost, read);
+        found.await?.ok_or_else(|| too_large(budget))
+    }
+
+    /// Like [`Self::in_turn`], but the first attempt can use `reservation`, which is released before any wait. Returns
+    /// `None` if the result and its copies need more than `bytes_max`.
+    pub(super) async fn in_turn_from<T: Send + 'static>(
+        &self,
+        mut reservation: Reservation,
+        bytes_max: Option<usize>,
+        limits: ReadLimits<'_>,
+        cost: usize,
+        read: impl Fn(&Store, &mut Allowance<'_>) -> Result<T, RequestError> + Send + Sync + 'static,
+    ) -> Result<Option<(T, Reservation)>, NodeError> {
         let (memory, read) = (&self.replica.memory, Arc::new(read));
-        let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let (patience, waiter) = (limits.patience(memory.budget()), limits.waiter());
         let mut wait = Wait {
@@ -111,9 +126,9 @@ impl Reads {
             let attempt = move || {
                 let mut allowance = match is_exempt {
                     true => Allowance::default(),
-                    false => {
-                        Allowance::new(&mut reservation, limits.copies).measuring_lists(is_next)
-                    }
+                    false => Allowance::new(&mut reservation, limits.copies)
+                        .at_most(bytes_max)
+                        .measuring_lists(is_next),
                 };
                 let result = read(&store, &mut allowance)?;
                 Ok(match allowance.shortfall() {
@@ -124,8 +139,8 @@ impl Reads {
                 })
             };
             let bytes = match self.on_readers(attempt, wait).await? {
-                Attempt::Done(result, reservation) => return Ok((result, reservation)),
-                Attempt::NeverFits => return Err(too_large(memory.budget())),
+                Attempt::Done(result, reservation) => return Ok(Some((result, reservation))),
+                Attempt::NeverFits => return Ok(None),
                 Attempt::Needs(bytes) => Some(bytes),
                 Attempt::UnmeasuredList => None,
             };

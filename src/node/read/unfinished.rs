@@ -4,34 +4,40 @@
 use super::api::{Reads, unreadable};
 use super::queue::{LIST_COST, PAGE_COST};
 use super::turn::ReadLimits;
+use super::write_size::write_too_large;
 use crate::NodeError;
 use quorate_base::fair_queue::flow;
-use quorate_base::memory::{Allowance, Reservation};
+use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
 use quorate_store::state_machine::{Caller, Outcome};
 
 impl Reads {
-    /// Turns an [`Outcome::UnfinishedTxn`] into an [`Outcome::Txn`], and passes any other outcome on. Keep the reservation
-    /// until the response is sent.
+    /// Turns an [`Outcome::UnfinishedTxn`] into an [`Outcome::Txn`], and passes on any other complete outcome. `reserved`
+    /// returns the memory that the write reserved, which may be too little: a different branch may have run than the one that
+    /// was measured. Keep the returned reservation until the response is sent.
     pub async fn finish(
         &self,
         outcome: Outcome,
+        reserved: impl FnOnce() -> Option<Reservation>,
+        budget: Budget,
         limits: ReadLimits<'_>,
     ) -> Result<(Outcome, Option<Reservation>), NodeError> {
-        let Outcome::UnfinishedTxn(txn) = outcome else {
-            return Ok((outcome, None));
+        let txn = match outcome {
+            Outcome::UnfinishedTxn(txn) => txn,
+            Outcome::Omitted { .. } => return Err(NodeError::AppliedWithoutReply),
+            outcome => return Ok((outcome, None)),
         };
-        let finished = if self.replica.memory.budget().limit.is_some() {
-            // The write reserved this memory before it was proposed. Waiting for more while holding that could deadlock.
-            let read = move || Ok(txn.finish(&mut Allowance::default())?);
-            let finished = Box::pin(self.on_readers(read, limits.wait())).await;
-            finished.map(|outcome| (outcome, None))
-        } else {
-            let read = self.in_turn(limits, LIST_COST, move |_, it| Ok(txn.finish(it)?));
-            let finished = Box::pin(read).await;
-            finished.map(|(outcome, memory)| (outcome, Some(memory)))
-        };
-        let (outcome, memory) = finished.map_err(after_write)?;
-        Ok((Outcome::Txn(outcome), memory))
+        let has_written = txn.has_written();
+        let reserved = reserved().unwrap_or_else(|| self.replica.memory.reserve(Pool::Responses));
+        let bytes_max = budget.reply_max().filter(|_| txn.is_limited);
+        let bytes_max = bytes_max.map(|it| it.saturating_mul(limits.copies));
+        let read = self.in_turn_from(reserved, bytes_max, limits, LIST_COST, move |_, it| {
+            Ok(txn.finish(it)?)
+        });
+        match Box::pin(read).await.map_err(after_write)? {
+            Some((outcome, memory)) => Ok((Outcome::Txn(outcome), Some(memory))),
+            None if has_written => Err(NodeError::AppliedWithoutReply),
+            None => Err(write_too_large(budget)),
+        }
     }
 
     /// Like [`Self::finish`], for reads that return only a few pairs. It waits for its turn however long that takes.

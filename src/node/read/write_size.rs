@@ -49,6 +49,13 @@ pub(super) fn may_be_too_large(replica: &Replica, command: &Command, budget: Bud
             .is_ok_and(|view| footprint::is_clearly_small(&view.with_tombstone_limit(), command))
 }
 
+pub(super) fn write_too_large(budget: Budget) -> NodeError {
+    NodeError::WriteTooLarge {
+        allowed_mib: budget.write_max().unwrap_or(0) >> 20,
+        limit_mib: budget.limit.unwrap_or(0) >> 20,
+    }
+}
+
 /// Whether this member is using up its disk reserve. Only then can a delete lack space, because the reserve covers the
 /// largest delete.
 fn is_disk_low(replica: &Replica) -> bool {
@@ -93,12 +100,9 @@ impl Reads {
             let view = store.view()?;
             verdict::judge(view.auth(), &view, &caller, &command)?;
             let mut held_bytes = 0;
-            if let Some((limit, allowed)) = budget.limit.zip(budget.write_max()) {
+            if let Some(allowed) = budget.write_max() {
                 let Some(bytes) = footprint::held_bytes(&view, &command, allowed)? else {
-                    return Ok(Err(NodeError::WriteTooLarge {
-                        allowed_mib: allowed >> 20,
-                        limit_mib: limit >> 20,
-                    }));
+                    return Ok(Err(write_too_large(budget)));
                 };
                 held_bytes = bytes;
             }

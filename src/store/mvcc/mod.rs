@@ -63,7 +63,7 @@ pub use leases::pending::Fence;
 pub use prefix_quota::count::Counted;
 pub use prefix_quota::quota::Quota;
 pub use prefix_quota::table::Quotas;
-pub use read::held_range::HeldRange;
+pub use read::held_range::{HeldMemory, HeldRange};
 pub use read::held_view::HeldView;
 pub use read::pieces::{Piece, Pieces, PiecesEnd};
 pub use read::read_view::ReadView;

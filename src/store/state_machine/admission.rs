@@ -97,7 +97,7 @@ fn of_put(put: &Put) -> u64 {
 
 /// The cost of the more expensive branch, including nested transactions. The recursion is bounded, because the API
 /// rejects deep nesting.
-fn of_txn(txn: &Txn) -> u64 {
+pub fn of_txn(txn: &Txn) -> u64 {
     let branch = |operations: &[Operation]| operations.iter().map(of_operation).sum::<u64>();
     branch(&txn.success).max(branch(&txn.failure))
 }

@@ -4,7 +4,7 @@ use super::awaited::{Awaited, ReplyMeter};
 use super::codec::{Wanted, decode_stamped, stamps};
 use super::command::{Command, DeleteRange, FILLED, Fill, Operation};
 use super::outcome::{Outcome, Refusal, Reply};
-use super::{Error, admission, txn, verdict};
+use super::{Error, admission, footprint, txn, verdict};
 use crate::auth::AuthStore;
 use crate::mvcc::hash::etcd_record::EtcdRecord;
 use crate::mvcc::{
@@ -238,8 +238,15 @@ fn apply_entry(
         commands.swap(0, 1);
     }
     let mut meter = ReplyMeter::default();
-    let apply = |(at, wanted)| {
-        let reply = meter.build(awaited(at), |reply| apply_command(txn, wanted, reply));
+    let apply = |(at, wanted): (usize, Option<Wanted>)| {
+        let awaited = awaited(at);
+        // Only the commands that are measured before they are proposed have a limit.
+        let is_large =
+            |it: &Wanted| awaited == Awaited::Here && footprint::may_be_large(&it.command);
+        let bytes_max = (txn.reply_bytes_max()).filter(|_| wanted.as_ref().is_some_and(is_large));
+        let reply = meter.build(awaited, bytes_max, |reply| {
+            apply_command(txn, wanted, reply)
+        });
         reply.map_err(Error::from)
     };
     commands.into_iter().enumerate().map(apply).collect()

@@ -13,7 +13,8 @@ pub enum Awaited {
     /// A client of another member waits for the reply. A reply beyond the limit becomes [`Outcome::Omitted`].
     Elsewhere(ReplyLimit),
     /// A client of this member waits for the reply, and its memory was reserved before the command was proposed. A
-    /// transaction's long reads run later, in that client's call.
+    /// transaction's long reads run later, in that client's call. If the rest of the reply turns out not to fit in memory,
+    /// it becomes [`Outcome::Omitted`].
     Here,
 }
 
@@ -34,22 +35,28 @@ pub(super) struct ReplyMeter {
 }
 
 impl ReplyMeter {
-    /// Runs `apply` with the allowance for the reply's pairs, or with `None` if it can skip them.
+    /// Runs `apply` with the allowance for the reply's pairs, or with `None` if it can skip them. `own_bytes_max`
+    /// limits a reply for this member's own client.
     pub(super) fn build(
         &mut self,
         awaited: Awaited,
+        own_bytes_max: Option<usize>,
         apply: impl FnOnce(Option<&mut Allowance<'_>>) -> Result<Reply, Error>,
     ) -> Result<Reply, Error> {
-        let limit = match awaited {
+        let mut allowance = match awaited {
             Awaited::No => return apply(None),
-            Awaited::Here => return apply(Some(&mut Allowance::default())),
-            Awaited::Elsewhere(limit) => limit,
+            Awaited::Here => {
+                Allowance::up_to(own_bytes_max.unwrap_or(usize::MAX)).deferring_long_reads()
+            }
+            Awaited::Elsewhere(limit) => {
+                let left = limit.entry_bytes.saturating_sub(self.used_bytes);
+                let allowance = Allowance::up_to(limit.command_bytes.min(left));
+                match limit.allows_long_scans {
+                    true => allowance,
+                    false => allowance.without_long_scans(),
+                }
+            }
         };
-        let left = limit.entry_bytes.saturating_sub(self.used_bytes);
-        let mut allowance = Allowance::up_to(limit.command_bytes.min(left));
-        if !limit.allows_long_scans {
-            allowance = allowance.without_long_scans();
-        }
         let mut reply = apply(Some(&mut allowance))?;
         match (&mut reply.result, allowance.shortfall()) {
             (Ok(outcome), Some(bytes)) => {
@@ -57,8 +64,8 @@ impl ReplyMeter {
                     bytes: bytes as u64,
                 };
             }
-            (Ok(_), None) => self.used_bytes += allowance.needed(),
-            (Err(_), _) => {}
+            (Ok(_), None) if awaited != Awaited::Here => self.used_bytes += allowance.needed(),
+            _ => {}
         }
         Ok(reply)
     }

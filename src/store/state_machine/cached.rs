@@ -5,7 +5,7 @@
 
 use super::apply::{Entry, StateMachine, commands};
 use super::command::{Command, CompareTarget, Operation, Put, Txn};
-use super::txn::satisfies;
+use super::compares::satisfies;
 use crate::mvcc::Writer;
 use bytes::Bytes;
 use quorate_base::types::RangeEnd;

@@ -147,6 +147,25 @@ pub struct Txn {
     pub failure: Vec<Operation>,
 }
 
+impl Txn {
+    /// Visits this transaction, and those nested in either branch. The recursion is bounded, because the API rejects deep
+    /// nesting.
+    pub fn each_nested<'t>(&'t self, visit: &mut dyn FnMut(&'t Self)) {
+        visit(self);
+        for operation in self.success.iter().chain(&self.failure) {
+            if let Operation::Txn(nested) = operation {
+                nested.each_nested(visit);
+            }
+        }
+    }
+
+    /// The branches that can run. Without compares, that is only the first.
+    pub fn possible_branches(&self) -> impl Iterator<Item = &[Operation]> {
+        let failure = (!self.compare.is_empty()).then_some(&self.failure[..]);
+        [&self.success[..]].into_iter().chain(failure)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     Range(RangeQuery),
@@ -162,7 +181,7 @@ pub struct Compare {
     pub target: CompareTarget,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Relation {
     Equal,
     Greater,

@@ -1,15 +1,16 @@
-//! Measures the memory and disk space that a command would need, before it is proposed.
+//! Measures the memory, disk space and scanning that a command would need, before it is proposed.
 //!
 //! Once a command is in the log, it is too late to reject it for lack of memory or disk space. Its changes are written
 //! in steps, so only its reply must fit in memory.
 
-use super::command::{Command, DeleteRange, Operation, Txn};
+use super::command::{Command, CompareTarget, DeleteRange, Operation, Txn};
 use super::txn::chosen_operations;
 use crate::mvcc::{Error, ReadView, RequestError, Store};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ptr;
 
 /// A command that handles up to this many pairs isn't measured. That covers locks and Kubernetes' transactions.
 const FEW_PAIRS: i64 = 16;
@@ -18,18 +19,30 @@ const GLANCE_BYTES: usize = 64 << 10;
 const STEP_BYTES: usize = 1 << 10;
 /// A returned pair is in memory twice: in the reply, and in the encoded reply.
 const REPLY_COPIES: usize = 2;
+/// Counting more ranges than this would take too long on the thread that received the call.
+const COUNTED_RANGES_MAX: usize = 4;
 
 /// Whether the command could handle more than a few stored pairs. Reads nothing.
 pub fn may_be_large(command: &Command) -> bool {
+    !all_reads(command, &mut has_few_pairs())
+}
+
+/// Like [`may_be_large`].
+pub(super) fn may_have_many_pairs(txn: &Txn) -> bool {
+    !all_reads_of(txn, &mut has_few_pairs())
+}
+
+/// A test that holds until its queries together can return more than a few pairs.
+fn has_few_pairs() -> impl FnMut(&RangeQuery) -> bool {
     let mut pairs: i64 = 0;
-    !all_reads(command, &mut |query| {
+    move |query| {
         pairs = pairs.saturating_add(match query.range.end {
             RangeEnd::Single => 1,
             _ if query.limit > 0 => query.limit,
             _ => i64::MAX,
         });
         pairs <= FEW_PAIRS
-    })
+    }
 }
 
 /// Whether all of the command's ranges are nearly empty. Reads so little that any thread can call it.
@@ -42,17 +55,60 @@ pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
     };
     written <= GLANCE_BYTES
         && all_reads(command, &mut |query| {
-            bytes += STEP_BYTES;
-            let scanned = view.each_live(&query.range, &mut |found, value_bytes| {
-                bytes += STEP_BYTES.max(found.key.len() + value_bytes);
-                bytes <= GLANCE_BYTES
-            });
-            scanned.is_ok() && query.revision <= 0 && bytes <= GLANCE_BYTES
+            query.revision <= 0 && glance(view, &query.range, &mut bytes)
         })
+}
+
+/// Whether these ranges together are nearly empty. Reads so little that any thread can call it.
+pub fn are_nearly_empty<'r>(store: &Store, mut ranges: impl Iterator<Item = &'r KeyRange>) -> bool {
+    store.view().is_ok_and(|view| {
+        let (view, mut bytes) = (view.with_tombstone_limit(), 0);
+        ranges.all(|it| glance(&view, it, &mut bytes))
+    })
+}
+
+/// Adds the size of a range to `bytes`. Stops and returns `false` once the total isn't small.
+fn glance(view: &ReadView<'_>, range: &KeyRange, bytes: &mut usize) -> bool {
+    *bytes += STEP_BYTES;
+    let scanned = view.each_live(range, &mut |found, value_bytes| {
+        *bytes += STEP_BYTES.max(found.key.len() + value_bytes);
+        *bytes <= GLANCE_BYTES
+    });
+    scanned.is_ok() && *bytes <= GLANCE_BYTES
+}
+
+/// At most how many keys the transaction's compares scan. It is 0 if that is only a few, and `u64::MAX` if they read the
+/// values of many keys. Reads so little that any thread can call it.
+pub fn compared_keys(store: &Store, txn: &Txn) -> u64 {
+    let (mut ranges, mut reads_values) = (Vec::new(), false);
+    txn.each_nested(&mut |txn| {
+        for compare in txn
+            .compare
+            .iter()
+            .filter(|it| it.range.end != RangeEnd::Single)
+        {
+            ranges.push(&compare.range);
+            reads_values |= matches!(compare.target, CompareTarget::Value(_));
+        }
+    });
+    ranges.dedup();
+    if ranges.is_empty() || are_nearly_empty(store, ranges.iter().copied()) {
+        return 0;
+    }
+    let counted = match ranges.len() {
+        _ if reads_values => return u64::MAX,
+        ..=COUNTED_RANGES_MAX => ranges.iter().map(|it| keys_in(store, it)).sum(),
+        _ => None,
+    };
+    counted.unwrap_or(u64::MAX).min(store.keys()).max(1)
 }
 
 /// The size of the pairs that the command holds in memory, or `None` if they and their copies need more than `bytes_max`.
 /// Can take long.
+///
+/// Only the branches that would run now must fit. But another write can change the choice, so the size also includes the
+/// previous pairs that the other branches return. Their lists don't count, because those are read after the write, and
+/// can wait for memory then.
 pub fn held_bytes(
     view: &ReadView<'_>,
     command: &Command,
@@ -66,7 +122,7 @@ pub fn held_bytes(
         _ => {}
     }
     let mut written = BTreeMap::new();
-    for operation in operations {
+    for operation in operations.iter().copied() {
         if counted.can_never_fit() {
             break;
         }
@@ -85,7 +141,36 @@ pub fn held_bytes(
             view.range_within(&query, counted)?;
         }
     }
-    Ok((!counted.can_never_fit()).then(|| counted.needed() / REPLY_COPIES))
+    if counted.can_never_fit() {
+        return Ok(None);
+    }
+    if let Command::Txn(txn) = command {
+        let chosen = BTreeSet::from_iter(operations.into_iter().map(ptr::from_ref));
+        count_others(view, txn, &chosen, counted)?;
+    }
+    Ok(Some(counted.needed().min(bytes_max) / REPLY_COPIES))
+}
+
+/// Counts the previous pairs of the operations that can run, but aren't among the `chosen` ones.
+fn count_others(
+    view: &ReadView<'_>,
+    txn: &Txn,
+    chosen: &BTreeSet<*const Operation>,
+    counted: &mut Allowance<'_>,
+) -> Result<(), RequestError> {
+    for operation in txn.possible_branches().flatten() {
+        match operation {
+            _ if counted.can_never_fit() => break,
+            Operation::Txn(nested) => count_others(view, nested, chosen, counted)?,
+            _ if chosen.contains(&ptr::from_ref(operation)) => {}
+            Operation::DeleteRange(delete) => count_delete(view, delete, counted)?,
+            Operation::Put(_) if let Some(query) = read_of(operation) => {
+                view.range_within(&query, counted)?;
+            }
+            Operation::Put(_) | Operation::Range(_) => {}
+        }
+    }
+    Ok(())
 }
 
 /// Roughly how many keys the command can delete, or `None` if that is only a few. If the store's pairs are large, each
@@ -134,7 +219,6 @@ fn keys_in(store: &Store, range: &KeyRange) -> Option<u64> {
 }
 
 fn keys_deleted_by(store: &Store, txn: &Txn, ranges: &mut usize) -> Option<u64> {
-    const COUNTED_RANGES_MAX: usize = 4;
     let keys = |operation: &Operation| match operation {
         Operation::Txn(nested) => keys_deleted_by(store, nested, ranges),
         Operation::DeleteRange(delete) => {
@@ -164,27 +248,16 @@ pub fn may_delete(command: &Command) -> bool {
 }
 
 /// The disk space that the command's deletes need. Deleting a small value that was written at or before the compacted
-/// revision copies it into `history`. Stops counting above `bytes_max`. Can take long.
+/// revision copies it into `history`. A transaction needs the space of its larger branch, because another write can change
+/// which one runs. Stops counting above `bytes_max`. Can take long.
 pub fn copied_bytes(
     store: &Store,
     view: &ReadView<'_>,
     command: &Command,
     bytes_max: u64,
 ) -> Result<u64, RequestError> {
-    let deletes = match command {
-        Command::DeleteRange(delete) => vec![delete],
-        Command::Txn(txn) => {
-            let operations = chosen_operations(view, txn)?.into_iter();
-            let deletes = operations.filter_map(|operation| match operation {
-                Operation::DeleteRange(delete) => Some(delete),
-                _ => None,
-            });
-            deletes.collect()
-        }
-        _ => Vec::new(),
-    };
-    let (mut total, unflushed) = (0, store.headroom()?.flushes);
-    for delete in deletes {
+    let unflushed = store.headroom()?.flushes;
+    let of_delete = |delete: &DeleteRange| {
         // The copies are compressed, so they take no more space than the originals.
         let originals = store.file_bytes_of(&delete.range)? + unflushed;
         let mut bytes = 0;
@@ -194,12 +267,37 @@ pub fn copied_bytes(
             }
             bytes <= originals.min(bytes_max)
         })?;
-        total += bytes.min(originals);
-        if total > bytes_max {
-            break;
+        Ok(bytes.min(originals))
+    };
+    Ok(match command {
+        Command::DeleteRange(delete) => of_delete(delete)?,
+        Command::Txn(txn) => larger_branch(txn, bytes_max, &of_delete)?,
+        _ => 0,
+    })
+}
+
+/// The total size of the deletes in the branch where that is largest. Stops counting above `bytes_max`.
+fn larger_branch(
+    txn: &Txn,
+    bytes_max: u64,
+    of_delete: &dyn Fn(&DeleteRange) -> Result<u64, Error>,
+) -> Result<u64, Error> {
+    let mut largest = 0;
+    for branch in txn.possible_branches() {
+        let mut total = 0;
+        for operation in branch {
+            total += match operation {
+                Operation::DeleteRange(delete) => of_delete(delete)?,
+                Operation::Txn(nested) => larger_branch(nested, bytes_max, of_delete)?,
+                Operation::Put(_) | Operation::Range(_) => 0,
+            };
+            if total > bytes_max {
+                return Ok(total);
+            }
         }
+        largest = total.max(largest);
     }
-    Ok(total)
+    Ok(largest)
 }
 
 fn put_bytes(txn: &Txn) -> usize {
@@ -262,20 +360,21 @@ fn read_of(operation: &Operation) -> Option<RangeQuery> {
 
 /// Whether `test` holds for what the command reads in any branch. Stops at the first failure.
 fn all_reads(command: &Command, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
-    fn of_txn(txn: &Txn, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
-        txn.success
-            .iter()
-            .chain(&txn.failure)
-            .all(|operation| match operation {
-                Operation::Txn(nested) => of_txn(nested, test),
-                _ => read_of(operation).is_none_or(|query| test(&query)),
-            })
-    }
     match command {
         Command::DeleteRange(delete) if delete.prev_kv => {
             test(&RangeQuery::latest(delete.range.clone()))
         }
-        Command::Txn(txn) => of_txn(txn, test),
+        Command::Txn(txn) => all_reads_of(txn, test),
         _ => true,
     }
+}
+
+fn all_reads_of(txn: &Txn, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
+    txn.success
+        .iter()
+        .chain(&txn.failure)
+        .all(|operation| match operation {
+            Operation::Txn(nested) => all_reads_of(nested, test),
+            _ => read_of(operation).is_none_or(|query| test(&query)),
+        })
 }

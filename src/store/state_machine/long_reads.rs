@@ -3,6 +3,8 @@
 //! Every other write and linearizable read of a member waits while an entry is applied. So the apply thread only notes
 //! the state that a long read must see, and the client's call reads it afterward, in turn with ordinary lists.
 
+use super::command::Txn;
+use super::footprint::may_have_many_pairs;
 use super::outcome::{Outcome, TxnOutcome, UnfinishedTxn};
 use crate::mvcc::read::range::pair_bytes;
 use crate::mvcc::{Error, HeldRange, WriteTxn};
@@ -22,8 +24,7 @@ pub(super) struct LongReads {
 
 impl LongReads {
     pub(super) fn new(txn: &WriteTxn<'_>, reply: Option<&Allowance<'_>>) -> Self {
-        // A limited reply is for another member, which can't finish it.
-        let stays_here = reply.is_some_and(Allowance::is_unlimited);
+        let stays_here = reply.is_some_and(Allowance::defers_long_reads);
         Self {
             quick: stays_here.then(|| txn.quick_reads()),
             ranges: 0,
@@ -35,13 +36,13 @@ impl LongReads {
     /// a placeholder.
     pub(super) fn read(
         &mut self,
-        txn: &WriteTxn<'_>,
+        txn: &mut WriteTxn<'_>,
         query: &RangeQuery,
         reply: &mut Allowance<'_>,
     ) -> Result<RangeResult, Error> {
         let number = self.ranges;
         self.ranges += 1;
-        let Some(quick) = self.quick.as_mut().filter(|_| txn.can_hold_range()) else {
+        let Some(quick) = self.quick.as_mut() else {
             return txn.range(query, reply);
         };
         if query.range.end == RangeEnd::Single && !quick.has_given_up() {
@@ -59,14 +60,20 @@ impl LongReads {
         if quick.shortfall().is_none() {
             return Ok(found);
         }
-        self.held.push((number, txn.hold_range(query)?));
+        let Some(held) = txn.hold_range(query)? else {
+            return txn.range(query, reply);
+        };
+        self.held.push((number, held));
         Ok(RangeResult::default())
     }
 
-    pub(super) fn into_outcome(self, outcome: TxnOutcome) -> Outcome {
+    pub(super) fn into_outcome(self, command: &Txn, outcome: TxnOutcome) -> Outcome {
         match self.held.is_empty() {
             true => Outcome::Txn(outcome),
-            false => Outcome::UnfinishedTxn(UnfinishedTxn(Arc::new((outcome, self.held)))),
+            false => Outcome::UnfinishedTxn(UnfinishedTxn {
+                parts: Arc::new((outcome, self.held)),
+                is_limited: may_have_many_pairs(command),
+            }),
         }
     }
 }

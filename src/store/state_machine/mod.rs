@@ -10,9 +10,10 @@
 //! * `cached`: which transactions can be applied without a read from disk.
 //! * [`admission`]: which commands are rejected while an alarm is active.
 //! * [`prefix_quota`]: which writes would exceed the quota of a prefix.
-//! * [`footprint`]: how much memory a command would need.
+//! * [`footprint`]: how much memory, disk space and scanning a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
+//! * `compares` and `emptied`: how a transaction's compares and deletes avoid scanning a key twice.
 //! * `long_reads`: which of a transaction's reads are left for another thread.
 //! * [`salvage`]: applies entries to what is left of a damaged state.
 //! * [`codec`]: the binary encoding of commands and replies.
@@ -23,6 +24,8 @@ mod awaited;
 mod cached;
 pub mod codec;
 pub mod command;
+mod compares;
+mod emptied;
 pub mod footprint;
 mod long_reads;
 pub mod outcome;

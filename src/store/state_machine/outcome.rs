@@ -1,6 +1,7 @@
 //! Replies to commands. They are the same on every member, and the member that received the request sends its copy to
 //! the client.
 
+use crate::mvcc::read::range::pair_bytes;
 use crate::mvcc::{self, Alarm, HeldRange, RequestError};
 use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyValue, RangeResult, Revision};
@@ -65,8 +66,8 @@ pub enum Outcome {
     /// The change to users, roles or tokens was applied.
     AuthChanged,
     QuotaChanged,
-    /// The command was applied, but the leader didn't build its reply for the member that forwarded it. The reply has at
-    /// least `bytes` bytes.
+    /// The command was applied, but its reply exceeds a limit: the leader's for forwarded commands, or this member's for
+    /// its memory. The reply has at least `bytes` bytes.
     Omitted {
         bytes: u64,
     },
@@ -76,6 +77,18 @@ pub enum Outcome {
 pub struct TxnOutcome {
     pub succeeded: bool,
     pub responses: Vec<OperationOutcome>,
+}
+
+impl TxnOutcome {
+    /// Visits the result of every operation, including those of nested transactions.
+    fn each_result(&self, visit: &mut dyn FnMut(&OperationResult)) {
+        for response in &self.responses {
+            match &response.result {
+                OperationResult::Txn(nested) => nested.each_result(visit),
+                result => visit(result),
+            }
+        }
+    }
 }
 
 /// One operation's result, with its own header revision. That is the old revision until the transaction's first write,
@@ -101,12 +114,37 @@ pub enum OperationResult {
 
 /// The outcome of an applied transaction, without the results of its long reads. It pins their data on disk.
 #[derive(Clone)]
-pub struct UnfinishedTxn(pub(super) Arc<(TxnOutcome, Vec<(usize, HeldRange)>)>);
+pub struct UnfinishedTxn {
+    pub(super) parts: Arc<(TxnOutcome, Vec<(usize, HeldRange)>)>,
+    /// Whether the limit on a reply's size applies. It doesn't to transactions that can return only a few pairs.
+    pub is_limited: bool,
+}
 
 impl UnfinishedTxn {
+    /// Whether the transaction has changed any key.
+    pub fn has_written(&self) -> bool {
+        let mut has_written = false;
+        self.parts.0.each_result(&mut |result| {
+            has_written |= matches!(
+                result,
+                OperationResult::Put { .. } | OperationResult::DeleteRange { deleted: 1.., .. }
+            );
+        });
+        has_written
+    }
+
     /// Runs the long reads. The caller must discard the outcome if `allowance` then reports a shortfall, and can try again.
     pub fn finish(&self, allowance: &mut Allowance<'_>) -> Result<TxnOutcome, mvcc::Error> {
-        let (outcome, held) = &*self.0;
+        let (outcome, held) = &*self.parts;
+        outcome.each_result(&mut |result| {
+            let pairs = match result {
+                OperationResult::Range(found) => &found.kvs[..],
+                OperationResult::Put { prev_kv } => prev_kv.as_slice(),
+                OperationResult::DeleteRange { prev_kvs, .. } => prev_kvs,
+                OperationResult::Txn(_) => &[],
+            };
+            allowance.take(pairs.iter().map(|it| pair_bytes(&it.key, &it.value)).sum());
+        });
         let (mut outcome, mut results) = (outcome.clone(), Vec::new());
         collect_ranges(&mut outcome, &mut results);
         for (number, range) in held {
@@ -135,7 +173,7 @@ impl fmt::Debug for UnfinishedTxn {
 
 impl PartialEq for UnfinishedTxn {
     fn eq(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
+        Arc::ptr_eq(&self.parts, &other.parts)
     }
 }
 

@@ -8,60 +8,17 @@
 //!
 //! If an operation fails after the dry run has passed, the whole transaction is rolled back and rejected.
 
-use super::command::{Compare, CompareTarget, Operation, Put, Relation, Txn};
+use super::command::{Operation, Put, Txn};
+use super::compares::{Compares, Readable};
+use super::emptied::Emptied;
 use super::long_reads::LongReads;
 use super::outcome::{OperationOutcome, OperationResult, Outcome, Refusal, Reply, TxnOutcome};
 use crate::mvcc::prefix_quota::quota::version_bytes;
 use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes};
-use crate::mvcc::read::state_cursor::{self, Source};
-use crate::mvcc::store::row::Meta;
 use crate::mvcc::{Error, Quotas, ReadView, RequestError, WriteTxn};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
-use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery, RangeResult};
-
-/// The state that compares are evaluated against: a read view or an open write transaction.
-trait Readable {
-    /// Returns the metadata of a key's live version, for compares that don't need the value.
-    fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error>;
-
-    fn visit(
-        &self,
-        range: &KeyRange,
-        with_values: bool,
-        visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
-    ) -> Result<(), Error>;
-}
-
-impl Readable for WriteTxn<'_> {
-    fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error> {
-        WriteTxn::meta(self, key)
-    }
-
-    fn visit(
-        &self,
-        range: &KeyRange,
-        with_values: bool,
-        visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
-    ) -> Result<(), Error> {
-        WriteTxn::visit(self, range, with_values, visit)
-    }
-}
-
-impl Readable for Source<'_> {
-    fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error> {
-        self.get_meta(key)
-    }
-
-    fn visit(
-        &self,
-        range: &KeyRange,
-        with_values: bool,
-        mut visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
-    ) -> Result<(), Error> {
-        state_cursor::visit(*self, range, with_values, &mut visit)
-    }
-}
+use quorate_base::types::{KeyValue, RangeEnd, RangeQuery, RangeResult};
 
 /// The branch that the compares chose, and the branches chosen for the transactions nested in it.
 struct Path<'t> {
@@ -72,9 +29,13 @@ struct Path<'t> {
 }
 
 fn choose<'t>(state: &dyn Readable, txn: &'t Txn) -> Result<Path<'t>, Error> {
+    choose_by(&mut Compares::new(state, txn), txn)
+}
+
+fn choose_by<'t>(compares: &mut Compares<'_>, txn: &'t Txn) -> Result<Path<'t>, Error> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        if !holds(state, compare)? {
+        if !compares.holds(compare)? {
             succeeded = false;
             break;
         }
@@ -87,7 +48,7 @@ fn choose<'t>(state: &dyn Readable, txn: &'t Txn) -> Result<Path<'t>, Error> {
     let mut nested = Vec::new();
     for operation in operations {
         if let Operation::Txn(txn) = operation {
-            nested.push(choose(state, txn)?);
+            nested.push(choose_by(compares, txn)?);
         }
     }
     Ok(Path {
@@ -124,47 +85,6 @@ pub(super) fn puts_among<'t>(operations: &[&'t Operation]) -> Vec<&'t Put> {
     puts.collect()
 }
 
-/// Every key in the range must satisfy the compare. If the range has no keys, numeric targets count as 0, and a value
-/// compare fails for every relation, even `NotEqual`.
-fn holds(state: &dyn Readable, compare: &Compare) -> Result<bool, Error> {
-    let is_number = !matches!(compare.target, CompareTarget::Value(_));
-    if is_number && compare.range.end == RangeEnd::Single {
-        let meta = state.meta(&compare.range.start)?;
-        return Ok(satisfies(
-            compare,
-            meta.as_ref().map(|meta| (meta, &[][..])),
-        ));
-    }
-    let mut found = false;
-    let mut all = true;
-    state.visit(&compare.range, !is_number, &mut |meta, value| {
-        found = true;
-        all = satisfies(compare, Some((meta, value)));
-        all
-    })?;
-    Ok(if found { all } else { satisfies(compare, None) })
-}
-
-pub(super) fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool {
-    let number = |number: fn(&Meta) -> i64| pair.map_or(0, |(meta, _)| number(meta));
-    let ordering = match &compare.target {
-        CompareTarget::Version(wanted) => number(|meta| meta.version).cmp(wanted),
-        CompareTarget::Create(wanted) => number(|meta| meta.create).cmp(wanted),
-        CompareTarget::Mod(wanted) => number(|meta| meta.modified).cmp(wanted),
-        CompareTarget::Lease(wanted) => number(|meta| meta.lease).cmp(wanted),
-        CompareTarget::Value(wanted) => match pair {
-            Some((_, value)) => value.cmp(wanted.as_ref()),
-            None => return false,
-        },
-    };
-    match compare.relation {
-        Relation::Equal => ordering.is_eq(),
-        Relation::NotEqual => ordering.is_ne(),
-        Relation::Greater => ordering.is_gt(),
-        Relation::Less => ordering.is_lt(),
-    }
-}
-
 /// Executes a transaction atomically: a rejected one changes nothing. Its ranges are read only as far as
 /// `reply` allows.
 pub(super) fn apply(
@@ -179,11 +99,11 @@ pub(super) fn apply(
     }
     txn.set_savepoint();
     let mut long_reads = LongReads::new(txn, reply.as_deref());
-    let result = run(txn, &path, reply, &mut long_reads);
+    let result = run(txn, &path, reply, &mut long_reads, &mut Emptied::default());
     if let Err(RequestError::Refused(_)) = result {
         txn.roll_back()?;
     }
-    Ok(long_reads.into_outcome(result?))
+    Ok(long_reads.into_outcome(command, result?))
 }
 
 /// The dry run, which checks every operation on the path before anything is written, and returns the first failure. If
@@ -214,6 +134,7 @@ fn run(
     path: &Path<'_>,
     mut reply: Option<&mut Allowance<'_>>,
     long_reads: &mut LongReads,
+    emptied: &mut Emptied,
 ) -> Result<TxnOutcome, RequestError> {
     let mut responses = Vec::with_capacity(path.operations.len());
     let mut nested = path.nested.iter();
@@ -225,16 +146,21 @@ fn run(
                 // The read can be skipped, because it changes nothing, and can't fail once the dry run has passed.
                 None => RangeResult::default(),
             }),
-            Operation::Put(put) => OperationResult::Put {
-                prev_kv: put_key(txn, put.clone(), reply)?,
-            },
+            Operation::Put(put) => {
+                emptied.note_put(&put.key);
+                let prev_kv = put_key(txn, put.clone(), reply)?;
+                OperationResult::Put { prev_kv }
+            }
             Operation::DeleteRange(delete) => {
-                let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
+                let (deleted, prev_kvs) = match delete.range.end {
+                    RangeEnd::Single => txn.delete_range(&delete.range, delete.prev_kv, reply)?,
+                    _ => txn.delete_parts(&emptied.add(&delete.range), delete.prev_kv, reply)?,
+                };
                 OperationResult::DeleteRange { deleted, prev_kvs }
             }
             Operation::Txn(_) => match nested.next() {
                 Some(path) => {
-                    let result = OperationResult::Txn(run(txn, path, reply, long_reads)?);
+                    let result = OperationResult::Txn(run(txn, path, reply, long_reads, emptied)?);
                     // A nested transaction's own header is empty, as in etcd.
                     responses.push(OperationOutcome {
                         revision: 0,

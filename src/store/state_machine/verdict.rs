@@ -10,6 +10,8 @@ use super::command::{Caller, Command, DeleteRange, Operation, Put, Txn};
 use crate::auth::{AuthStore, Grant, Refusal};
 use crate::mvcc::{Error, ReadView, RequestError, WriteTxn};
 use quorate_base::types::{KeyRange, LeaseId};
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 /// Iterates over the keys attached to a lease. They must be checked, or a caller could revoke the lease to delete a key
 /// without having write permission for it.
@@ -88,7 +90,25 @@ pub fn judge_txn(
     if !auth.is_enabled() {
         return Ok(());
     }
-    may_transact(auth.of(caller)?, leases, txn)
+    let leases = EachLeaseOnce {
+        leases,
+        passed: RefCell::default(),
+    };
+    may_transact(auth.of(caller)?, &leases, txn)
+}
+
+/// Skips the leases that have already passed the check, because all puts of a transaction can name the same large one.
+struct EachLeaseOnce<'l, L> {
+    leases: &'l L,
+    passed: RefCell<BTreeSet<LeaseId>>,
+}
+
+impl<L: LeaseKeys> LeaseKeys for EachLeaseOnce<'_, L> {
+    fn each(&self, lease: LeaseId, is_so: &mut dyn FnMut(&[u8]) -> bool) -> Result<bool, Error> {
+        let has_passed = self.passed.borrow().contains(&lease) || self.leases.each(lease, is_so)?;
+        self.passed.borrow_mut().extend(has_passed.then_some(lease));
+        Ok(has_passed)
+    }
 }
 
 /// The checks are in etcd's order, although that doesn't matter, because they all fail with the same error.

@@ -200,8 +200,9 @@ impl Call {
         &self,
         (revision, outcome): (Revision, Outcome),
     ) -> Result<(Revision, Outcome), Status> {
-        // For the gateway, this response is encoded as a whole.
-        let finished = self.node().reads.finish(outcome, self.read_limits(2)).await;
+        let (reads, reserved) = (&self.node().reads, || self.info.memory.take());
+        let finished = reads.finish(outcome, reserved, self.reply_budget(), self.read_limits(1));
+        let finished = finished.await;
         let (outcome, memory) = finished.map_err(|it| status::failed(it, self.deadline))?;
         if let Some(reservation) = memory {
             self.info.memory.keep(reservation);

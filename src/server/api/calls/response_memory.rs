@@ -46,8 +46,12 @@ impl ResponseMemory {
         }
     }
 
+    pub(super) fn take(&self) -> Option<Reservation> {
+        self.reservation.lock().take()
+    }
+
     pub(super) fn release(&self) {
-        self.reservation.lock().take();
+        self.take();
     }
 
     pub(super) fn reply<M: Message + 'static>(

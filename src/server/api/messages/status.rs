@@ -265,6 +265,8 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         NodeError::KeyTooLong { .. } => {
             return Status::invalid_argument(format!("quorate: {error}"));
         }
+        // Not `ResourceExhausted` or `Unavailable`, because clients and proxies take those for a refusal, and retry.
+        NodeError::AppliedWithoutReply => return Status::unknown(format!("quorate: {error}")),
         NodeError::TooManyTokens
         | NodeError::ResponseTooLarge { .. }
         | NodeError::DeleteNeedsSpace { .. }
@@ -389,17 +391,6 @@ pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
             "etcdserver: request timed out, leader transfer took too long",
         ),
     })
-}
-
-/// The error for a command that was executed, but whose response is unavailable.
-///
-/// The leader had no room to send the response, and this member's feature level is too low for it to build the response
-/// itself. The text begins like grpc-go's error for an oversized message.
-pub(in crate::api) fn answer_too_long(bytes: u64) -> Status {
-    Status::resource_exhausted(format!(
-        "grpc: trying to send message larger than max: the write was applied, but the leader cannot \
-         return its response of at least {bytes} bytes"
-    ))
 }
 
 /// The error for a failed membership change. etcd sends "not enough started" as `Unknown`, although its own error table

@@ -4,7 +4,7 @@ use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate, written};
 use quorate_base::types::Revision;
-use quorate_node::ReadLimits;
+use quorate_node::{NodeError, ReadLimits};
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -163,14 +163,14 @@ pub(in crate::api) async fn propose(
         .writes
         .propose_from(call.requester(), &call.caller, command, deadline.at)
         .await;
-    drop(admission.disk_space);
+    drop((admission.disk_space, admission.places));
     let has_succeeded = proposed.as_ref().is_ok_and(|reply| reply.result.is_ok());
     node.replica
         .meters
         .time_write(call.info.elapsed(), has_succeeded);
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match (reply.result).map_err(|it| status::refused_write(node, it))? {
-        Outcome::Omitted { bytes } => Err(status::answer_too_long(bytes)),
+        Outcome::Omitted { .. } => Err(status::failed(NodeError::AppliedWithoutReply, deadline)),
         outcome => Ok((reply.revision, outcome)),
     }
 }

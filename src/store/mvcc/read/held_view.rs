@@ -1,6 +1,7 @@
 //! A long-lived view for streaming a range at the client's pace.
 
 use super::read_view::ReadView;
+use crate::mvcc::store::Published;
 use crate::mvcc::{Error, Store};
 use quorate_base::telemetry::metrics::GaugeGuard;
 use std::sync::Arc;
@@ -25,9 +26,21 @@ pub struct HeldView(Cell);
 
 impl HeldView {
     pub fn of(store: Arc<Store>) -> Result<Self, Error> {
+        Self::with(store, Store::view)
+    }
+
+    /// The writer's view, which includes the steps that it has staged. `latest` must count their keys.
+    pub(in crate::mvcc) fn of_staged(store: Arc<Store>, latest: Published) -> Result<Self, Error> {
+        Self::with(store, |store| Ok(store.staged_view(latest)))
+    }
+
+    fn with(
+        store: Arc<Store>,
+        view: impl FnOnce(&Store) -> Result<ReadView<'_>, Error>,
+    ) -> Result<Self, Error> {
         let held = Cell::try_new(store, |store| {
             Ok(Held {
-                view: store.view()?,
+                view: view(store)?,
                 _counted: store.meters().held_views.raised(),
             })
         });

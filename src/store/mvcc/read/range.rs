@@ -56,6 +56,9 @@ pub fn check_revision_in_txn(head: &Head, revision: Revision) -> Result<(), Refu
 
 /// A scan of more keys than this counts as long. It takes about half a millisecond.
 pub(super) const LONG_SCAN_KEYS: i64 = 2048;
+/// Opening a cursor, and counting a range with the index, take about as long as scanning this many keys.
+const CURSOR_KEYS: usize = 8;
+const COUNT_KEYS: usize = 128;
 
 /// Size of one allocation that several rows share.
 const ARENA_BYTES: usize = 64 << 10;
@@ -144,7 +147,7 @@ pub(crate) fn range_within(
         return Ok(RangeResult::default());
     }
     if query.count_only {
-        let count = state.count(&query.range, at)?;
+        let count = count_within(state, query, at, allowance)?;
         return Ok(RangeResult {
             kvs: Vec::new(),
             more: false,
@@ -171,6 +174,24 @@ pub(crate) fn range_within(
     let found = list(state, query, at, &filters, allowance)?;
     ages.note_scan(&query.range, found.count);
     Ok(found)
+}
+
+/// The number of keys in the query's range, or 0 if `allowance` refuses the scan.
+fn count_within(
+    state: &CountedSource<'_>,
+    query: &RangeQuery,
+    at: At,
+    allowance: &mut Allowance<'_>,
+) -> Result<i64, Error> {
+    let is_allowed = match state.index {
+        _ if query.range.end == RangeEnd::Single => true,
+        Some(_) => allowance.take_scan(COUNT_KEYS),
+        None => allowance.take_long_scan(),
+    };
+    match is_allowed {
+        true => state.count(&query.range, at),
+        false => Ok(0),
+    }
 }
 
 /// Estimates a pair's memory, including an allowance for spare capacity in the result's vector and in the arena.
@@ -213,7 +234,7 @@ fn list(
     }
     let count = match all {
         Some(count) => count,
-        None => state.count(&query.range, at)?,
+        None => count_within(state, query, at, allowance)?,
     };
     sort(&mut kvs, query.sort_order, query.sort_target);
     let more = limit > 0 && kvs.len() > limit;
@@ -251,6 +272,7 @@ fn collect(
     let scan = if matches!(query.range.end, RangeEnd::Single) {
         Scan::Short
     } else {
+        allowance.take_scan(CURSOR_KEYS);
         Scan::List
     };
     let mut cursor = StateCursor::new(state.source, &query.range, at, scan)?;
@@ -265,7 +287,7 @@ fn collect(
             break;
         };
         seen += 1;
-        if seen == LONG_SCAN_KEYS && !allowance.take_long_scan() {
+        if !allowance.take_scan(1) {
             break;
         }
         if !filters.pass(&found.meta) {

@@ -10,8 +10,9 @@ use crate::mvcc::hash::digest::{Mark, Marks};
 use crate::mvcc::hash::state_hash::state_hash;
 use crate::mvcc::read::by_age::AgeIndexes;
 use crate::mvcc::{
-    Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, LeaseFeed, Lineage, Members,
-    Quotas, ReadView, Restoration, StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
+    Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, HeldMemory, LeaseFeed, Lineage,
+    Members, Quotas, ReadView, Restoration, StoreMeters, Token, TokenId, TokenRounds,
+    UndoRetention,
 };
 use crate::storage::varint::{Input, Malformed, put_u64};
 use crate::storage::{Batch, Engine, EngineOptions, Family, Frozen, View, keys};
@@ -39,6 +40,8 @@ pub struct StoreOptions {
     pub step_bytes: usize,
     /// How much a transaction reads while it is applied. Its other ranges are read afterward.
     pub quick_read_bytes: usize,
+    /// See [`Budget::reply_max`].
+    pub reply_bytes_max: Option<usize>,
     /// The seed for hashing keys in memory. It is secret, so that clients cannot choose keys that collide. It affects
     /// neither responses nor stored rows.
     pub hash_seed: u64,
@@ -58,6 +61,7 @@ impl StoreOptions {
         self.engine.memtable_bytes = budget.memtable(self.engine.memtable_bytes);
         self.metadata_cache_bytes = budget.metadata_cache(self.metadata_cache_bytes);
         self.step_bytes = budget.buffer(self.step_bytes);
+        self.reply_bytes_max = budget.reply_max();
         self
     }
 
@@ -80,6 +84,7 @@ impl Default for StoreOptions {
             copy_bytes: 2 << 20,
             step_bytes: 64 << 20,
             quick_read_bytes: 128 << 10,
+            reply_bytes_max: None,
             hash_seed: 0,
             meters: Arc::default(),
             auth_changed: watch::Sender::default(),
@@ -155,6 +160,7 @@ pub struct Store {
     marks: Mutex<Marks>,
     /// See [`Store::in_hand`].
     in_hand: AtomicU64,
+    pub(in crate::mvcc) held_memory: watch::Sender<HeldMemory>,
     pub(in crate::mvcc) is_census_due: AtomicBool,
     /// Options whose sizes the writer has yet to adopt.
     pub(in crate::mvcc) resized: Mutex<Option<StoreOptions>>,
@@ -188,6 +194,10 @@ impl Store {
             lease_feed: LeaseFeed::default(),
             marks: Mutex::new(marks),
             in_hand: AtomicU64::new(0),
+            held_memory: watch::Sender::new(HeldMemory {
+                used: 0,
+                share: options.step_bytes as u64,
+            }),
             is_census_due: AtomicBool::new(false),
             resized: Mutex::new(None),
             hash_seed: options.hash_seed,
@@ -203,7 +213,12 @@ impl Store {
     /// Adopts the sizes that [`StoreOptions::within`] sets. The writer adopts them at its next transaction. Can block.
     pub fn resize(&self, options: &StoreOptions) -> Result<(), Error> {
         *self.resized.lock() = Some(options.clone());
+        (self.held_memory).send_modify(|it| it.share = options.step_bytes as u64);
         Ok(self.engine.resize(&options.engine)?)
+    }
+
+    pub fn held_memory(&self) -> watch::Receiver<HeldMemory> {
+        self.held_memory.subscribe()
     }
 
     /// The feed of granted and revoked leases.
@@ -234,6 +249,12 @@ impl Store {
             // A batch was written and is about to be published. That takes microseconds and cannot fail.
             quorate_base::env::threads::yield_now();
         }
+    }
+
+    /// A snapshot that includes unpublished steps. Only the writer can take it, because nothing may be written meanwhile.
+    pub(in crate::mvcc) fn staged_view(&self, latest: Published) -> ReadView<'_> {
+        let hashes = &self.compaction_hashes;
+        ReadView::new(self.engine.view(), Arc::new(latest), &self.pages, hashes)
     }
 
     /// A view of the latest state, for a caller with exclusive use of the store.

@@ -19,6 +19,7 @@ use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::hash::digest::{Digest, MARK_EVERY, PendingMark};
 use crate::mvcc::leases::pending::PendingLeases;
 use crate::mvcc::prefix_quota::quota::Charge;
+use crate::mvcc::read::held_range::{CountedBytes, HeldState};
 use crate::mvcc::read::history::CHAINED_BYTES_MAX;
 use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes, range_within};
 use crate::mvcc::read::state_cursor::{self, At, Found, Source, StateCursor};
@@ -39,6 +40,7 @@ use quorate_base::types::{
 };
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The size limit for one command's range deletes. All members must reject the same commands, so changing the limit
 /// needs a feature level. The error in `api/messages/status.rs` quotes the limit.
@@ -99,6 +101,10 @@ pub struct WriteTxn<'w> {
     author: u32,
     /// What the current command costs, by the index of each quota.
     charges: Vec<(usize, Charge)>,
+    /// The state of the current command's last held range, until the next change.
+    held_state: Option<Arc<HeldState>>,
+    /// What held ranges are charged for the unwritten part of the batch.
+    held_batch: Option<Arc<CountedBytes>>,
 }
 
 struct Savepoint {
@@ -151,6 +157,8 @@ impl<'w> WriteTxn<'w> {
             operations: Cell::new(0),
             author: 0,
             charges: Vec::new(),
+            held_state: None,
+            held_batch: None,
         }
     }
 }
@@ -211,6 +219,7 @@ impl WriteTxn<'_> {
         self.sub = 0;
         self.command_bytes = 0;
         self.saved = None;
+        self.held_state = None;
         self.changes.overlay.release_savepoint();
     }
 
@@ -264,6 +273,7 @@ impl WriteTxn<'_> {
         if self.loaded_bytes <= self.step_bytes() || self.changes.overlay.is_empty() {
             return Ok(());
         }
+        self.held_batch = None;
         let store = &self.writer.store;
         store.set_in_hand(store.in_hand() + std::mem::take(&mut self.loaded_bytes));
         self.writer
@@ -329,7 +339,22 @@ impl WriteTxn<'_> {
         allowance: &mut Allowance<'_>,
     ) -> Result<RangeResult, Error> {
         self.count(|meters| &meters.ranges);
-        self.read(|state| range_within(state, query, allowance))
+        let mut view = self.view();
+        if allowance.refuses_long_scans() && query.range.end != RangeEnd::Single {
+            view = view.with_tombstone_limit();
+            // Lists and counts also walk the batch's changes, including the keys that it has deleted.
+            let mut changed = self.changes.overlay.range(&query.range);
+            if !changed.all(|_| allowance.take_scan(1)) {
+                return Ok(RangeResult::default());
+            }
+        }
+        match range_within(&self.counted_source(&view), query, allowance) {
+            // Skipping many deleted keys is a long scan too.
+            Err(error) if error.would_block() && !allowance.take_long_scan() => {
+                Ok(RangeResult::default())
+            }
+            found => found,
+        }
     }
 
     pub fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
@@ -362,16 +387,18 @@ impl WriteTxn<'_> {
         &self,
         read: impl FnOnce(&CountedSource<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let view = self.view();
-        let source = self.source(&view);
-        read(&CountedSource {
-            source,
+        read(&self.counted_source(&self.view()))
+    }
+
+    fn counted_source<'s>(&'s self, view: &'s View<'s>) -> CountedSource<'s> {
+        CountedSource {
+            source: self.source(view),
             index: self.writer.latest.index.as_ref(),
             pages: None,
             ages: (!self.writer.is_staging)
                 .then(|| self.writer.store.ages.at(&self.writer.latest.head)),
             revision: self.revision(),
-        })
+        }
     }
 
     /// The engine's state with the batch's changes on top.
@@ -433,12 +460,23 @@ impl WriteTxn<'_> {
         prev_kv: bool,
         reply: Option<&mut Allowance<'_>>,
     ) -> Result<(i64, Vec<KeyValue>), RequestError> {
+        self.delete_parts(std::slice::from_ref(range), prev_kv, reply)
+    }
+
+    /// Like [`Self::delete_range`], for a range that has no keys outside `parts`. The parts must be in order, and must not
+    /// overlap.
+    pub fn delete_parts(
+        &mut self,
+        parts: &[KeyRange],
+        prev_kv: bool,
+        reply: Option<&mut Allowance<'_>>,
+    ) -> Result<(i64, Vec<KeyValue>), RequestError> {
         let mut reply = reply.filter(|_| prev_kv);
         self.count(|meters| &meters.deletes);
-        let (mut rest, mut deleted, mut previous) = (range.clone(), 0, Vec::new());
+        let (mut from, mut deleted, mut previous) = (Bytes::new(), 0, Vec::new());
         loop {
-            let (mut keys, next) = match &range.end {
-                RangeEnd::Single => {
+            let (mut keys, next) = match parts {
+                [range] if range.end == RangeEnd::Single => {
                     let old = self.old(&range.start, reply.is_some())?;
                     if let Some((old, reply)) = old.as_ref().zip(reply.as_deref_mut()) {
                         reply.take(previous_bytes(&range.start, old.value_bytes));
@@ -448,8 +486,8 @@ impl WriteTxn<'_> {
                         None,
                     )
                 }
-                RangeEnd::Before(_) | RangeEnd::Unbounded => {
-                    self.keys_to_delete(&rest, prev_kv, reply.as_deref_mut(), deleted == 0)?
+                _ => {
+                    self.keys_to_delete(parts, &from, prev_kv, reply.as_deref_mut(), deleted == 0)?
                 }
             };
             // Planted bug: delete in hash map order.
@@ -467,7 +505,7 @@ impl WriteTxn<'_> {
             }
             self.stage_if_full()?;
             match next {
-                Some(next) => rest.start = next,
+                Some(next) => from = next,
                 None => return Ok((deleted, previous)),
             }
         }
@@ -477,7 +515,8 @@ impl WriteTxn<'_> {
     /// it exceeds the limit for one command.
     fn keys_to_delete(
         &self,
-        range: &KeyRange,
+        parts: &[KeyRange],
+        from: &Bytes,
         prev_kv: bool,
         mut reply: Option<&mut Allowance<'_>>,
         is_first: bool,
@@ -488,44 +527,50 @@ impl WriteTxn<'_> {
         let in_hand = self.writer.store.in_hand();
         let view = self.view();
         let source = self.source(&view);
-        let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
-        while let Some(found) = cursor.next_live()? {
-            if next.is_none() && bytes > self.step_bytes() {
-                next = Some(Bytes::copy_from_slice(found.key));
-                if !is_first {
-                    break;
-                }
-            }
-            let wanted = match reply.as_deref_mut() {
-                Some(reply) if next.is_none() && !reply.has_given_up() => {
-                    let value_bytes = source.value_bytes(&found)? as u64;
-                    reply.take(previous_bytes(found.key, value_bytes))
-                }
-                Some(_) | None => false,
+        'parts: for part in parts {
+            let rest = KeyRange {
+                start: from.max(&part.start).clone(),
+                end: part.end.clone(),
             };
-            let old = match self
-                .changes
-                .overlay
-                .get(found.key)
-                .and_then(|it| it.now.as_ref())
-            {
-                Some(live) => OldVersion::pending(live),
-                None => self.stored(&source, &found, wanted, bytes)?,
-            };
-            // The size must not depend on `wanted`. That flag differs between members, and all of them must reach the
-            // same decision.
-            bytes += self.deletion_bytes(found.key, &old);
-            if prev_kv && !old_rules::measures_deletes_by_size(self.level()) {
-                bytes += old.value_bytes;
-            }
-            if is_first && self.command_bytes + bytes > bytes_max {
-                return Err(Refusal::TooLarge.into());
-            }
-            if is_first {
-                self.writer.store.set_in_hand(in_hand + bytes);
-            }
-            if next.is_none() {
-                keys_to_delete.push((Bytes::copy_from_slice(found.key), old));
+            let mut cursor = StateCursor::new(source, &rest, At::Latest, Scan::List)?;
+            while let Some(found) = cursor.next_live()? {
+                if next.is_none() && bytes > self.step_bytes() {
+                    next = Some(Bytes::copy_from_slice(found.key));
+                    if !is_first {
+                        break 'parts;
+                    }
+                }
+                let wanted = match reply.as_deref_mut() {
+                    Some(reply) if next.is_none() && !reply.has_given_up() => {
+                        let value_bytes = source.value_bytes(&found)? as u64;
+                        reply.take(previous_bytes(found.key, value_bytes))
+                    }
+                    Some(_) | None => false,
+                };
+                let old = match self
+                    .changes
+                    .overlay
+                    .get(found.key)
+                    .and_then(|it| it.now.as_ref())
+                {
+                    Some(live) => OldVersion::pending(live),
+                    None => self.stored(&source, &found, wanted, bytes)?,
+                };
+                // The size must not depend on `wanted`. That flag differs between members, and all of them must reach the
+                // same decision.
+                bytes += self.deletion_bytes(found.key, &old);
+                if prev_kv && !old_rules::measures_deletes_by_size(self.level()) {
+                    bytes += old.value_bytes;
+                }
+                if is_first && self.command_bytes + bytes > bytes_max {
+                    return Err(Refusal::TooLarge.into());
+                }
+                if is_first {
+                    self.writer.store.set_in_hand(in_hand + bytes);
+                }
+                if next.is_none() {
+                    keys_to_delete.push((Bytes::copy_from_slice(found.key), old));
+                }
             }
         }
         Ok((keys_to_delete, next))
@@ -676,6 +721,7 @@ impl WriteTxn<'_> {
 
     /// Records one change of the command.
     fn change(&mut self, key: Bytes, old: Option<OldVersion>, now: Option<Live>) {
+        self.held_state = None;
         let main = self.main();
         let change = now
             .as_ref()

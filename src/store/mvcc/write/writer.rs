@@ -21,7 +21,7 @@ use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 pub struct Writer {
     pub(in crate::mvcc) store: Arc<Store>,
@@ -34,8 +34,8 @@ pub struct Writer {
     pub(super) step_bytes: u64,
     /// See [`StoreOptions::quick_read_bytes`].
     pub(super) quick_read_bytes: usize,
-    /// The memory that all [held ranges](crate::mvcc::HeldRange) keep in use.
-    pub(super) held_bytes: Arc<AtomicU64>,
+    /// See [`StoreOptions::reply_bytes_max`].
+    pub(super) reply_bytes_max: Option<usize>,
     /// Whether the engine holds steps of a batch that is neither committed nor discarded.
     pub(super) is_staging: bool,
     pub(super) membership: Option<Membership>,
@@ -65,7 +65,7 @@ impl Writer {
         let mut writer = Self {
             step_bytes: options.step_bytes as u64,
             quick_read_bytes: options.quick_read_bytes,
-            held_bytes: Arc::default(),
+            reply_bytes_max: options.reply_bytes_max,
             is_staging,
             store: Arc::new(Store::new(engine, latest.clone(), options)),
             cache: MetadataCache::new(options.metadata_cache_bytes, seed),
@@ -169,6 +169,7 @@ impl Writer {
         self.store.set_in_hand(0);
         if let Some(options) = self.store.resized.lock().take() {
             self.step_bytes = options.step_bytes as u64;
+            self.reply_bytes_max = options.reply_bytes_max;
             self.cache.resize(options.metadata_cache_bytes);
         }
         WriteTxn::new(self)
