@@ -6,7 +6,7 @@
 //! never changes a result.
 
 use super::events::EventCursor;
-use super::range::{LONG_SCAN_KEYS, pair_bytes};
+use super::range::pair_bytes;
 use super::state_cursor::{At, Source, StateCursor};
 use crate::mvcc::store::row::Change;
 use crate::mvcc::{Error, Head};
@@ -179,11 +179,10 @@ impl Ages<'_> {
             ..source
         };
         let mut cursor = StateCursor::new(committed, range, At::Latest, Scan::List)?;
-        let (mut index, mut seen) = (Index::default(), 0);
+        let mut index = Index::default();
         while let Some(found) = cursor.next_live()? {
             index.set(found.key, Some(found.meta.create));
-            seen += 1;
-            if index.bytes > BYTES_MAX || (seen == LONG_SCAN_KEYS && !allowance.take_long_scan()) {
+            if index.bytes > BYTES_MAX || !allowance.take_scan(1) {
                 return Ok(None);
             }
         }

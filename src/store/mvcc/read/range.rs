@@ -54,8 +54,6 @@ pub fn check_revision_in_txn(head: &Head, revision: Revision) -> Result<(), Refu
     check_revision(head, revision)
 }
 
-/// A scan of more keys than this counts as long. It takes about half a millisecond.
-pub(super) const LONG_SCAN_KEYS: i64 = 2048;
 /// Opening a cursor, and counting a range with the index, take about as long as scanning this many keys.
 const CURSOR_KEYS: usize = 8;
 const COUNT_KEYS: usize = 128;

@@ -30,7 +30,8 @@ pub struct ReadView<'a> {
     view: View<'a>,
     published: Arc<Published>,
     pages: &'a NextPages,
-    ages: &'a AgeIndexes,
+    /// `None` for a view with changes that aren't committed yet.
+    ages: Option<&'a AgeIndexes>,
     compaction_hashes: &'a CompactionHashes,
 }
 
@@ -39,7 +40,7 @@ impl<'a> ReadView<'a> {
         view: View<'a>,
         published: Arc<Published>,
         pages: &'a NextPages,
-        ages: &'a AgeIndexes,
+        ages: Option<&'a AgeIndexes>,
         compaction_hashes: &'a CompactionHashes,
     ) -> Self {
         Self {
@@ -269,7 +270,7 @@ impl<'a> ReadView<'a> {
             source: self.source(),
             index: self.published.index.as_ref(),
             pages: Some(self.pages),
-            ages: Some(self.ages.at(self.head())),
+            ages: self.ages.map(|it| it.at(self.head())),
             revision: self.published.head.revision,
         }
     }

@@ -242,7 +242,7 @@ impl Store {
                     view,
                     published,
                     &self.pages,
-                    &self.ages,
+                    Some(&self.ages),
                     hashes,
                 ));
             }
@@ -254,7 +254,13 @@ impl Store {
     /// A snapshot that includes unpublished steps. Only the writer can take it, because nothing may be written meanwhile.
     pub(in crate::mvcc) fn staged_view(&self, latest: Published) -> ReadView<'_> {
         let hashes = &self.compaction_hashes;
-        ReadView::new(self.engine.view(), Arc::new(latest), &self.pages, hashes)
+        ReadView::new(
+            self.engine.view(),
+            Arc::new(latest),
+            &self.pages,
+            None,
+            hashes,
+        )
     }
 
     /// A view of the latest state, for a caller with exclusive use of the store.
@@ -268,7 +274,7 @@ impl Store {
             self.engine.latest(),
             published,
             &self.pages,
-            &self.ages,
+            Some(&self.ages),
             hashes,
         )
     }
