@@ -136,7 +136,7 @@ mod tests {
     async fn end_of(words: &[&str]) -> Result<(), (String, u8)> {
         let words: Vec<OsString> = words.iter().map(OsString::from).collect();
         let variables = [("QUORATE_TEST", OsString::from("7"))];
-        let ended = run(&words, &variables).await;
+        let ended = run(&words, &variables, Stdio::null()).await;
         ended.map_err(|ended| (ended.text, ended.code))
     }
 
