@@ -20,7 +20,7 @@ use bytes::Bytes;
 use leases::Leases;
 use pages::Pages;
 use quorate_base::types::{LeaseId, Revision, prefix_end};
-use quorate_client::{Client, Reason, Watch};
+use quorate_client::{Client, ClientError, Reason, Watch};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
@@ -222,7 +222,7 @@ impl Mirror {
             ..WatchCreateRequest::default()
         };
         let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-        let mut watch = Watch::new(&self.source, request);
+        let mut watch = Watch::new(&self.source, request).waiting_for_leader();
         loop {
             let response = tokio::select! {
                 response = watch.next() => response,
@@ -232,10 +232,11 @@ impl Mirror {
                     continue;
                 }
             };
-            // Only a compaction ends a watch without an error.
-            let compacted =
-                || Failure::error("etcdserver: mvcc: required revision has been compacted");
-            let events = response.ok_or_else(compacted)??.events;
+            let response = response.ok_or_else(|| Failure::error("the watch has ended"))??;
+            if response.canceled {
+                return Err(ClientError::of_canceled_watch(&response).into());
+            }
+            let events = response.events;
             let revisions = events.chunk_by(|a, b| revision(a) == revision(b));
             for batch in revisions.flat_map(|it| it.chunks(max_ops)) {
                 self.write(batch).await?;
