@@ -1,7 +1,8 @@
 //! `adopt`: how the new cluster takes over the old cluster's leases and users, and how two runs keep apart.
 
+use super::other_cluster::started_etcd;
 use crate::harness::authority::Authority;
-use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, etcd, serve, signal};
+use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, serve, signal};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -545,7 +546,7 @@ fn cutover_copies_the_quotas() {
 #[ignore = "needs etcd"]
 fn cutover_to_etcd_names_the_quotas_that_it_leaves_behind() {
     let old = Server::started(&[]);
-    let new = Server::start(command(&etcd()), &[]);
+    let new = started_etcd();
     set_quota(&old, "shop/", "1kB");
     let output = adopt(&old, &new, &["--cut-over"]).output().unwrap();
     assert!(output.status.success(), "{output:?}");

@@ -4,6 +4,14 @@ use crate::harness::process::{BINARY, Place, Server, command, etcd, failure, ser
 use std::path::Path;
 use std::process::Output;
 
+pub(super) fn started_etcd() -> Server {
+    let place = Place::new();
+    let cluster = format!("--initial-cluster=default={}", place.peer_url);
+    let server = Server::spawn(command(&etcd()), place, &[&cluster]);
+    server.becomes_ready();
+    server
+}
+
 fn run(server: &Server, line: &str) -> Output {
     server.client().args(line.split(' ')).output().unwrap()
 }
@@ -54,11 +62,18 @@ fn assert_refused(server: &Server, line: &str, why: &str) {
 
 #[test]
 fn team_reverts_from_its_own_backup_but_not_from_a_twin_with_the_same_cluster_id() {
-    let twin = ["--initial-advertise-peer-urls=http://localhost:2380"];
-    let [production, staging] = [(); 2].map(|()| Server::started(&twin));
-    fill(&production, "production");
+    let formats = ["quorate", "etcd"];
+    let mut staging = Server::started(&[]);
     fill(&staging, "staging");
-    let backups = ["quorate", "etcd"].map(|it| [save(&production, it), save(&staging, it)]);
+    let foreign = formats.map(|it| save(&staging, it));
+    staging.kill();
+    // The cluster ID depends only on the peer URLs and the token.
+    let mut place = Place::new();
+    place.peer_url.clone_from(&staging.place.peer_url);
+    let production = Server::spawn(serve(), place, &[]);
+    production.becomes_ready();
+    fill(&production, "production");
+    let own = formats.map(|it| save(&production, it));
     for line in [
         "user add root:secret",
         "user add shop:secret",
@@ -72,7 +87,7 @@ fn team_reverts_from_its_own_backup_but_not_from_a_twin_with_the_same_cluster_id
     lose(&production, "shop/database");
     said(&production, "auth enable");
     let as_team = |line: String| line + " --user shop:secret";
-    for [_, foreign] in &backups {
+    for foreign in &foreign {
         assert_refused(&production, &as_team(revert(foreign)), "its history is");
     }
     let diff = |file| {
@@ -81,9 +96,9 @@ fn team_reverts_from_its_own_backup_but_not_from_a_twin_with_the_same_cluster_id
             &as_team(format!("diff --prefix shop/ --snapshot {file}")),
         )
     };
-    assert!(diff(&backups[0][1]).contains("not from this cluster's past"));
-    assert!(!diff(&backups[0][0]).contains("Warning"));
-    for [own, _] in &backups {
+    assert!(diff(&foreign[0]).contains("not from this cluster's past"));
+    assert!(!diff(&own[0]).contains("Warning"));
+    for own in &own {
         said(&production, &as_team("del --prefix shop/".to_owned()));
         assert!(said(&production, &as_team(revert(own))).contains("reverted 2 keys"));
     }
@@ -128,7 +143,7 @@ fn restored_cluster_shares_the_past_up_to_its_backup() {
 #[test]
 #[ignore = "needs etcd"]
 fn etcd_needs_its_keys_to_show_that_a_backup_is_its_own() {
-    let [production, staging] = [(); 2].map(|()| Server::start(command(&etcd()), &[]));
+    let [production, staging] = [(); 2].map(|()| started_etcd());
     fill(&production, "production");
     fill(&staging, "staging");
     let [own, foreign] = [&production, &staging].map(|it| revert(&save(it, "etcd")));
@@ -150,13 +165,13 @@ fn nightly_save_keeps_the_last_backup_of_each_history() {
 #[test]
 #[ignore = "needs etcd"]
 fn nightly_save_of_etcd_keeps_the_last_backup_of_each_history() {
-    assert_nightly_save_keeps_each_history(|| Server::start(command(&etcd()), &[]), "etcd");
+    assert_nightly_save_keeps_each_history(started_etcd, "etcd");
 }
 
 #[test]
 #[ignore = "needs etcd"]
 fn first_key_in_common_does_not_make_an_emptied_etcd_continue_its_backup() {
-    let [lost, emptied] = [(); 2].map(|()| Server::start(command(&etcd()), &[]));
+    let [lost, emptied] = [(); 2].map(|()| started_etcd());
     fill(&lost, "production");
     let file = save(&lost, "etcd");
     for line in [
