@@ -192,7 +192,7 @@ tests:
         alertname: QuorateUnavailable
         exp_alerts:
           - exp_labels: {job: quorate, kind: disk-full, severity: critical}
-            exp_annotations: {summary: "A member of quorate reports that writes fail: disk-full. Run `quorate doctor`."}
+            exp_annotations: {summary: "A member of quorate has a critical finding: disk-full. Run `quorate doctor`."}
       - {eval_time: 4m, alertname: QuorateDegraded}
       - eval_time: 5m
         alertname: QuorateDegraded

@@ -56,7 +56,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "A member of {{ $labels.job }} reports that writes fail: {{ $labels.kind }}. Run `quorate doctor`."
+          summary: "A member of {{ $labels.job }} has a critical finding: {{ $labels.kind }}. Run `quorate doctor`."
       - alert: QuorateDegraded
         expr: max by (namespace, job, kind) (quorate_finding{kind!~"archive-.*"}) == 2
         for: 5m
