@@ -19,11 +19,18 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 use tokio::sync::RwLock;
 
-const KEYS: usize = 10_000;
+const KEYS: usize = 3_000;
 const KEYS_PER_TXN: usize = 100;
 const PAUSING_THREAD: &str = "pausing-apply";
-/// While this is locked, a [`PAUSING_THREAD`] stops after the first step of a huge delete.
+/// While this is locked, a [`PAUSING_THREAD`] pauses after each step of a huge delete.
 static PAUSE: RwLock<()> = RwLock::const_new(());
+/// Short enough for the health checks to see progress.
+const STEP_PAUSE: Duration = Duration::from_millis(700);
+
+/// The keys are so long that deleting them all takes about 150 steps.
+fn long_key(number: usize) -> String {
+    format!("k{number:08000}")
+}
 
 /// Real threads, except that the apply thread is a [`PAUSING_THREAD`].
 struct PausingApply;
@@ -48,13 +55,16 @@ impl Threads for PausingApply {
 
 async fn filled_cluster() -> Cluster {
     quorate_base::mark::observe(|mark| {
-        if mark == "batch-step-staged" && std::thread::current().name() == Some(PAUSING_THREAD) {
-            drop(PAUSE.blocking_read());
+        if mark == "batch-step-staged"
+            && std::thread::current().name() == Some(PAUSING_THREAD)
+            && PAUSE.try_read().is_err()
+        {
+            std::thread::park_timeout(STEP_PAUSE);
         }
     });
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
-        // Under this limit, deleting all keys takes several steps.
+        // The limit makes the steps of a delete small.
         let config = Config {
             memory_limit: MemoryLimit::Bytes(64 << 20),
             ..cluster.config(number)
@@ -71,7 +81,7 @@ async fn filled_cluster() -> Cluster {
     let mut kv = cluster.kv(cluster.leader().await);
     for first in (0..KEYS).step_by(KEYS_PER_TXN) {
         let puts = (first..first + KEYS_PER_TXN).map(|number| RequestOp {
-            request: Some(Request::RequestPut(put(&format!("k{number:07}"), ""))),
+            request: Some(Request::RequestPut(put(&long_key(number), ""))),
         });
         let txn = TxnRequest {
             success: puts.collect(),
@@ -114,7 +124,7 @@ async fn members_stay_ready_and_renew_leases_through_elections_during_a_huge_del
     let grant = LeaseGrantRequest { id: 1, ttl: 100 };
     cluster.lease(0).lease_grant(grant).await.unwrap();
     for number in 0..3 {
-        let read = async || cluster.get(number, "k0000000", false).await;
+        let read = async || cluster.get(number, &long_key(0), false).await;
         eventually("the grant on every member", read).await;
     }
     let mut kv = cluster.kv(0);
