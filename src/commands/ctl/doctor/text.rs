@@ -2,7 +2,6 @@
 
 use crate::terminal::{columns, one_line};
 use quorate_base::shell::{Target, command};
-use quorate_diagnosis::advice::{OLD_CA, PEER_PROXY};
 use quorate_diagnosis::report::{MemberRow, Report};
 use quorate_diagnosis::text::{bytes_text, latency_text};
 
@@ -42,9 +41,10 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], target: 
     }
     // If the diagnosis found problems, show only advice that could explain them, or that keeps the operator from making
     // them worse.
-    let advice = report.advice.iter().filter(|it| {
-        verdict.findings.is_empty() || [PEER_PROXY, OLD_CA].contains(&it.kind.as_str())
-    });
+    let advice = report
+        .advice
+        .iter()
+        .filter(|it| verdict.findings.is_empty() || !it.kind.starts_with("no-"));
     for (index, it) in advice.enumerate() {
         if index == 0 {
             lines.extend([String::new(), "Advice:".to_owned()]);
