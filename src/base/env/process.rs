@@ -129,6 +129,17 @@ pub fn relations(process: u32) -> Option<Relations> {
     has_own_proc().ok()?.then(|| read_relations(process))?
 }
 
+/// One end of a socket between a parent and its child.
+pub type ChildSocket = tokio::net::UnixStream;
+
+/// Prepares an end of a socket pair for the runtime. Fails without changing anything if it is another kind of file, such as
+/// a terminal.
+pub fn child_socket(socket: std::os::unix::net::UnixStream) -> io::Result<ChildSocket> {
+    socket.local_addr()?;
+    socket.set_nonblocking(true)?;
+    ChildSocket::from_std(socket)
+}
+
 /// Sends a signal. Does nothing if the process has exited, or belongs to another user.
 pub fn send_signal(process: u32, signal: Signal) {
     if let Some(process) = i32::try_from(process).ok().and_then(Pid::from_raw) {

@@ -85,8 +85,9 @@ impl Reads {
         }
         if let places @ 1.. = preview.places.compares {
             let _slot = self.replica.meters.long_read()?;
-            let permit = Box::pin(self.compares.enter(places, async {}, limits)).await?;
-            admission.places.push(permit);
+            let turn =
+                (self.compares).enter(places, async {}, limits.waiter(), limits.client_deadline);
+            admission.places.push(Box::pin(turn).await?);
         }
         let has_waited =
             is_measured || admission.reply_memory.is_some() || !admission.places.is_empty();
@@ -108,7 +109,10 @@ impl Reads {
             // This fails only if a snapshot has replaced the store, and all of its ranges have been read.
             memory.wait_for(HeldMemory::has_room).await.ok();
         };
-        self.lists.enter(places, room, limits).await
+        let turn = self
+            .lists
+            .enter(places, room, limits.waiter(), limits.client_deadline);
+        turn.await
     }
 
     /// How much longer than the request timeout a huge delete may take.

@@ -5,16 +5,16 @@
 
 use super::queue::LIST_COST;
 use super::read_cost::is_short;
-use super::turn::ReadLimits;
 use crate::NodeError;
 use quorate_base::fair_lock::FairLock;
+use quorate_base::memory::Waiter;
 use quorate_base::types::RangeEnd;
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::command::{Operation, Txn};
 use quorate_store::state_machine::{admission, footprint};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 /// The places in a [`Lane`].
 const PLACES: u32 = 256;
@@ -88,10 +88,10 @@ impl Lane {
         &self,
         places: u32,
         ready: impl Future<Output = ()>,
-        limits: ReadLimits<'_>,
+        waiter: Waiter,
+        client_deadline: Option<Instant>,
     ) -> Result<OwnedSemaphorePermit, NodeError> {
         let turn = async {
-            let waiter = limits.waiter();
             let [user, address, remote] = waiter.flow;
             let cost = LIST_COST * places as usize / PLACES as usize;
             let _front = (self.line)
@@ -101,7 +101,7 @@ impl Lane {
             ready.await;
             permit.map_err(|_| NodeError::Stopped)
         };
-        match limits.client_deadline {
+        match client_deadline {
             Some(deadline) => timeout_at(deadline, turn).await?,
             None => turn.await,
         }

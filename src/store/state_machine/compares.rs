@@ -174,31 +174,31 @@ enum Field {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Operand<'v> {
+enum Datum<'v> {
     Number(i64),
     Value(&'v [u8]),
 }
 
 impl Field {
-    fn of<'v>(self, meta: &Meta, value: &'v [u8]) -> Operand<'v> {
+    fn of<'v>(self, meta: &Meta, value: &'v [u8]) -> Datum<'v> {
         match self {
-            Self::Version => Operand::Number(meta.version),
-            Self::Create => Operand::Number(meta.create),
-            Self::Mod => Operand::Number(meta.modified),
-            Self::Lease => Operand::Number(meta.lease),
-            Self::Value => Operand::Value(value),
+            Self::Version => Datum::Number(meta.version),
+            Self::Create => Datum::Number(meta.create),
+            Self::Mod => Datum::Number(meta.modified),
+            Self::Lease => Datum::Number(meta.lease),
+            Self::Value => Datum::Value(value),
         }
     }
 }
 
 /// The field that a compare looks at, and what it compares that with.
-fn terms(compare: &Compare) -> (Field, Operand<'_>) {
+fn terms(compare: &Compare) -> (Field, Datum<'_>) {
     match &compare.target {
-        CompareTarget::Version(wanted) => (Field::Version, Operand::Number(*wanted)),
-        CompareTarget::Create(wanted) => (Field::Create, Operand::Number(*wanted)),
-        CompareTarget::Mod(wanted) => (Field::Mod, Operand::Number(*wanted)),
-        CompareTarget::Lease(wanted) => (Field::Lease, Operand::Number(*wanted)),
-        CompareTarget::Value(wanted) => (Field::Value, Operand::Value(wanted)),
+        CompareTarget::Version(wanted) => (Field::Version, Datum::Number(*wanted)),
+        CompareTarget::Create(wanted) => (Field::Create, Datum::Number(*wanted)),
+        CompareTarget::Mod(wanted) => (Field::Mod, Datum::Number(*wanted)),
+        CompareTarget::Lease(wanted) => (Field::Lease, Datum::Number(*wanted)),
+        CompareTarget::Value(wanted) => (Field::Value, Datum::Value(wanted)),
     }
 }
 
@@ -208,7 +208,7 @@ pub(super) fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool
     let found = match pair {
         Some((meta, value)) => field.of(meta, value),
         None if field == Field::Value => return false,
-        None => Operand::Number(0),
+        None => Datum::Number(0),
     };
     match compare.relation {
         Relation::Equal => found == wanted,
@@ -219,7 +219,7 @@ pub(super) fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool
 }
 
 /// Compares with the same field and relation, as their operands and numbers.
-type Group<'c> = BTreeSet<(Operand<'c>, usize)>;
+type Group<'c> = BTreeSet<(Datum<'c>, usize)>;
 
 /// The compares that cover the current key, and that no key has failed yet. They are sorted, so that checking a key
 /// takes about as long for a thousand compares as for one.

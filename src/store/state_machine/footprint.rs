@@ -4,6 +4,8 @@
 //! in steps, so only its reply must fit in memory.
 
 use super::command::{Command, CompareTarget, DeleteRange, Operation, Txn};
+pub use super::returned::may_be_large;
+use super::returned::{all_reads, read_of};
 use super::txn::chosen_operations;
 use crate::mvcc::{Error, ReadView, RequestError, Store};
 use bytes::Bytes;
@@ -12,8 +14,6 @@ use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr;
 
-/// A command that handles up to this many pairs isn't measured. That covers locks and Kubernetes' transactions.
-const FEW_PAIRS: i64 = 16;
 /// [`is_clearly_small`] gives up after about this many bytes. Each pair and each range counts as at least 1 KiB.
 const GLANCE_BYTES: usize = 64 << 10;
 const STEP_BYTES: usize = 1 << 10;
@@ -21,29 +21,6 @@ const STEP_BYTES: usize = 1 << 10;
 const REPLY_COPIES: usize = 2;
 /// Counting more ranges than this would take too long on the thread that received the call.
 const COUNTED_RANGES_MAX: usize = 4;
-
-/// Whether the command could handle more than a few stored pairs. Reads nothing.
-pub fn may_be_large(command: &Command) -> bool {
-    !all_reads(command, &mut has_few_pairs())
-}
-
-/// Like [`may_be_large`].
-pub(super) fn may_have_many_pairs(txn: &Txn) -> bool {
-    !all_reads_of(txn, &mut has_few_pairs())
-}
-
-/// A test that holds until its queries together can return more than a few pairs.
-fn has_few_pairs() -> impl FnMut(&RangeQuery) -> bool {
-    let mut pairs: i64 = 0;
-    move |query| {
-        pairs = pairs.saturating_add(match query.range.end {
-            RangeEnd::Single => 1,
-            _ if query.limit > 0 => query.limit,
-            _ => i64::MAX,
-        });
-        pairs <= FEW_PAIRS
-    }
-}
 
 /// Whether all of the command's ranges are nearly empty. Reads so little that any thread can call it.
 pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
@@ -342,39 +319,4 @@ fn count_delete(
         counted.take(size_of::<KeyValue>() / 2 * 3 + found.key.len() + value_bytes);
         !counted.can_never_fit()
     })
-}
-
-/// The stored pairs that an operation holds in memory.
-fn read_of(operation: &Operation) -> Option<RangeQuery> {
-    match operation {
-        Operation::Range(query) if !query.count_only => Some(query.clone()),
-        Operation::DeleteRange(delete) if delete.prev_kv => {
-            Some(RangeQuery::latest(delete.range.clone()))
-        }
-        Operation::Put(put) if put.prev_kv => {
-            Some(RangeQuery::latest(KeyRange::single(put.key.clone())))
-        }
-        _ => None,
-    }
-}
-
-/// Whether `test` holds for what the command reads in any branch. Stops at the first failure.
-fn all_reads(command: &Command, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
-    match command {
-        Command::DeleteRange(delete) if delete.prev_kv => {
-            test(&RangeQuery::latest(delete.range.clone()))
-        }
-        Command::Txn(txn) => all_reads_of(txn, test),
-        _ => true,
-    }
-}
-
-fn all_reads_of(txn: &Txn, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .all(|operation| match operation {
-            Operation::Txn(nested) => all_reads_of(nested, test),
-            _ => read_of(operation).is_none_or(|query| test(&query)),
-        })
 }

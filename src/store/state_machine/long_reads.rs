@@ -4,8 +4,8 @@
 //! the state that a long read must see, and the client's call reads it afterward, in turn with ordinary lists.
 
 use super::command::Txn;
-use super::footprint::may_have_many_pairs;
 use super::outcome::{Outcome, TxnOutcome, UnfinishedTxn};
+use super::returned::may_have_many_pairs;
 use crate::mvcc::read::range::pair_bytes;
 use crate::mvcc::{Error, HeldRange, WriteTxn};
 use quorate_base::memory::Allowance;

@@ -10,6 +10,7 @@
 //! * `cached`: which transactions can be applied without a read from disk.
 //! * [`admission`]: which commands are rejected while an alarm is active.
 //! * [`prefix_quota`]: which writes would exceed the quota of a prefix.
+//! * `returned`: which stored pairs a command can return.
 //! * [`footprint`]: how much memory, disk space and scanning a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
@@ -30,6 +31,7 @@ pub mod footprint;
 mod long_reads;
 pub mod outcome;
 pub mod prefix_quota;
+mod returned;
 pub mod salvage;
 pub mod txn;
 pub mod verdict;

@@ -1,13 +1,13 @@
 //! Starts this program again as a helper process. The helper's stdin is a socket to its parent, which carries lines of JSON.
 
 use crate::exec::Ended;
+use quorate_base::env::process::{ChildSocket, child_socket};
 use serde_json::Value;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines, ReadHalf, WriteHalf};
 use tokio::process::{Child, Command};
 
 pub(super) struct Link {
@@ -15,8 +15,8 @@ pub(super) struct Link {
     pub(super) outgoing: Outgoing,
 }
 
-pub(super) struct Incoming(Lines<BufReader<OwnedReadHalf>>);
-pub(super) struct Outgoing(OwnedWriteHalf);
+pub(super) struct Incoming(Lines<BufReader<ReadHalf<ChildSocket>>>);
+pub(super) struct Outgoing(WriteHalf<ChildSocket>);
 
 impl Incoming {
     /// Returns `None` once the other process is gone. Cancel safe.
@@ -35,10 +35,7 @@ impl Outgoing {
 
 impl Link {
     fn new(socket: UnixStream) -> io::Result<Self> {
-        // Fail before changing the mode of anything but a socket, such as a terminal.
-        socket.local_addr()?;
-        socket.set_nonblocking(true)?;
-        let (incoming, outgoing) = tokio::net::UnixStream::from_std(socket)?.into_split();
+        let (incoming, outgoing) = tokio::io::split(child_socket(socket)?);
         Ok(Self {
             incoming: Incoming(BufReader::new(incoming).lines()),
             outgoing: Outgoing(outgoing),
