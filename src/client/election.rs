@@ -38,7 +38,7 @@ impl Client {
     pub fn watch_leader(&self, name: impl AsRef<[u8]>) -> Feed<Option<KeyValue>> {
         let (client, prefix) = (self.clone(), queue(name));
         Feed::new(async move |out| {
-            let mut contenders = client.mirror(prefix).await?;
+            let mut contenders = client.start_mirror(prefix, false).await?;
             let (mut now, mut told) = (contenders.current()?, None);
             loop {
                 let leader = now.iter().min_by_key(|it| it.create_revision).cloned();

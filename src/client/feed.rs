@@ -1,7 +1,7 @@
 //! Streams that a task fills: the keys under a prefix, and their changes.
 
 use super::error::ClientError;
-use super::fields::{copy, span};
+use super::fields::{copy, revision_of, span};
 use super::retry::Client;
 use super::watch::Watch;
 use bytes::Bytes;
@@ -161,7 +161,7 @@ impl Client {
         let mut changes = Changes::new(self, span, read);
         Feed::new(async move |out| {
             loop {
-                let batch = changes.next().await?;
+                let (batch, _) = changes.next().await?;
                 if !batch.is_empty() {
                     out.send(batch).await.ok();
                 }
@@ -237,19 +237,22 @@ impl Changes {
         Self(watch.waiting_for_leader().reporting_all_progress())
     }
 
-    /// The changes of whole revisions. There are none if a member has only confirmed that nothing changed.
-    pub(super) async fn next(&mut self) -> Result<Vec<Change>, ClientError> {
+    /// The changes of whole revisions, and the revision that the watch has reached. There are no changes if a member has
+    /// only reported progress.
+    pub(super) async fn next(&mut self) -> Result<(Vec<Change>, Revision), ClientError> {
         let response = self.0.next().await;
         let response = response.ok_or_else(|| Status::cancelled("the watch has ended"))??;
         if response.canceled {
             return Err(ClientError::of_canceled_watch(&response));
         }
+        let last = response.events.last().and_then(|it| it.kv.as_ref());
+        let reached = last.map_or(revision_of(response.header), |it| it.mod_revision);
         let changes = response.events.into_iter().filter_map(|event| {
             Some(match event.r#type() {
                 EventType::Put => Change::Put(event.kv?),
                 EventType::Delete => Change::Delete(event.kv?),
             })
         });
-        Ok(changes.collect())
+        Ok((changes.collect(), reached))
     }
 }

@@ -11,6 +11,7 @@ use quorate_base::types::Revision;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::mvccpb::KeyValue;
 use rpds::RedBlackTreeMapSync;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,6 +21,8 @@ use tonic::Status;
 /// The range of the pauses before a mirror lists its prefix again after an error.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
+/// The longest pause between the reads that keep a mirror's age low.
+const CONFIRM_AFTER: Duration = Duration::from_secs(2);
 
 /// The keys under a prefix, at one revision. Cheap to clone, and it never changes.
 #[derive(Clone, Debug, Default)]
@@ -85,12 +88,22 @@ struct Follower {
     client: Client,
     span: (Bytes, Bytes),
     latest: watch::Sender<Result<Snapshot, ClientError>>,
+    /// Whether the mirror's user can ask for its age.
+    tracks_age: bool,
     confirmed: Arc<Mutex<Instant>>,
 }
 
 impl Client {
     /// Returns once the prefix has been read.
     pub async fn mirror(&self, prefix: impl AsRef<[u8]>) -> Result<Mirror, ClientError> {
+        self.start_mirror(prefix, true).await
+    }
+
+    pub(super) async fn start_mirror(
+        &self,
+        prefix: impl AsRef<[u8]>,
+        tracks_age: bool,
+    ) -> Result<Mirror, ClientError> {
         let (client, span) = (self.clone(), span(prefix));
         let first = Box::pin(load(&client, &span)).await?;
         let (sender, latest) = watch::channel(Ok(first.snapshot.clone()));
@@ -99,6 +112,7 @@ impl Client {
             client,
             span,
             latest: sender,
+            tracks_age,
             confirmed: confirmed.clone(),
         };
         tokio::spawn(async move {
@@ -119,8 +133,8 @@ impl Mirror {
         self.latest.borrow().clone()
     }
 
-    /// How long ago a member last sent a change, or confirmed that there was none. While the mirror is connected, that
-    /// happens about once a second.
+    /// The snapshot has every write that was acknowledged this long ago or earlier. The age stays at a few seconds while
+    /// the mirror works.
     pub fn age(&self) -> Duration {
         self.confirmed.lock().elapsed()
     }
@@ -173,13 +187,24 @@ impl Follower {
         let mut was_working = true;
         loop {
             let mut changes = Changes::new(&self.client, self.span.clone(), &loaded.header);
-            let mut error = loop {
-                match changes.next().await {
-                    Ok(batch) => self.apply(&mut loaded.snapshot, &batch),
-                    Err(error) => break error,
+            let reached = watch::Sender::new(loaded.header.revision);
+            let applying = async {
+                loop {
+                    match changes.next().await {
+                        Ok((batch, revision)) => {
+                            self.apply(&mut loaded.snapshot, &batch);
+                            reached.send_modify(|it| *it = revision.max(*it));
+                        }
+                        Err(error) => return error,
+                    }
+                    was_working = true;
+                    backoff.reset();
                 }
-                was_working = true;
-                backoff.reset();
+            };
+            let mut error = tokio::select! {
+                biased;
+                error = applying => error,
+                never = Box::pin(self.confirm(loaded.header.cluster_id, reached.subscribe())), if self.tracks_age => match never {},
             };
             loaded = loop {
                 let is_urgent = std::mem::take(&mut was_working) && error.is_compacted();
@@ -204,6 +229,23 @@ impl Follower {
             batch.iter().for_each(|change| snapshot.apply(change));
             drop(self.latest.send_replace(Ok(snapshot.clone())));
         }
-        *self.confirmed.lock() = Instant::now();
+    }
+
+    /// Keeps the age up to date with linearizable reads. The watch alone proves nothing, because its member may be cut off
+    /// from the others.
+    async fn confirm(&self, cluster_id: u64, mut reached: watch::Receiver<Revision>) -> Infallible {
+        let mut pauses = Backoff::between(CONFIRM_AFTER, CONFIRM_AFTER);
+        loop {
+            sleep(pauses.next(self.client.randomness())).await;
+            let (asked, before) = (Instant::now(), *reached.borrow());
+            // The watch reports errors, and a history that was replaced.
+            if let Ok(now) = self.client.current_header(&self.span.0).await
+                && now.cluster_id == cluster_id
+                && now.revision >= before
+                && reached.wait_for(|it| *it >= now.revision).await.is_ok()
+            {
+                *self.confirmed.lock() = asked;
+            }
+        }
     }
 }

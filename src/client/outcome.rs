@@ -6,10 +6,11 @@ use super::error::{ClientError, WriteError, is_from_member};
 use super::reason::{Reason, is_too_large_to_receive};
 use super::retry::{Client, LAST_TRY, Repeat};
 use super::watch::require_leader;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use std::future::pending;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Request, Response, Status};
@@ -85,6 +86,16 @@ impl Client {
         let send = async |mut kv: KvClient<Channel>, request| kv.range(request).await;
         let outcome = self.persist(Repeat::WhileUnavailable, request, send).await;
         outcome.map_err(WriteError::into_cause)
+    }
+
+    /// The header of a linearizable read. `key` starts a range that the caller can read, and can be empty as in a watch.
+    pub(super) async fn current_header(&self, key: &Bytes) -> Result<ResponseHeader, ClientError> {
+        let request = RangeRequest {
+            key: key.clone().max(Bytes::from_static(&[0])),
+            count_only: true,
+            ..RangeRequest::default()
+        };
+        Ok(self.read(request).await?.header.unwrap_or_default())
     }
 
     /// Says why the endpoints can't be reached.

@@ -8,12 +8,10 @@ use super::link::{Link, unless};
 use super::position::Position;
 use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX};
-use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_client::WatchClient;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    RangeRequest, ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-    WatchResponse,
+    ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -72,6 +70,8 @@ struct Open {
     answers: Streaming<WatchResponse>,
     /// Whether the member was behind a revision that the watch has seen, and a read has yet to show why.
     is_behind: bool,
+    /// Whether the stream starts after the member's revision. A member ignores progress requests until it gets there.
+    is_ahead: bool,
     /// When the last response arrived, or the last progress request was sent.
     quiet_since: Instant,
     /// How many progress requests the watch has sent since the last response.
@@ -101,10 +101,10 @@ impl Open {
             let heard = timeout_at(due, heard).await;
             self.quiet_since = Instant::now();
             if let Ok(heard) = heard {
-                self.unanswered = 0;
+                (self.unanswered, self.is_ahead) = (0, false);
                 return heard;
             }
-            self.unanswered = self.unanswered.saturating_add(1);
+            self.unanswered = self.unanswered.saturating_add((!self.is_ahead).into());
             self.request_progress();
         }
     }
@@ -249,6 +249,7 @@ impl Watch<'_> {
             questions,
             answers: response.into_inner(),
             is_behind: false,
+            is_ahead: false,
             quiet_since: Instant::now(),
             unanswered: 0,
             owed: AtomicUsize::new(0),
@@ -259,14 +260,8 @@ impl Watch<'_> {
     /// Finds out whether the member merely lags, or the cluster's revision went back. Returns the watch's last response
     /// in the second case.
     async fn check_history(&mut self) -> Result<Option<WatchResponse>, ClientError> {
-        let request = RangeRequest {
-            // The caller can read the first key of its range. A watch takes an empty key for the lowest one.
-            key: self.request.key.clone().max(Bytes::from_static(&[0])),
-            count_only: true,
-            ..RangeRequest::default()
-        };
-        let header = match self.client.read(request).await {
-            Ok(response) => response.header.unwrap_or_default(),
+        let header = match self.client.current_header(&self.request.key).await {
+            Ok(header) => header,
             Err(error) if error.is_passing() => {
                 self.open = None;
                 self.back_off();
@@ -331,8 +326,10 @@ impl Watch<'_> {
             if let Some(why) = self.position.other_cluster(&header) {
                 return Some(Ok(replaced(header, why)));
             }
-            open?.is_behind = self.position.went_back(&header).is_some();
+            let open = open?;
+            open.is_behind = self.position.went_back(&header).is_some();
             self.position.created(&header);
+            open.is_ahead = header.revision > 0 && header.revision < self.position.next;
             self.refusals = 0;
             return None;
         }

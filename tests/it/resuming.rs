@@ -17,6 +17,8 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 const TTL: Duration = Duration::from_secs(60);
+/// Longer than the default, because all subjects start at once, and a first renewal gets little more time than a dial.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 const APP_SERIAL: u64 = 7;
 
 /// What a subject does after an event.
@@ -132,12 +134,14 @@ impl Cluster {
     async fn client(&self, shown: &CertificateFiles) -> Client {
         let options = Options::new(&self.endpoints()).ca_file(self.authority.file());
         let options = options.certificate(&shown.cert, &shown.key);
-        options.timeout(TTL / 3).connect().await.unwrap()
+        let options = options.dial_timeout(DIAL_TIMEOUT).timeout(TTL / 3);
+        options.connect().await.unwrap()
     }
 
     fn command(&self) -> Command {
         let mut client = self.members[0].client();
         client.env("ETCDCTL_ENDPOINTS", self.endpoints());
+        client.env("ETCDCTL_DIAL_TIMEOUT", format!("{DIAL_TIMEOUT:?}"));
         client.env("ETCDCTL_CACERT", self.authority.file());
         client.env("ETCDCTL_CERT", &self.app.cert);
         client.env("ETCDCTL_KEY", &self.app.key);
@@ -417,7 +421,7 @@ impl Trial {
         self.admin.set("other", "1").await.unwrap();
         let revision = self.admin.set("other", "2").await.unwrap();
         let quiet = self.admin.mirror("quiet/").await.unwrap();
-        for _ in 0..5 {
+        for _ in 0..4 {
             is_confirmed_again(&quiet).await;
         }
         let request = CompactionRequest {
