@@ -3,11 +3,12 @@
 //!
 //! * [`extra`]: the keys that only the destination has.
 //! * [`leases`]: the leases of the copied keys.
-//! * [`pages`]: reads a range.
+//! * [`pages`]: reads a range. [`sides`]: the two clusters and their prefixes.
 
 mod extra;
 mod leases;
 mod pages;
+mod sides;
 
 use super::kv::bytes_of;
 use super::options::{Global, MakeMirror};
@@ -19,7 +20,7 @@ use super::terminal::{own_name, word};
 use bytes::Bytes;
 use leases::Leases;
 use pages::Pages;
-use quorate_base::types::{LeaseId, Revision, prefix_end};
+use quorate_base::types::{LeaseId, Revision};
 use quorate_client::{Client, ClientError, Reason, Watch};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
@@ -27,6 +28,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
+use sides::{Sides, under};
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -35,10 +37,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 struct Mirror {
-    source: Client,
-    destination: Client,
-    prefix: Bytes,
-    new_prefix: Bytes,
+    sides: Sides,
     leases: Leases,
     keeps_leases: bool,
     has_met_lease: Cell<bool>,
@@ -68,10 +67,12 @@ pub(super) async fn run(session: &Session, options: &MakeMirror) -> Result<Done,
     let is_etcdctl = own_name() == "etcdctl";
     let mirror = Mirror {
         leases: Leases::new(source.clone(), destination.clone()),
-        source,
-        destination,
-        prefix: bytes_of(prefix),
-        new_prefix,
+        sides: Sides {
+            source,
+            destination,
+            prefix: bytes_of(prefix),
+            new_prefix,
+        },
         keeps_leases: !options.without_lease && !is_etcdctl,
         has_met_lease: Cell::new(false),
         written: Cell::new(0),
@@ -97,21 +98,6 @@ pub(super) async fn run(session: &Session, options: &MakeMirror) -> Result<Done,
         outcome = mirroring => outcome,
         outcome = mirror.report() => outcome,
         failure = mirror.leases.keep_alive() => Err(failure),
-    }
-}
-
-/// A request for the keys with this prefix. An empty prefix stands for all keys.
-fn under(prefix: &Bytes, revision: Revision) -> RangeRequest {
-    let all = Bytes::from_static(&[0]);
-    let (key, range_end) = match prefix.is_empty() {
-        true => (all.clone(), all),
-        false => (prefix.clone(), prefix_end(prefix)),
-    };
-    RangeRequest {
-        key,
-        range_end,
-        revision,
-        ..RangeRequest::default()
     }
 }
 
@@ -148,9 +134,9 @@ impl Mirror {
     async fn source_revision(&self) -> Result<Revision, Failure> {
         let request = RangeRequest {
             count_only: true,
-            ..under(&self.prefix, 0)
+            ..under(&self.sides.prefix, 0)
         };
-        let header = self.source.range(request).await?.header;
+        let header = self.sides.source.range(request).await?.header;
         Ok(header.map_or(0, |header| header.revision))
     }
 
@@ -165,7 +151,7 @@ impl Mirror {
             return Ok(());
         }
         if options.prune {
-            let count = extra::prune(self, revision).await?;
+            let count = extra::prune(&self.sides, revision).await?;
             if count > 0 {
                 complain(&format!(
                     "deleted {} that the source doesn't have",
@@ -174,7 +160,7 @@ impl Mirror {
             }
             return Ok(());
         }
-        let problem = match extra::describe(self, revision).await {
+        let problem = match extra::describe(&self.sides, revision).await {
             Ok(None) => return Ok(()),
             Ok(Some(extra)) => {
                 format!("{extra}. Add --prune to delete them, or --keep-extra to keep them")
@@ -197,7 +183,7 @@ impl Mirror {
         revision: Revision,
         is_wanted: impl Fn(LeaseId) -> bool,
     ) -> Result<(), Failure> {
-        let mut pairs = Pages::new(&self.source, under(&self.prefix, revision));
+        let mut pairs = Pages::new(&self.sides.source, under(&self.sides.prefix, revision));
         while let Some(pair) = pairs.next().await? {
             if is_wanted(pair.lease) {
                 let put = Event {
@@ -213,7 +199,7 @@ impl Mirror {
     /// Writes each revision as one transaction, unless it has more than `max_ops` changes. 0 means no limit.
     async fn follow(&self, start_revision: Revision, max_ops: usize) -> Result<Done, Failure> {
         let max_ops = if max_ops == 0 { usize::MAX } else { max_ops };
-        let RangeRequest { key, range_end, .. } = under(&self.prefix, 0);
+        let RangeRequest { key, range_end, .. } = under(&self.sides.prefix, 0);
         let request = WatchCreateRequest {
             key,
             range_end,
@@ -222,7 +208,7 @@ impl Mirror {
             ..WatchCreateRequest::default()
         };
         let revision = |event: &Event| event.kv.as_ref().map(|kv| kv.mod_revision);
-        let mut watch = Watch::new(&self.source, request).waiting_for_leader();
+        let mut watch = Watch::new(&self.sides.source, request).waiting_for_leader();
         loop {
             let response = tokio::select! {
                 response = watch.next() => response,
@@ -251,7 +237,7 @@ impl Mirror {
             for event in events {
                 request.success.push(self.operation(event).await?);
             }
-            match self.destination.txn(request).await {
+            match self.sides.destination.txn(request).await {
                 Ok(_) => break,
                 Err(error) if error.reason() == Reason::LeaseNotFound => {
                     let leases = events.iter().filter_map(|it| Some(it.kv.as_ref()?.lease));
@@ -273,15 +259,9 @@ impl Mirror {
         }
     }
 
-    /// The name of a source's key in the destination.
-    fn renamed(&self, key: &[u8]) -> Bytes {
-        let rest = key.get(self.prefix.len()..).unwrap_or_default();
-        [&self.new_prefix[..], rest].concat().into()
-    }
-
     async fn operation(&self, event: &Event) -> Result<RequestOp, Failure> {
         let pair = event.kv.clone().unwrap_or_default();
-        let key = self.renamed(&pair.key);
+        let key = self.sides.renamed(&pair.key);
         let request = match event.r#type() {
             EventType::Put => Request::RequestPut(PutRequest {
                 key,
