@@ -86,7 +86,11 @@ impl<'s> Live<'s> {
 
     /// Quorate describes its history. etcd doesn't.
     pub(super) async fn lineage(&self) -> Result<Option<History>, Failure> {
+        if !self.is_quorate {
+            return Ok(None);
+        }
         match self.client.lineage(LineageRequest {}).await {
+            // This is a member of an older release.
             Err(error) if is_unimplemented(&error) => Ok(None),
             answer => Ok(History::decode(&answer?.history)),
         }
