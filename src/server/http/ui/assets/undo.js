@@ -15,7 +15,7 @@ const LISTED_MAX = 10_000;
  *   lease_gone: number, lease_gone_rows: Difference[], locks: number, lock_rows: Difference[]}} Preview
  */
 /**
- * @typedef {{written: number, revision: number, without_lease: number, overtaken: number, too_large: number,
+ * @typedef {{written: number, revision: number, without_lease: number, overtaken: number, too_large: number, to_check: string[],
  *   checked: {complete: boolean, differing: number, missing: number, lease_gone: number, locks: number, deselected: number,
  *   earlier: {keys: number, from: number} | null}}} Undone
  */
@@ -119,6 +119,8 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
   const keys = (/** @type {number} */ count) => counted(count, "key", "keys");
   const missing = `${counted(checked.missing, "key is", "keys are")} still missing.`;
   const differing = `${counted(checked.differing, "key still differs", "keys still differ")} from revision ${grouped(plan.from)}.`;
+  const names = done.to_check.map((key) => shown(key)).join(", ");
+  const leased = `Keys that have their lease again include ${names}. Delete any that is a lock whose holder has finished.`;
   return el(
     "div",
     { class: checked.complete && checked.differing === checked.deselected && !earlier ? "notice good" : "notice" },
@@ -131,6 +133,7 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
       checked.lease_gone > 0 && `Skipped ${keys(checked.lease_gone)} whose lease is gone.`,
       checked.locks > 0 && `Skipped ${keys(checked.locks)} that may belong to a lock or an election.`,
       done.without_lease > 0 && `Restored ${keys(done.without_lease)} without a lease.`,
+      done.to_check.length > 0 && leased,
       checked.differing > checked.missing && differing,
       checked.missing > 0 && missing,
       !checked.differing &&
