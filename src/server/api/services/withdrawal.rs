@@ -175,6 +175,8 @@ impl Leaver for Leaving<'_> {
         match moved.await {
             Ok(_) => Ok(true),
             Err(NodeError::Refused(Refusal::NoSpace | Refusal::OverQuota { .. })) => Ok(false),
+            // The member's own state shows no room, and it can't catch up to confirm that.
+            Err(NodeError::DiskFull | NodeError::Behind) => Ok(false),
             Err(error) => Err(error),
         }
     }
