@@ -13,6 +13,9 @@ pub const PROBE: &str = "probe";
 pub const QUEUE: &str = "lock/queue";
 /// A lock that is never released, so that every caller gives up.
 pub const BLOCKED_QUEUE: &str = "lock/queue-blocked";
+/// After it gives up, a caller of that lock sends this many writes in a row to each of its members. Leaving the queue
+/// takes a member fewer steps than that.
+pub const LEAVING_STEPS: usize = 8;
 /// The error for a token that is unknown or no longer valid.
 pub const INVALID_TOKEN: &str = "invalid auth token";
 

@@ -270,6 +270,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     light_hunt("wins-without-key", &[Workload::Lock], &["pause-leader"]),
     Hunt {
         nodes: Some(3),
+        quick: (2, 8),
         ..light_hunt("leaving-needs-room", &[Workload::Lock], &["over-quota"])
     },
     Hunt {

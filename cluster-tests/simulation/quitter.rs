@@ -5,8 +5,8 @@
 
 use anyhow::{Context as _, Result};
 use futures_util::future::OptionFuture;
-use lab_judges::record::call::{Call, Range, queue_key};
-use lab_judges::workload::{BLOCKED_QUEUE, DEADLINE, Workload};
+use lab_judges::record::call::{Call, Range, Txn, queue_key};
+use lab_judges::workload::{BLOCKED_QUEUE, DEADLINE, LEAVING_STEPS, Workload};
 use lab_runs::caller::Caller;
 use lab_runs::dial;
 use lab_runs::workload::client::{Client, ClientContext};
@@ -14,12 +14,12 @@ use quorate_proto::quorate::teams_client::TeamsClient;
 use quorate_proto::quorate::{QuotaRemoveRequest, QuotaSetRequest};
 use rand::RngExt;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Endpoint;
 
 /// The first number that no other client of the workload has.
 const FIRST_CLIENT: usize = 9;
-const PACE: Duration = Duration::from_millis(300);
+const PACE: Duration = Duration::from_millis(100);
 /// Longer than any run.
 const TTL: i64 = 86_400;
 /// The time from the first call to the retry, and from the retry to the full quota.
@@ -27,30 +27,44 @@ const STEP: Duration = Duration::from_millis(100);
 
 /// Acts until the run is over.
 pub(super) async fn work(context: ClientContext) {
-    let [mut client, mut other] =
-        [0, 1].map(|it| Client::new(&context, Workload::Lock.name(), FIRST_CLIENT + it, PACE));
+    let new = |it| Client::new(&context, Workload::Lock.name(), FIRST_CLIENT + it, PACE).pinned();
+    let [mut client, mut other] = [0, 1].map(new);
     let (prefix, mut round) = (format!("{BLOCKED_QUEUE}/"), 0);
     let (mut is_blocked, mut may_be_full) = (false, false);
     while client.turn().await {
         round += 1;
+        client.switch_member();
+        other.switch_member();
+        let node = client.node();
         if !is_blocked {
             let put = client.put(queue_key(BLOCKED_QUEUE, 0), format!("quitter.{round}"));
             is_blocked = put.await.is_some();
         } else if may_be_full {
-            may_be_full = set_quota(&context, client.node(), &prefix, None)
-                .await
-                .is_err();
-            client.switch_member();
-        } else if client.range(Range::prefix(prefix.clone())).await.is_some() && !context.is_over()
-        {
-            may_be_full = client.random.random_bool(0.5);
-            let node = client.node();
+            may_be_full = set_quota(&context, node, &prefix, None).await.is_err();
+        } else {
+            may_be_full = client.random.random_bool(0.7);
             let fill = may_be_full.then_some(async {
                 sleep(2 * STEP).await;
                 // Faults, and other quotas that overlap this one, make the call fail.
                 drop(set_quota(&context, node, &prefix, Some(1)).await);
             });
             give_up(&mut client, &mut other, OptionFuture::from(fill)).await;
+            tokio::join!(pace_member(&mut client), pace_member(&mut other));
+            if !context.is_over() {
+                client.range(Range::prefix(prefix.clone())).await;
+            }
+        }
+    }
+}
+
+/// Shows that the member has had the time to withdraw the key. Deletes work under every quota.
+async fn pace_member(client: &mut Client) {
+    for _ in 0..LEAVING_STEPS {
+        let delete = Txn::delete(Range::one(BLOCKED_QUEUE));
+        if !client.context.sleep(Instant::now() + STEP / 2).await
+            || client.txn(delete).await.is_none()
+        {
+            return;
         }
     }
 }
@@ -71,7 +85,7 @@ async fn give_up(client: &mut Client, other: &mut Client, meanwhile: impl Future
         lease,
         value: (client.random.random_bool(0.5)).then(|| client.name().to_owned()),
     };
-    let [first, second] = [(); 2].map(|()| STEP.mul_f64(client.random.random_range(1.0..8.0)));
+    let [first, second] = [(); 2].map(|()| STEP.mul_f64(client.random.random_range(1.0..5.0)));
     let retry = async {
         sleep(STEP).await;
         other.ask_until(call.clone(), sleep(second)).await
