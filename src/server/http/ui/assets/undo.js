@@ -119,8 +119,8 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
   const keys = (/** @type {number} */ count) => counted(count, "key", "keys");
   const missing = `${counted(checked.missing, "key is", "keys are")} still missing.`;
   const differing = `${counted(checked.differing, "key still differs", "keys still differ")} from revision ${grouped(plan.from)}.`;
-  const names = done.to_check.map((key) => shown(key)).join(", ");
-  const leased = `Keys that have their lease again include ${names}. Delete any that is a lock whose holder has finished.`;
+  const leased = done.to_check.slice(0, 20).map((key) => shown(key));
+  const check = `Restored ${keys(done.to_check.length)} with a lease, such as ${leased.join(", ")}. Delete any that is a released lock.`;
   return el(
     "div",
     { class: checked.complete && checked.differing === checked.deselected && !earlier ? "notice good" : "notice" },
@@ -133,7 +133,7 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
       checked.lease_gone > 0 && `Skipped ${keys(checked.lease_gone)} whose lease is gone.`,
       checked.locks > 0 && `Skipped ${keys(checked.locks)} that may belong to a lock or an election.`,
       done.without_lease > 0 && `Restored ${keys(done.without_lease)} without a lease.`,
-      done.to_check.length > 0 && leased,
+      leased.length > 0 && check,
       checked.differing > checked.missing && differing,
       checked.missing > 0 && missing,
       !checked.differing &&
