@@ -62,8 +62,8 @@ const TABLE: &[(&str, [Then; 3])] = &[
     ),
     ("shell", [Follows, Follows, REJECTED]),
     ("lease keep-alive LEASE", [Stays, EXPIRED, REJECTED]),
-    ("lock own", [Stays, Ends("Error"), Ends("Error")]),
-    ("lock taken", [Stays, Ends("Error"), Ends("Error")]),
+    ("lock --ttl 60 own", [Stays, Ends("Error"), Ends("Error")]),
+    ("lock --ttl 60 taken", [Stays, Ends("Error"), Ends("Error")]),
     ("elect seat me", [Stays, Ends("Error"), Ends("Error")]),
 ];
 
