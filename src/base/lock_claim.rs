@@ -227,7 +227,19 @@ mod tests {
                 }
                 (Stage::Ended, ..) => {}
             }
-            self.calls[call] = (claim, self.seen(), stage);
+            self.set(call, claim, stage);
+        }
+
+        /// Forgets what a call no longer needs, so that equal states are visited only once.
+        fn set(&mut self, call: usize, claim: Claim, stage: Stage) {
+            let written = None;
+            self.calls[call] = match stage {
+                Stage::Running => (claim, self.seen(), stage),
+                _ if stage == Stage::Ended || claim.withdrawal.is_none() => {
+                    (Claim::new(LEASE), None, Stage::Ended)
+                }
+                _ => (Claim { written, ..claim }, None, stage),
+            };
         }
 
         /// Gives up during a write, and never learns whether that was applied.
@@ -239,7 +251,7 @@ mod tests {
             if let Some(seen) = self.seen() {
                 claim.may_have_written(before, seen);
             }
-            self.calls[call] = (claim, self.seen(), Stage::Doubting);
+            self.set(call, claim, Stage::Doubting);
         }
 
         fn successors(&self) -> Vec<Self> {
@@ -263,7 +275,9 @@ mod tests {
             for call in 0..self.calls.len() {
                 all.push(changed(&|it| it.advance(call)));
                 if self.calls[call].2 == Stage::Running {
-                    all.push(changed(&|it| it.calls[call].2 = Stage::Leaving));
+                    all.push(changed(&|it| {
+                        it.set(call, it.calls[call].0, Stage::Leaving);
+                    }));
                 }
             }
             all
