@@ -16,8 +16,9 @@ rust_tests() {
     # The same sources must get the same verdict. Long runs and a plain `cargo test` look for new inputs.
     [ -n "$LONG" ] || export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
     # The test programs print each test's duration only with this variable. Cargo must not see it, or it would rebuild.
+    # A background job or `nohup` ignores some signals, and so would the commands that the tests send them to.
     cargo test --locked --workspace --features quorate/canaries --no-fail-fast \
-        --config 'target."cfg(all())".runner = ["env", "RUSTC_BOOTSTRAP=1"]' \
+        --config 'target."cfg(all())".runner = ["env", "--default-signal=HUP,INT,QUIT", "RUSTC_BOOTSTRAP=1"]' \
         -- -Z unstable-options --report-time --test-threads "${RUST_TEST_THREADS:-$((2 * $(nproc)))}" "$@"
 }
 
