@@ -86,13 +86,13 @@ impl Router {
                     reached("write-answered-from-own-log");
                     return batch.answer(Ok(AppliedBatch { at, replies }));
                 }
-                None => {
+                None | Some(Fate::Unknown) => {
                     reached("write-outcome-unknown");
-                    return self.follow(batch.time_out(NodeError::TimeoutLeaderFail), awaited);
-                }
-                Some(Fate::Unknown) => {
-                    reached("write-outcome-unknown");
-                    return batch.answer(Err(NodeError::TimeoutLeaderFail));
+                    let error = NodeError::TimeoutLeaderFail;
+                    return match fate {
+                        None => self.follow(batch.time_out(error), awaited),
+                        Some(_) => batch.answer(Err(error)),
+                    };
                 }
                 Some(Fate::Lost) => {
                     reached("write-proposed-again");
