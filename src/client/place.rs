@@ -19,7 +19,7 @@
 
 use super::error::ClientError;
 use super::reason::Reason;
-use super::seats::{REJECTED_PAUSE, Seat, Seats};
+use super::seats::{Seat, Seats, pause_after_rejection};
 use super::session::Session;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
@@ -204,7 +204,7 @@ impl Place<'_> {
             match woken {
                 Ok(()) => {}
                 Err(error) if error.is_passing() => self.seat.key().client.pause().await,
-                Err(_) => sleep(REJECTED_PAUSE).await,
+                Err(_) => pause_after_rejection(&self.seat.key().client).await,
             }
         }
     }

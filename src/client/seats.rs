@@ -3,6 +3,7 @@
 //! Only the session uses its lease. So unlike a member, it knows whether another call needs a key, even after a write
 //! whose outcome is unknown.
 
+use super::backoff::{Backoff, LONGEST};
 use super::error::ClientError;
 use super::queue_key::QueueKey;
 use super::retry::Client;
@@ -13,12 +14,14 @@ use quorate_base::types::{LeaseId, Revision};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 use tokio::sync::watch;
 
 /// The pause after a rejection that there is no caller to report to, such as an alarm's. The client's own pause doesn't
 /// grow while other calls succeed.
-pub(super) const REJECTED_PAUSE: Duration = Duration::from_secs(1);
+pub(super) async fn pause_after_rejection(client: &Client) {
+    let pause = Backoff::between(LONGEST, LONGEST).next(client.randomness());
+    tokio::time::sleep(pause).await;
+}
 
 #[derive(Clone)]
 pub(super) struct Seats {
@@ -160,7 +163,7 @@ impl SharedKey {
                 match clean().await {
                     Ok(()) => {}
                     Err(error) if error.is_passing() => self.key.client.pause().await,
-                    Err(_) => tokio::time::sleep(REJECTED_PAUSE).await,
+                    Err(_) => pause_after_rejection(&self.key.client).await,
                 }
             }
         };

@@ -1,5 +1,6 @@
 //! A read-modify-write that never applies twice, and never hides an unknown outcome.
 
+use super::backoff::Backoff;
 use super::error::WriteError;
 use super::feed::Change;
 use super::fields::{copy, revision_of};
@@ -23,6 +24,7 @@ impl Client {
         mut change: impl FnMut(Option<&KeyValue>) -> Option<V>,
     ) -> Result<Option<Bytes>, WriteError> {
         let (key, mut known) = (copy(key), None);
+        let (mut has_lost, mut backoff) = (false, Backoff::default());
         loop {
             let (revision, old) = match known.take() {
                 Some(known) => known,
@@ -43,7 +45,12 @@ impl Client {
             let swap = swap.otherwise(Op::get(&key));
             match Box::pin(swap.clone().commit()).await {
                 Ok(done) if done.succeeded => return Ok(Some(new)),
-                Ok(mut failed) => known = Some((failed.revision, failed.found.pop())),
+                Ok(mut failed) if !has_lost => {
+                    has_lost = true;
+                    known = Some((failed.revision, failed.found.pop()));
+                }
+                // Callers that keep colliding spread out. The value is read again, because it ages during the pause.
+                Ok(_) => tokio::time::sleep(backoff.next(self.randomness())).await,
                 // Only an update of an existing key can be retried. If a creation succeeded and another client then
                 // deleted the key, the retry would succeed too.
                 Err(unknown @ WriteError::Unknown(_)) if old.is_some() => {
