@@ -515,6 +515,29 @@ async fn make_mirror_copies_a_prefix_and_follows_it() {
 }
 
 #[tokio::test]
+async fn make_mirror_exits_if_the_destination_has_lost_its_data() {
+    let (source, mut copy) = (Server::started(&[]), Server::started(&[]));
+    for line in ["put a/1 v", "put a/2 v", "put a/3 v"] {
+        out(&source, line);
+    }
+    let line = format!(
+        "$Q make-mirror --prefix a/ {}; echo code $?; read line",
+        copy.place.endpoint
+    );
+    let mirror = Terminal::run(&source, &line);
+    eventually("the copy", async || {
+        (out(&copy, "get a/3") == "a/3\nv\n").then_some(())
+    })
+    .await;
+    copy.kill();
+    std::fs::remove_dir_all(&copy.place.data_dir).unwrap();
+    copy.spawn_again(crate::harness::process::serve(), &[]);
+    copy.becomes_ready();
+    out(&source, "put a/4 v");
+    has(&mirror.expect("code 1"), "the destination was replaced");
+}
+
+#[tokio::test]
 async fn make_mirror_deletes_or_keeps_extra_keys_only_if_told_to() {
     let (source, copy) = (Server::started(&[]), Server::started(&[]));
     out(&source, "put a/1 v");

@@ -24,7 +24,8 @@ use quorate_base::types::{LeaseId, Revision};
 use quorate_client::{Client, ClientError, Reason, Watch};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader, TxnRequest,
+    WatchCreateRequest,
 };
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
@@ -33,6 +34,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 const REPORT_EVERY: Duration = Duration::from_secs(30);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The default timeout is long, so that a mirror outlasts an outage of either cluster.
 const TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -42,6 +44,8 @@ struct Mirror {
     keeps_leases: bool,
     has_met_lease: Cell<bool>,
     written: Cell<usize>,
+    /// The header of the destination's last answer to a write.
+    last_write: Cell<ResponseHeader>,
 }
 
 pub(super) async fn run(session: &Session, options: &MakeMirror) -> Result<Done, Failure> {
@@ -76,6 +80,7 @@ pub(super) async fn run(session: &Session, options: &MakeMirror) -> Result<Done,
         keeps_leases: !options.without_lease && !is_etcdctl,
         has_met_lease: Cell::new(false),
         written: Cell::new(0),
+        last_write: Cell::default(),
     };
     let mirroring = Box::pin(async {
         let start = if options.rev > 1 {
@@ -128,6 +133,18 @@ async fn connect(session: &Session) -> Result<Client, Failure> {
     session.client().await?;
     let timeout = session.global.command_timeout.unwrap_or(TIMEOUT);
     session.client_with_timeout(&session.global.endpoints, timeout)
+}
+
+/// Fails if the destination has lost what it had at the time of `before`. A proxy can leave out the cluster's ID.
+fn check_same_history(before: &ResponseHeader, now: &ResponseHeader) -> Result<(), Failure> {
+    let is_other =
+        before.cluster_id != now.cluster_id && before.cluster_id != 0 && now.cluster_id != 0;
+    match is_other || now.revision < before.revision {
+        true => Err(Failure::error(
+            "the destination was replaced or restored, so it may lack keys. Run make-mirror again, without --rev, to copy them",
+        )),
+        false => Ok(()),
+    }
 }
 
 impl Mirror {
@@ -238,7 +255,11 @@ impl Mirror {
                 request.success.push(self.operation(event).await?);
             }
             match self.sides.destination.txn(request).await {
-                Ok(_) => break,
+                Ok(response) => {
+                    let header = response.header.unwrap_or_default();
+                    check_same_history(&self.last_write.replace(header), &header)?;
+                    break;
+                }
                 Err(error) if error.reason() == Reason::LeaseNotFound => {
                     let leases = events.iter().filter_map(|it| Some(it.kv.as_ref()?.lease));
                     leases
@@ -256,6 +277,16 @@ impl Mirror {
         loop {
             tokio::time::sleep(REPORT_EVERY).await;
             write_out(format!("{}\n", self.written.get()).as_bytes())?;
+            // A quiet source causes no write. Errors are left to the writes, because the user may not be allowed to read.
+            let before = self.last_write.get();
+            let probe = self.sides.destination.range(RangeRequest {
+                key: under(&self.sides.new_prefix, 0).key,
+                count_only: true,
+                ..RangeRequest::default()
+            });
+            if let Ok(Ok(response)) = tokio::time::timeout(PROBE_TIMEOUT, probe).await {
+                check_same_history(&before, &response.header.unwrap_or_default())?;
+            }
         }
     }
 
