@@ -94,7 +94,7 @@ impl Cluster {
         let authority = Authority::new(dir.path(), "ca");
         let own = authority.issue("member", "", &["127.0.0.1"]);
         let app = authority.issue_as("app", &["app"], |it| {
-            it.serial_number = Some(APP_SERIAL.into())
+            it.serial_number = Some(APP_SERIAL.into());
         });
         let list = authority.revoke("list", &[]);
         let places = [(); 3].map(|()| Place::new());
@@ -274,7 +274,7 @@ async fn run_stream(
         "watch_prefix()" => log.drain(client.watch_prefix("data/").await?).await?,
         "watch_prefix_after()" => {
             log.drain(client.watch_prefix_after("data/", revision))
-                .await?
+                .await?;
         }
         "watch_leader()" => log.drain(client.watch_leader("chair")).await?,
         "Watch" => {

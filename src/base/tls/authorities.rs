@@ -7,6 +7,8 @@ use anyhow::Context;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::CertificateDer;
 use std::collections::BTreeSet;
+use x509_cert::der::Decode;
+use x509_cert::name::Name;
 
 /// No real hierarchy is deeper. The limit bounds the work for a file whose CAs all sign each other.
 const DEPTH_MAX: usize = 6;
@@ -140,6 +142,16 @@ impl Authorities {
         old
     }
 
+    /// The names of the CAs whose keys pass `is_wanted`.
+    pub(super) fn names(&self, is_wanted: impl Fn(&KeyId) -> bool) -> Vec<String> {
+        let wanted = self
+            .0
+            .iter()
+            .filter(|it| it.is_authority() && is_wanted(&it.key));
+        let names = wanted.filter_map(|it| Name::from_der(&it.certificate.subject).ok());
+        names.map(|it| it.to_string()).collect()
+    }
+
     /// The keys of which any one in a CA file is enough to verify this chain.
     pub(super) fn sufficient_for(&self, chain: &Chain) -> BTreeSet<KeyId> {
         let anchors = (0..self.0.len()).filter(|at| self.0[*at].key == chain.anchor);
@@ -157,8 +169,20 @@ impl ListSigners {
         self.0.iter().map(key_of).collect()
     }
 
-    pub(super) fn of(&self, list: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> Option<KeyId> {
+    /// The key that has signed `list`. Some signatures can't be checked, such as those with SHA-1. A list can only reject,
+    /// so its `issuer` then decides, provided that only one key has that name.
+    pub(super) fn of(
+        &self,
+        list: &[u8],
+        issuer: &[u8],
+        algorithms: &WebPkiSupportedAlgorithms,
+    ) -> Option<KeyId> {
         let signed = Signed::read(list).ok()?;
+        if !signed.is_checkable(algorithms) {
+            let named = self.0.iter().filter(|it| it.subject == issuer);
+            let mut keys = BTreeSet::from_iter(named.map(key_of));
+            return keys.pop_first().filter(|_| keys.is_empty());
+        }
         let signer = self.0.iter().find(|it| signed.is_by(it, algorithms));
         signer.map(key_of)
     }

@@ -194,6 +194,11 @@ impl<'c> Signed<'c> {
         })
     }
 
+    pub(super) fn is_checkable(&self, algorithms: &WebPkiSupportedAlgorithms) -> bool {
+        let mut all = algorithms.all.iter();
+        all.any(|it| *it.signature_alg_id() == *self.algorithm)
+    }
+
     pub(super) fn is_by(
         &self,
         signer: &Certificate,

@@ -141,9 +141,9 @@ impl LiveTrust {
         Some(self.latest()?.revocations.clone())
     }
 
-    /// Whether the CA file has a CA that a newer one is replacing.
-    pub fn has_old_authority(&self) -> bool {
-        self.latest().is_some_and(|it| it.has_old_authority())
+    /// `None` unless the CA file has a CA that a newer one is replacing.
+    pub fn succession(&self) -> Option<super::Succession> {
+        self.latest()?.succession()
     }
 
     /// Whether removing the old CAs would lock out a certificate with these [`authorities`](super::Reliance).

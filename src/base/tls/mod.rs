@@ -60,3 +60,4 @@ pub use live_trust::{LiveTrust, read_revocations};
 pub use record::RevocationRecord;
 pub use revocation::{ListDigest, Revocations};
 pub use server::{Caller, Callers, ServerTls};
+pub use trust::Succession;

@@ -77,6 +77,8 @@ pub(super) fn hex(bytes: &[u8]) -> String {
 }
 
 pub(super) struct List {
+    /// In DER.
+    pub(super) issuer: Vec<u8>,
     /// Only for messages.
     pub(super) issuer_name: String,
     pub(super) serials: Serials,
@@ -102,8 +104,10 @@ impl List {
                 serials.extend(entry.first().map(|number| number.value().to_vec()));
             }
         }
-        let name = Name::from_der(&issuer.to_der()?);
+        let issuer = issuer.to_der()?;
+        let name = Name::from_der(&issuer);
         Ok(Some(Self {
+            issuer,
             issuer_name: name.map(|it| it.to_string()).unwrap_or_default(),
             serials,
         }))

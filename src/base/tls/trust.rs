@@ -32,6 +32,12 @@ type Verified = (Arc<Chain>, Period);
 /// Accepts or rejects a chain, given the position in the CA file at which it arrives.
 type Judge<'j> = &'j dyn Fn(&Chain, usize) -> Result<Period, webpki::Error>;
 
+/// The names of the CAs in a file in which newer ones are replacing older ones.
+pub struct Succession {
+    pub old: Vec<String>,
+    pub new: Vec<String>,
+}
+
 /// The trusted CAs and the revoked certificates, as of one reading of the files.
 pub(super) struct Trust {
     authorities: Authorities,
@@ -123,7 +129,7 @@ impl Trust {
         for der in lists {
             let list = List::read(der).context("not a certificate revocation list")?;
             let list = list.context("the certificate revocation list has no issuer")?;
-            match signers.of(der, &self.algorithms) {
+            match signers.of(der, &list.issuer, &self.algorithms) {
                 Some(key) => in_file.entry(key).or_default().extend(list.serials),
                 None => {
                     revoked.of_unknown_origin.extend(list.serials);
@@ -348,8 +354,11 @@ impl Trust {
         self.authorities.sufficient_for(chain)
     }
 
-    pub(super) fn has_old_authority(&self) -> bool {
-        !self.old.is_empty()
+    pub(super) fn succession(&self) -> Option<Succession> {
+        (!self.old.is_empty()).then(|| Succession {
+            old: self.authorities.names(|key| self.old.contains(key)),
+            new: self.authorities.names(|key| !self.old.contains(key)),
+        })
     }
 
     /// Whether removing the old CAs would lock out a chain for which any one of these keys is sufficient.

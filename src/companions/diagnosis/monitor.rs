@@ -219,7 +219,7 @@ impl Monitor {
 
     async fn old_authority(&self, peers: &[Member], is_root: bool) -> Option<Advice> {
         let tls = &self.own.tls;
-        tls.trusts().find(|it| it.1.has_old_authority())?;
+        tls.trusts().find_map(|it| it.1.succession())?;
         let (mut uses, mut silent) = (Vec::new(), Vec::new());
         for (member, answer) in self.node.inspector.client_uses(Instant::now() + TICK).await {
             let reported = answer.map(|it| it.certificates).unwrap_or_default();
@@ -229,7 +229,9 @@ impl Monitor {
                 false => silent.extend(peers.iter().find(|it| it.id == member).map(Member::label)),
             }
         }
-        old_authority::advice(|it| old_authority::is_old(tls, it), &uses, &silent, is_root)
+        let is_old = |it: &CertificateUse| old_authority::is_old(tls, it);
+        let locked_out = old_authority::locked_out(is_old, &uses, &silent, is_root);
+        Some(old_authority::advice(tls, locked_out, &uses))
     }
 
     async fn fresh_report(&self) -> Report {

@@ -4,7 +4,7 @@
 use super::advice::{Advice, OLD_CA};
 use super::self_check::Certificates;
 use super::text::{agreeing, duration_text, listed};
-use quorate_base::tls::{Caller, Reliance, ServerTls};
+use quorate_base::tls::{Caller, Reliance, ServerTls, Succession};
 use quorate_proto::peer::CertificateUse;
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
@@ -45,26 +45,58 @@ pub(super) fn uses(tls: &Certificates, name: &str) -> Vec<CertificateUse> {
     clients.map(of_client).chain(own).collect()
 }
 
-/// This member's CA files decide, because the member that reported the use may not have the new CA yet.
-pub(super) fn is_old(tls: &Certificates, used: &CertificateUse) -> bool {
-    let port = if used.is_for_peers() {
+fn port_of(used: &CertificateUse) -> &'static str {
+    if used.is_for_peers() {
         "peer"
     } else {
         "client"
-    };
+    }
+}
+
+/// This member's CA files decide, because the member that reported the use may not have the new CA yet.
+pub(super) fn is_old(tls: &Certificates, used: &CertificateUse) -> bool {
+    let port = port_of(used);
     let authorities = Vec::from_iter(used.authorities.iter().map(|it| &it[..]));
     tls.trusts()
         .any(|(name, trust)| name == port && trust.needs_old_authority(&authorities))
 }
 
+/// Says which CAs count as old, and how many need the others. Start dates can't tell in which direction somebody is moving,
+/// so silence could be taken for permission to remove the wrong CA.
+pub(super) fn advice(
+    tls: &Certificates,
+    locked_out: Option<String>,
+    uses: &[CertificateUse],
+) -> Advice {
+    let names = |all: Vec<String>| listed(&Vec::from_iter(all.iter().map(|it| format!("{it:?}"))));
+    let ports = tls.trusts().filter_map(|(port, trust)| {
+        let Succession { old, new } = trust.succession()?;
+        let users = uses
+            .iter()
+            .filter(|it| port_of(it) == port && !it.authorities.is_empty() && !is_old(tls, it));
+        let users = BTreeSet::from_iter(users.map(|it| (&it.common_name, &it.host))).len();
+        Some(format!(
+            " On the {port} port, the older CA is {}. The newer one is {}, which {users} {}.",
+            names(old),
+            names(new),
+            agreeing(users, "member or client needs", "members and clients need")
+        ))
+    });
+    let first = locked_out.unwrap_or_else(|| "Nobody needs the older CA any more.".to_owned());
+    Advice {
+        kind: OLD_CA.to_owned(),
+        text: first + &String::from_iter(ports),
+    }
+}
+
 /// `uses` lists the certificate uses that all members except the `silent` ones have reported. A client counts as
 /// migrated if it has closed its connections that needed an old CA, and has since opened one with another CA.
-pub(super) fn advice(
+pub(super) fn locked_out(
     is_old: impl Fn(&CertificateUse) -> bool,
     uses: &[CertificateUse],
     silent: &[String],
     is_root: bool,
-) -> Option<Advice> {
+) -> Option<String> {
     let (with_old, with_new): (Vec<_>, Vec<_>) = uses.iter().partition(|it| is_old(it));
     let (members, with_old): (Vec<_>, Vec<_>) = with_old.into_iter().partition(|it| it.is_own);
     let members = BTreeSet::from_iter(members.iter().map(|it| &it.common_name));
@@ -105,9 +137,7 @@ pub(super) fn advice(
     });
     let names = Vec::from_iter(members.chain(names).chain(more).chain(unknown));
     names.first()?;
-    Some(Advice {
-        kind: OLD_CA.to_owned(),
-        text: match is_root {
+    Some(match is_root {
             true => format!(
                 "Removing the old CA would lock out: {}.",
                 listed(&names)
@@ -116,7 +146,6 @@ pub(super) fn advice(
                 "Removing the old CA could lock out members or clients. The root role sees their names here."
                     .to_owned()
             }
-        },
     })
 }
 
@@ -136,9 +165,7 @@ mod tests {
     }
 
     fn text(uses: &[CertificateUse], silent: &[String], is_root: bool) -> String {
-        advice(|it| it.authorities[0][..] == [0], uses, silent, is_root)
-            .unwrap_or_default()
-            .text
+        locked_out(|it| it.authorities[0][..] == [0], uses, silent, is_root).unwrap_or_default()
     }
 
     #[test]

@@ -139,13 +139,13 @@ fn write_files(dir: &Path) {
     root.again("root-by-other", Some(&other), |_| {});
     root.again("root-expired", None, expired);
     root.again("root-early", None, |it| {
-        it.not_before = date_time_ymd(3000, 1, 1)
+        it.not_before = date_time_ymd(3000, 1, 1);
     });
     root.again("root-without-intermediates", None, |it| {
-        it.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))
+        it.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     });
     root.again("root-for-email", None, |it| {
-        it.extended_key_usages = vec![ExtendedKeyUsagePurpose::EmailProtection]
+        it.extended_key_usages = vec![ExtendedKeyUsagePurpose::EmailProtection];
     });
     let leaf = |it: &mut CertificateParams| {
         numbered(LEAF)(it);
@@ -309,6 +309,28 @@ async fn lists_from_openssl_cfssl_and_go_belong_to_their_ca_and_apply_to_version
                 case.is_accepted_by_openssl(),
             ];
             assert_eq!(verdicts, [name.starts_with("good"); 2], "{program}: {name}");
+        }
+    }
+}
+
+#[test]
+fn list_whose_signature_cannot_be_checked_belongs_to_the_only_ca_with_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/revocation-lists");
+    let file = |other: &str| {
+        join(
+            &dir.path().join(other),
+            [data.join("rsa.crt"), data.join(other)],
+        )
+    };
+    for list in ["sha1.crl", "pss.crl"] {
+        for (other, unknown) in [("ca.crt", 0), ("rsa-twin.crt", 1)] {
+            let read = quorate::tls::read_revocations(&file(other), &data.join(list)).unwrap();
+            assert_eq!(
+                (read.lists.len(), read.unknown_issuers.len()),
+                (1, unknown),
+                "{list}, {other}"
+            );
         }
     }
 }

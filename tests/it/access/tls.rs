@@ -273,7 +273,7 @@ async fn dialed_connection_closes_when_its_server_is_revoked_or_no_longer_truste
     for is_revoked in [true, false] {
         let (dir, authority, caller) = fixture();
         let member = authority.issue_as("server", &["member"], |it| {
-            it.serial_number = Some(5.into())
+            it.serial_number = Some(5.into());
         });
         let port = Port::for_clients(port_with(&member, &authority)).await;
         let (listed, other) = (

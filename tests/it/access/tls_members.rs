@@ -299,7 +299,7 @@ async fn revoked_member_receives_no_later_write() {
             with_secure_urls(certificates.protect(cluster.config(number), Ports::Secure));
         let host = format!("peer-{number}");
         let own = authority.issue_as(&host, &[&host], |it| {
-            it.serial_number = Some((10 + number as u64).into())
+            it.serial_number = Some((10 + number as u64).into());
         });
         config.peer_tls.certificate = Some(own);
         config.peer_tls.crl_file = Some(authority.revoke(&format!("{number}.crl"), &[]));
@@ -359,6 +359,10 @@ async fn users_of_an_old_ca_are_named_on_both_ports_although_the_new_one_has_its
     new.issue("peer", "peer", &["peer-0"]);
     let report = diagnosis_with(&cluster, 0, r#"lock out: \"app\" at"#).await;
     assert!(!report.contains("the member n0"), "{report}");
+    // This is for somebody who is moving the other way, to a root with an earlier start date.
+    let peers =
+        r#"peer port, the older CA is \"CN=ca\". The newer one is \"CN=ca\", which 1 member"#;
+    assert!(report.contains(peers), "{report}");
 }
 
 #[tokio::test]
