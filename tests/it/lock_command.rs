@@ -73,8 +73,8 @@ fn is_held(server: &Server, key: &str) -> bool {
 }
 
 /// Prints the signals that it receives, and exits with 7 after SIGUSR2.
-const REPORTS_SIGNALS: &str = "for s in HUP INT QUIT TERM USR1; do trap \"echo $s\" $s; done; trap 'exit 7' USR2; ready; \
-                               for _ in $(seq 900); do sleep 0.05; done";
+const REPORTS_SIGNALS: &str = "for s in HUP INT QUIT TERM USR1; do trap \"echo $s\" $s; done; trap 'exit 7' USR2; \
+                               turns=$(seq 900); ready; for _ in $turns; do sleep 0.05; done";
 
 const CLEANS_UP: &str =
     "trap 'sleep 0.1 && echo cleaned up; exit' TERM; (ready; sleep 45; echo finished) & wait";
@@ -245,6 +245,14 @@ fn signal_to_the_process_group_reaches_the_command_once() {
     }
     signal(&holder.child, Signal::USR2);
     assert_eq!(holder.end_with(Some(7)).0, "");
+}
+
+#[test]
+fn signal_to_the_guard_reaches_the_command() {
+    let server = Server::started(&[]);
+    // The guard ignores the signals of its first moments, so the script repeats its own.
+    let script = "trap 'exit 7' TERM; ready; for _ in $(seq 900); do kill $PPID; sleep 0.05; done";
+    Holder::start(server.client(), "lock job", script).end_with(Some(7));
 }
 
 #[test]

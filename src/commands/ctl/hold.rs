@@ -53,8 +53,16 @@ impl Claim<'_> {
         let mut signals = Signals::listen()?;
         let mut lease = client::Session::begin(session.client().await?, self.ttl_seconds).await?;
         let held = self.hold(session, &mut lease, &mut signals).await;
-        // Ignore errors, because the lease will expire if it can't be revoked.
-        lease.end().await.unwrap_or_default();
+        // The lease will expire if it can't be revoked. Other causes than this one have been reported by now.
+        if lease
+            .end()
+            .await
+            .is_err_and(|it| it.reason() == Reason::PermissionDenied)
+        {
+            complain(
+                "This user may no longer delete its key, so the key stays until its lease expires.",
+            );
+        }
         held.map(|()| Done::default())
     }
 

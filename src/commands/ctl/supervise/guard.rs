@@ -10,13 +10,14 @@
 
 use super::family::{Family, STOP_GRACE};
 use super::helper::{self, Link};
-use super::relay::PASSED_ON;
+use super::relay::{PASSED_ON, SPREAD};
 use crate::exec::{self, Ended};
 use crate::outcome::complain;
 use crate::signal::Caught;
-use quorate_base::env::process::{adopt_orphans, children};
+use quorate_base::env::process::{adopt_orphans, children, send_signal};
 use rustix::process::{WaitOptions, setsid, wait};
 use serde_json::{Value, json};
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io;
@@ -107,8 +108,7 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
         mut incoming,
         mut outgoing,
     } = link;
-    // A service manager sends its signals to every process of the service.
-    let _caught = Caught::of(&PASSED_ON)?;
+    let mut caught = Caught::of(&PASSED_ON)?;
     let mut exits = signal(SignalKind::child())?;
     adopt_orphans().unwrap_or_default();
     outgoing.send(Value::Null).await;
@@ -127,10 +127,12 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     // session would make the kernel obey Ctrl-Z even if there is no shell to resume the command.
     setsid().ok();
     outgoing.send(command).await;
+    let is_running = Cell::new(true);
     let reap = async {
         loop {
             while let Ok(Some((id, status))) = wait(WaitOptions::NOHANG) {
                 if id.as_raw_nonzero().get().cast_unsigned() == command {
+                    is_running.set(false);
                     outgoing.send(status.as_raw()).await;
                 }
             }
@@ -148,6 +150,7 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     let is_dismissed = tokio::select! {
         message = last_message => message.is_some(),
         never = reap => never,
+        never = pass_on_own_signals(&mut caught, command, &is_running) => match never {},
     };
     let family = Family {
         guard: std::process::id(),
@@ -163,4 +166,25 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+/// The guard is in no group, so a signal for it was sent to a list of processes, as by `kill $(pidof quorate)`. That list
+/// has the witness too, so `lock` doesn't pass the signal on. Only systemd's list is known to include the command.
+async fn pass_on_own_signals(
+    caught: &mut Caught,
+    command: u32,
+    is_running: &Cell<bool>,
+) -> Infallible {
+    let is_service = std::env::var_os("INVOCATION_ID").is_some();
+    // Earlier signals may have been sent to the group that the guard has just left.
+    sleep(SPREAD).await;
+    for signal in PASSED_ON {
+        caught.take(signal);
+    }
+    loop {
+        let signal = caught.next().await;
+        if is_running.get() && !is_service {
+            send_signal(command, signal);
+        }
+    }
 }

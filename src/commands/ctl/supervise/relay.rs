@@ -27,7 +27,7 @@ pub(super) const PASSED_ON: [Signal; 6] = [
 ];
 const ASK_TO_STOP: [Signal; 4] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM];
 /// How long the witness waits for a signal. A service manager signals its processes one after another.
-const SPREAD: Duration = Duration::from_millis(50);
+pub(super) const SPREAD: Duration = Duration::from_millis(50);
 
 pub(super) struct Relay {
     caught: Caught,
