@@ -531,7 +531,7 @@ async fn make_mirror_exits_if_the_destination_has_lost_its_data() {
     .await;
     copy.kill();
     std::fs::remove_dir_all(&copy.place.data_dir).unwrap();
-    copy.spawn_again(crate::harness::process::serve(), &[]);
+    copy.spawn_again(serve(), &[]);
     copy.becomes_ready();
     out(&source, "put a/4 v");
     has(&mirror.expect("code 1"), "the destination was replaced");
