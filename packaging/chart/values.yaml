@@ -300,6 +300,8 @@ startFromSnapshot:
 # Saves snapshots on a schedule and verifies each one. They are never restored automatically.
 disasterRecovery:
   enabled: false
+  # New: with client TLS but no CA, lets the job send root's password to members that it cannot verify.
+  allowUnverified: false
   cronjob:
     schedule: "*/30 * * * *"
     historyLimit: 1

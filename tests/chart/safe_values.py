@@ -30,6 +30,7 @@ REFUSED = {
     "archive: {url: 's3://b', interval: 2h}": "archive.interval",
     "archive: {url: 's3://b', keep: 9s}": "archive.keep",
     f"{{archive: {{url: 's3://b'}}, auth: {{client: {{{TLS}}}}}}}": "auth.client.serverCaFilename",
+    f"{{disasterRecovery: {{enabled: true}}, auth: {{client: {{{TLS}}}}}}}": "disasterRecovery.allowUnverified",
 }
 RETENTION = "ETCD_AUTO_COMPACTION_RETENTION"
 # Values, a variable of the members, and all values that they get for it.

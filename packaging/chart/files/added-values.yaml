@@ -25,3 +25,5 @@ archive:
     size: 16Gi
     podLabels: {}
     podAnnotations: {}
+disasterRecovery:
+  allowUnverified: false

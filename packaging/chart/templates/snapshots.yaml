@@ -1,6 +1,11 @@
 {{- include "etcd.addMissingValues" . -}}
 {{- $recovery := .Values.disasterRecovery }}
 {{- if $recovery.enabled }}
+{{- $isUnverified := and .Values.auth.client.secureTransport (not (include "etcd.serverCa" .)) }}
+{{- if and $isUnverified (include "etcd.hasUsers" .) (not $recovery.allowUnverified) }}
+{{- fail (print "the backup job would send root's password to members that it cannot verify. Put their CA into "
+  "auth.client.existingSecret and name it in auth.client.serverCaFilename, or set disasterRecovery.allowUnverified=true") }}
+{{- end }}
 {{- $name := include "common.names.fullname" . }}
 apiVersion: batch/v1
 kind: CronJob
