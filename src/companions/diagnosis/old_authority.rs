@@ -61,7 +61,7 @@ pub(super) fn is_old(tls: &Certificates, used: &CertificateUse) -> bool {
         .any(|(name, trust)| name == port && trust.needs_old_authority(&authorities))
 }
 
-/// Says which CAs count as old, and how many need the others. Start dates can't tell in which direction somebody is moving,
+/// Says which CAs count as old, and how many need the others. Start dates don't show which CA the operator wants to keep,
 /// so silence could be taken for permission to remove the wrong CA.
 pub(super) fn advice(
     tls: &Certificates,

@@ -359,7 +359,7 @@ async fn users_of_an_old_ca_are_named_on_both_ports_although_the_new_one_has_its
     new.issue("peer", "peer", &["peer-0"]);
     let report = diagnosis_with(&cluster, 0, r#"lock out: \"app\" at"#).await;
     assert!(!report.contains("the member n0"), "{report}");
-    // This is for somebody who is moving the other way, to a root with an earlier start date.
+    // An operator who switches to a root with an earlier start date needs this count.
     let peers =
         r#"peer port, the older CA is \"CN=ca\". The newer one is \"CN=ca\", which 1 member"#;
     assert!(report.contains(peers), "{report}");
