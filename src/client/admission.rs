@@ -3,13 +3,11 @@
 //! A successful dial doesn't show that. With TLS 1.3, a member rejects a certificate only after the client has finished
 //! its handshake, and HTTP/2 then reports a closed connection without the reason.
 
+use super::tap::{Observer, Tap};
 use quorate_base::env::Stream;
-use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::io;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 /// A member that closes the connection later than this is more likely overloaded.
@@ -73,90 +71,41 @@ impl Admission {
     /// Records why the stream fails. A hang-up counts only if the client has shown a certificate, because a proxy that
     /// terminates TLS also hangs up when it has no backend.
     pub(super) fn observe(&self, stream: Stream, has_shown_certificate: bool) -> Observed {
-        Observed {
-            stream,
+        let observer = Verdicts {
             admission: self.clone(),
             hang_up_until: has_shown_certificate.then(|| Instant::now() + HANG_UP_WITHIN),
-        }
+        };
+        Tap { stream, observer }
     }
 }
 
-pub(super) struct Observed {
-    stream: Stream,
-    admission: Admission,
+pub(super) type Observed = Tap<Verdicts>;
+
+pub(super) struct Verdicts {
+    pub(super) admission: Admission,
     /// `None` once the member has sent something.
     hang_up_until: Option<Instant>,
 }
 
-impl Observed {
-    pub(super) fn admission(&self) -> &Admission {
-        &self.admission
-    }
-
-    fn closed(&self) {
-        if self.hang_up_until.is_some_and(|it| Instant::now() < it) {
-            self.admission.record(Verdict::HungUp);
+impl Verdicts {
+    fn closed(&self, error: Option<&io::Error>) {
+        let has_hung_up = self.hang_up_until.is_some_and(|it| Instant::now() < it);
+        let rejected = error.and_then(Verdict::of_tls_error);
+        if let Some(verdict) = rejected.or(has_hung_up.then_some(Verdict::HungUp)) {
+            self.admission.record(verdict);
         }
-    }
-
-    fn checked<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if let Poll::Ready(Err(error)) = &result {
-            match Verdict::of_tls_error(error) {
-                Some(verdict) => self.admission.record(verdict),
-                None => self.closed(),
-            }
-        }
-        result
     }
 }
 
-impl AsyncRead for Observed {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let space = buffer.remaining();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        ready!(self.checked(read))?;
-        if buffer.remaining() < space {
-            self.hang_up_until = None;
-        } else if space > 0 {
-            self.closed();
+impl Observer for Verdicts {
+    fn read(&mut self, bytes: Result<usize, &io::Error>) {
+        match bytes {
+            Ok(1..) => self.hang_up_until = None,
+            _ => self.closed(bytes.err()),
         }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Observed {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.checked(written)
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
-        self.checked(written)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.stream).poll_flush(context);
-        self.checked(flushed)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    fn write_failed(&mut self, error: &io::Error) {
+        self.closed(Some(error));
     }
 }

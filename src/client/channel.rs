@@ -80,7 +80,7 @@ pub(super) struct Channel {
 
 impl Channel {
     pub(super) async fn over(stream: Observed, authority: Authority) -> hyper::Result<Self> {
-        let admission = stream.admission().clone();
+        let admission = stream.observer.admission.clone();
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -13,13 +13,13 @@
 //! | file | below them |
 //! |---|---|
 //! | [`endpoint`] [`connection`] [`channel`] [`link`] | parsing endpoints; dialing them through the environment's network; HTTP/2; silence |
-//! | [`admission`] [`backoff`] | whether TLS has rejected a connection; the pauses between attempts |
+//! | [`admission`] [`tap`] [`backoff`] | whether TLS has rejected a connection; what its stream reports; the pauses between attempts |
 //! | [`retry`] [`calls`] [`outcome`] | the client and its retry rules; the table of unary calls; whether a write was applied |
 //! | [`error`] [`reason`] [`fields`] | why a call failed; the fields of messages |
 //! | [`credentials`] [`login`] | who is calling; how the client gets and replaces a token |
 //! | [`watch`] [`lease`] [`snapshot`] | the streams |
 //! | [`session`] [`place`] [`queue_key`] [`seats`] | the queue of a lock, built on keys alone so that it works with any etcd |
-//! | [`position`] | where a watch resumes, and whether it still can |
+//! | [`position`] [`origin`] | where a watch resumes, and whether it still can |
 //!
 //! [`Watch`] and [`KeepAlive`] fail over to the next member when they lose their connection. They have no task of their
 //! own, so they only make progress while they are awaited.
@@ -43,6 +43,7 @@ mod lock;
 mod login;
 mod mirror;
 mod options;
+mod origin;
 mod outcome;
 mod place;
 mod position;
@@ -52,6 +53,7 @@ mod retry;
 mod seats;
 mod session;
 mod snapshot;
+mod tap;
 mod transaction;
 mod update;
 mod watch;
@@ -72,6 +74,8 @@ pub use lease::KeepAlive;
 pub use lock::Lock;
 pub use mirror::{Mirror, Snapshot};
 pub use options::{CALL_TIMEOUT, DIAL_TIMEOUT, Options};
+#[doc(hidden)]
+pub use origin::Origin;
 pub use place::{Obstacles, Place};
 pub use queue_key::by_age;
 pub use quorate_base::lock_claim::Obstacle;
@@ -84,6 +88,8 @@ pub use retry::Client;
 pub use session::Session;
 #[doc(hidden)]
 pub use snapshot::STALE_BACKUP;
+#[doc(hidden)]
+pub use tap::{Observer, Tap};
 pub use transaction::{Check, Committed, Is, Op, Transaction};
 pub use watch::Watch;
 

@@ -5,12 +5,10 @@ use crate::{go, terminal};
 use parking_lot::Mutex;
 use quorate_base::env::network::{BoxFuture, without_security};
 use quorate_base::env::{Listener, Network, Stream};
+use quorate_client::{Observer, Tap};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::io;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The client's error for a timeout.
 const TIMED_OUT: &str = "context deadline exceeded";
@@ -68,13 +66,12 @@ impl Network for LoggingNetwork {
             let stream = stream?;
             self.dial_log.0.lock().accepted.remove(address);
             let peer = stream.peer().to_owned();
-            let logging = LoggingStream {
-                stream,
+            let observer = StreamLog {
                 address: address.to_owned(),
                 dial_log: self.dial_log.clone(),
                 has_received: false,
             };
-            Ok(Stream::new(logging, peer))
+            Ok(Stream::new(Tap { stream, observer }, peer))
         })
     }
 
@@ -83,82 +80,35 @@ impl Network for LoggingNetwork {
     }
 }
 
-/// A stream that records why it ended. Recording only the dial isn't enough: with TLS 1.3, a member's rejection of a
-/// client certificate arrives after the handshake.
-struct LoggingStream {
-    stream: Stream,
+/// Records why a stream ended. Recording only the dial isn't enough: with TLS 1.3, a member's rejection of a client
+/// certificate arrives after the handshake.
+struct StreamLog {
     address: String,
     dial_log: DialLog,
     has_received: bool,
 }
 
-impl LoggingStream {
-    fn record(&self, error: &io::Error) {
-        // A peer that closes the connection sends a reset if it has unread data. That is a matter of timing, and
-        // says nothing more than a clean close does.
-        if error.kind() == io::ErrorKind::ConnectionReset {
-            return;
-        }
-        let outcome = Outcome::Failed(error.kind(), go::system_error(error));
-        self.dial_log.record(&self.address, outcome);
-    }
-
-    /// Records a write error only if it carries the member's TLS alert. Other write errors don't explain why the
-    /// connection failed.
-    fn written<T>(&self, written: io::Result<T>) -> io::Result<T> {
-        written.inspect_err(|error| {
-            if error.kind() == io::ErrorKind::InvalidData {
-                self.record(error);
+impl Observer for StreamLog {
+    fn read(&mut self, bytes: Result<usize, &io::Error>) {
+        match bytes {
+            Ok(1..) if !std::mem::replace(&mut self.has_received, true) => {
+                self.dial_log.0.lock().accepted.insert(self.address.clone());
             }
-        })
-    }
-}
-
-impl AsyncRead for LoggingStream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let space = buffer.remaining();
-        let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        if buffer.remaining() < space && !std::mem::replace(&mut self.has_received, true) {
-            self.dial_log.0.lock().accepted.insert(self.address.clone());
+            // A peer that closes the connection sends a reset if it has unread data. That is a matter of timing, and
+            // says nothing more than a clean close does.
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => {
+                let outcome = Outcome::Failed(error.kind(), go::system_error(error));
+                self.dial_log.record(&self.address, outcome);
+            }
+            _ => {}
         }
-        Poll::Ready(read.inspect_err(|error| self.record(error)))
-    }
-}
-
-impl AsyncWrite for LoggingStream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes));
-        Poll::Ready(self.written(written))
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices));
-        Poll::Ready(self.written(written))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = ready!(Pin::new(&mut self.stream).poll_flush(context));
-        Poll::Ready(self.written(flushed))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    /// Only the member's TLS alert explains why the connection failed.
+    fn write_failed(&mut self, error: &io::Error) {
+        if error.kind() == io::ErrorKind::InvalidData {
+            self.read(Err(error));
+        }
     }
 }
 
