@@ -68,7 +68,7 @@ impl ClientError {
         matches!(self.reason(), Reason::Compacted | Reason::HistoryReplaced)
     }
 
-    /// Whether a watch ended because it reached another cluster, or because the cluster's revision went back.
+    /// Whether a watch ended because it reached another cluster, or because a restore has undone revisions that it had seen.
     pub fn is_history_replaced(&self) -> bool {
         self.reason() == Reason::HistoryReplaced
     }

@@ -1,5 +1,6 @@
 //! Where a watch resumes, and whether the cluster still has the history that this position refers to.
 
+use super::origin::Origin;
 use super::reason::HISTORY_REPLACED;
 use quorate_base::types::{HexId, Revision};
 use quorate_proto::etcdserverpb::ResponseHeader;
@@ -16,6 +17,8 @@ pub(super) struct Position {
     pub(super) next: Revision,
     /// 0 while it is unknown. A proxy can also leave it out.
     cluster_id: u64,
+    /// See [`Origin::root`].
+    root: u64,
     /// The highest revision that the cluster is known to have reached.
     seen: Revision,
     /// A response to a progress request, which isn't confirmed yet.
@@ -37,8 +40,17 @@ impl Position {
             next: header.revision.saturating_add(1),
             cluster_id: header.cluster_id,
             seen: header.revision,
-            reported: None,
+            ..Self::default()
         }
+    }
+
+    /// Moves to a new stream's history. Says so if that history doesn't continue this position.
+    pub(super) fn enter(&mut self, origin: Origin) -> Option<String> {
+        let Some(root) = origin.continuing(self.root, self.seen) else {
+            return Some(format!("{HISTORY_REPLACED}: it was restored or rebuilt"));
+        };
+        self.root = root;
+        None
     }
 
     /// Says so if the header comes from another cluster.

@@ -5,6 +5,7 @@ use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member, is_passing};
 use super::link::{Link, unless};
+use super::origin::Origin;
 use super::position::Position;
 use super::reason::Reason;
 use super::retry::{Client, READ_TRIES_MAX};
@@ -68,6 +69,7 @@ struct Open {
     identity: Identity,
     questions: mpsc::Sender<WatchRequest>,
     answers: Streaming<WatchResponse>,
+    origin: Option<Origin>,
     /// Whether the member was behind a revision that the watch has seen, and a read has yet to show why.
     is_behind: bool,
     /// Whether the stream starts after the member's revision. A member ignores progress requests until it gets there.
@@ -247,6 +249,7 @@ impl Watch<'_> {
             link,
             identity,
             questions,
+            origin: Origin::read(response.metadata()),
             answers: response.into_inner(),
             is_behind: false,
             is_ahead: false,
@@ -323,10 +326,11 @@ impl Watch<'_> {
             });
         }
         if answer.created {
-            if let Some(why) = self.position.other_cluster(&header) {
+            let open = open?;
+            let why = self.position.other_cluster(&header);
+            if let Some(why) = why.or_else(|| self.position.enter(open.origin?)) {
                 return Some(Ok(replaced(header, why)));
             }
-            let open = open?;
             open.is_behind = self.position.went_back(&header).is_some();
             self.position.created(&header);
             open.is_ahead = header.revision > 0 && header.revision < self.position.next;

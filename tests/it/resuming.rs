@@ -2,7 +2,7 @@
 
 use crate::harness::authority::Authority;
 use crate::harness::eventually;
-use crate::harness::process::{BINARY, Place, Server, cached, command, etcd, serve};
+use crate::harness::process::{BINARY, Place, Server, cached, command, etcd, serve, signal};
 use quorate::client::{Client, ClientError, Feed, KeepAlive, Mirror, Op, Options, Watch};
 use quorate::config::CertificateFiles;
 use quorate::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, WatchCreateRequest};
@@ -182,6 +182,7 @@ impl Cluster {
                 .arg(&place.data_dir)
                 .args(&flags[..2]);
             restore.args(["--initial-advertise-peer-urls", &place.peer_url]);
+            restore.arg("--bump-revision=0");
             let output = restore.output().unwrap();
             assert!(output.status.success(), "{output:?}");
         }
@@ -512,6 +513,67 @@ async fn streams_and_commands_go_through_all_events() {
 #[ignore = "needs etcd"]
 async fn streams_and_commands_go_through_all_events_on_etcd() {
     Box::pin(go_through_all_events(true)).await;
+}
+
+/// A watch of `k` from its first change on, which has received `events`. It reconnects only when it is awaited again.
+async fn watch_after(client: &Client, events: usize) -> Watch<'static> {
+    let request = WatchCreateRequest {
+        key: "k".into(),
+        start_revision: 1,
+        ..Default::default()
+    };
+    let mut watch = Watch::new(client, request);
+    assert_eq!(watch.next().await.unwrap().unwrap().events.len(), events);
+    watch
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_notices_a_restore_that_has_passed_its_revision() {
+    let mut server = Server::started(&[]);
+    let (place, client) = (&server.place, Client::connect(&server.place.endpoint).await);
+    let (client, backup) = (client.unwrap(), place.data_dir.with_file_name("backup"));
+    server.run(&["put", "k", "saved"]);
+    let mut save = server.client();
+    save.args(["snapshot", "save"]).arg(&backup);
+    assert!(save.output().unwrap().status.success());
+    let mut unharmed = watch_after(&client, 1).await;
+    server.restart_with(serve(), &[]);
+    server.becomes_ready();
+    server.run(&["put", "k", "lost"]);
+    let mut overtaken = watch_after(&client, 2).await;
+    let mut command = Subject::of_command(server.client(), "watch k --rev 1");
+    let has_shown = async || command.log.text().contains("lost").then_some(());
+    eventually("the event", has_shown).await;
+    signal(command.child.as_ref().unwrap(), Signal::STOP);
+
+    server.kill();
+    let place = &server.place;
+    std::fs::remove_dir_all(&place.data_dir).unwrap();
+    let mut restore = server.client();
+    restore.args(["snapshot", "restore", "--keep-revisions"]);
+    restore.arg(backup).arg("--data-dir").arg(&place.data_dir);
+    restore.arg(format!("--initial-cluster=default={}", place.peer_url));
+    restore.args(["--initial-advertise-peer-urls", &place.peer_url]);
+    let restored = restore.output().unwrap();
+    assert!(restored.status.success(), "{restored:?}");
+    server.spawn_again(serve(), &[]);
+    server.becomes_ready();
+    server.run(&["put", "k", "new"]);
+    server.run(&["put", "k", "newer"]);
+
+    let last = overtaken.next().await.unwrap().unwrap();
+    assert!(
+        last.cancel_reason.ends_with("it was restored or rebuilt"),
+        "{last:?}"
+    );
+    assert!(ClientError::of_canceled_watch(&last).is_history_replaced());
+    let events = unharmed.next().await.unwrap().unwrap().events;
+    assert_eq!(events[0].kv.as_ref().unwrap().value, "new");
+    signal(command.child.as_ref().unwrap(), Signal::CONT);
+    eventually("the command to end", async || {
+        (command.has_ended() && command.log.text().contains("history was replaced")).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

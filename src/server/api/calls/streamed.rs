@@ -16,12 +16,12 @@ use crate::api::messages::credentials;
 use crate::api::messages::status::{self, Library, Unserved};
 use bytes::Bytes;
 use futures_util::future::Either;
-use http::HeaderMap;
-use http::{Request, Response};
+use http::header::USER_AGENT;
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body::Body;
 use quorate_base::memory::Pool;
 use quorate_base::types::OWN_FORMAT;
-use quorate_client::STALE_BACKUP;
+use quorate_client::{Origin, STALE_BACKUP};
 use quorate_node::{Availability, Node, NodeError};
 use quorate_store::state_machine::Caller;
 use std::future::Future;
@@ -154,6 +154,7 @@ impl EtcdService {
         if is_relayed {
             info.tab.set_relayed();
         }
+        let origin = origin_for(&node, path, &head.headers);
         let is_backup = path == relay::SNAPSHOT;
         let reports_progress = path == relay::WATCH && !is_relayed;
         let deadline = call.deadline;
@@ -190,7 +191,7 @@ impl EtcdService {
             }
         });
         let answers = answers.counted(metered, move |bytes| info.tab.charge_sent(bytes));
-        framing::reply_stream(answers).map(make_evictable)
+        with_origin(framing::reply_stream(answers), origin).map(make_evictable)
     }
 
     fn into_call(self, rpc: &'static Rpc, headers: &HeaderMap, metadata: Metadata) -> Call {
@@ -255,6 +256,25 @@ impl EtcdService {
         };
         route(situation, options)
     }
+}
+
+/// Our own client needs the origin to decide whether a watch can resume.
+fn origin_for(node: &Node, path: &str, headers: &HeaderMap) -> Option<Origin> {
+    let agent = headers.get(USER_AGENT)?;
+    (path == relay::WATCH && agent == quorate_client::USER_AGENT).then(|| {
+        let lineage = node.replica.lineage();
+        Origin {
+            root: lineage.root.unwrap_or(0),
+            parent: lineage.parent.map_or((0, 0), |it| (it.root, it.revision)),
+        }
+    })
+}
+
+fn with_origin(mut response: Response<ReplyBody>, origin: Option<Origin>) -> Response<ReplyBody> {
+    if let Some(Ok(value)) = origin.map(|it| HeaderValue::try_from(it.encode())) {
+        response.headers_mut().insert(Origin::HEADER, value);
+    }
+    response
 }
 
 fn can_be_held(headers: &HeaderMap, metadata: Metadata) -> bool {
