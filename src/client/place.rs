@@ -128,6 +128,8 @@ impl Place<'_> {
 
     /// Waits until there is no older key under the prefix. Fails over if the member becomes unreachable or has no
     /// leader. Fails as soon as this contender's own key is gone. Cancel safe.
+    ///
+    /// After an error, dropping the place takes it out of the queue. Otherwise only [`Self::leave`] does that.
     pub async fn wait_turn(&mut self) -> Result<(), ClientError> {
         self.wait(OnObstacle::Wait).await.map(drop)
     }
@@ -139,6 +141,10 @@ impl Place<'_> {
         loop {
             match self.try_to_win(rule).await {
                 Err(error) if error.is_passing() => self.seat.key().client.pause().await,
+                Err(error) if !self.has_won && error.reason() != Reason::SessionExpired => {
+                    self.seat.abandon();
+                    return Err(error);
+                }
                 ended => return ended,
             }
         }

@@ -6,11 +6,13 @@
 use super::backoff::{Backoff, LONGEST};
 use super::error::ClientError;
 use super::queue_key::QueueKey;
+use super::reason::Reason;
 use super::retry::Client;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::lock_claim::{Claim, Company, Leaver, leave};
 use quorate_base::types::{LeaseId, Revision};
+use quorate_proto::etcdserverpb::LeaseTimeToLiveRequest;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -30,6 +32,8 @@ pub(super) struct Seats {
     users: Arc<Mutex<BTreeMap<Bytes, Users>>>,
     /// Closes when the session is dropped.
     session: watch::Receiver<()>,
+    /// Turns true if a key has no user, and only the end of the lease can remove it.
+    is_stuck: watch::Sender<bool>,
 }
 
 /// Who uses one key.
@@ -51,7 +55,13 @@ impl Seats {
             lease,
             users: Arc::default(),
             session,
+            is_stuck: watch::Sender::new(false),
         }
+    }
+
+    /// Returns once renewing the lease would keep a key in its queue that no place uses.
+    pub(super) async fn stuck(&self) {
+        self.is_stuck.subscribe().wait_for(|it| *it).await.ok();
     }
 
     /// A place must do this before its first write.
@@ -93,6 +103,12 @@ impl Seat {
     /// Whether to start a task that removes the key, if this seat is dropped now.
     pub(super) fn may_leave_key_behind(&self, may: bool) {
         self.needs_cleaner.store(may, Relaxed);
+    }
+
+    /// Makes the key leave the queue when this seat is dropped, unless a place has won with it by then.
+    pub(super) fn abandon(&self) {
+        self.may_leave_key_behind(true);
+        self.shared.with_users(|it| it.joined = None);
     }
 
     pub(super) fn is_vacated(&self) -> bool {
@@ -163,6 +179,10 @@ impl SharedKey {
                 match clean().await {
                     Ok(()) => {}
                     Err(error) if error.is_passing() => self.key.client.pause().await,
+                    Err(error) if is_denial(&error) && self.may_be_left_over().await => {
+                        self.seats.is_stuck.send_replace(true);
+                        return;
+                    }
                     Err(_) => pause_after_rejection(&self.key.client).await,
                 }
             }
@@ -174,6 +194,27 @@ impl SharedKey {
             () = repeat => {}
         }
     }
+
+    /// Whether the key may exist without a user. This asks for the lease's keys, which needs no permission for a key that
+    /// doesn't exist.
+    async fn may_be_left_over(&self) -> bool {
+        let request = LeaseTimeToLiveRequest {
+            id: self.key.lease,
+            keys: true,
+        };
+        let may_exist = match self.key.client.lease_time_to_live(request).await {
+            Ok(lease) => lease.keys.contains(&self.key.key),
+            Err(error) => is_denial(&error),
+        };
+        may_exist && self.with_users(|it| (it.places, it.joined, it.won) == (0, None, None))
+    }
+}
+
+fn is_denial(error: &ClientError) -> bool {
+    matches!(
+        error.reason(),
+        Reason::PermissionDenied | Reason::WrongPassword
+    )
 }
 
 impl Leaver for SharedKey {

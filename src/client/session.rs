@@ -45,8 +45,16 @@ impl Session<'_> {
     }
 
     /// Keeps the lease alive, and returns when that is no longer possible. Cancel safe.
+    ///
+    /// It also stops if the user has lost the permission to remove the key of a [`Place`](super::Place) that has given up.
+    /// That key would otherwise get its lock, and keep it for as long as the session lasts.
     pub async fn expired(&mut self) {
-        while self.keep_alive.next().await.is_some() {}
+        let renew = async { while self.keep_alive.next().await.is_some() {} };
+        tokio::select! {
+            biased;
+            () = self.seats.stuck() => {}
+            () = renew => {}
+        }
     }
 
     /// Revokes the lease, which deletes all keys attached to it.
