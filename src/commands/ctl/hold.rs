@@ -7,7 +7,7 @@ use super::options::Holding;
 use super::outcome::{Done, Failure, complain};
 use super::print::Answer;
 use super::session::Session;
-use super::signal::{Signals, fatal_signal};
+use super::signal::{Caught, Signals, end_by};
 use super::supervise;
 use super::terminal::own_name;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::OptionFuture;
 use quorate_client::{self as client, Place, Reason};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
+use rustix::process::Signal;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::Stdio;
@@ -26,6 +27,9 @@ use tokio::time::sleep;
 const STILL_HELD_CODE: u8 = 75;
 /// The default lease TTL of a session in etcd's client.
 pub(super) const SESSION_TTL_SECONDS: i64 = 60;
+/// The signals that end a waiter once it has left the queue. They stay caught while the command runs, so closing the
+/// terminal doesn't end the renewals.
+const FATAL: [Signal; 4] = [Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
 /// Environment variables for the command.
 pub(super) type Variables = Vec<(&'static str, OsString)>;
@@ -52,26 +56,40 @@ impl Claim<'_> {
         }
         let mut signals = Signals::listen()?;
         let mut lease = client::Session::begin(session.client().await?, self.ttl_seconds).await?;
-        let held = self.hold(session, &mut lease, &mut signals).await;
+        let mut fatal = Caught::of(&FATAL).map_err(|error| Failure::error(error.to_string()))?;
+        let (held, signal) = tokio::select! {
+            biased;
+            signal = fatal.next() => (Ok(None), Some(signal)),
+            held = self.hold(session, &mut lease, &mut signals) => (held, None),
+        };
+        let ended = match held {
+            Ok(Some(place)) => self.run_command(&mut lease, &place).await,
+            held => held.map(drop),
+        };
         // The lease will expire if it can't be revoked. Other causes than this one have been reported by now.
         if lease
             .end()
             .await
             .is_err_and(|it| it.reason() == Reason::PermissionDenied)
         {
-            complain(
-                "This user may no longer delete its key, so the key stays until its lease expires.",
-            );
+            complain(&format!(
+                "This user may no longer delete its key, so the key stays until its lease expires. The TTL is {}s.",
+                self.ttl_seconds
+            ));
         }
-        held.map(|()| Done::default())
+        if let Some(signal) = signal {
+            end_by(signal);
+        }
+        ended.map(|()| Done::default())
     }
 
+    /// Waits for the lock. Returns its place if there is a command to run, and otherwise holds it until a signal arrives.
     async fn hold(
-        self,
+        &self,
         session: &Session,
         lease: &mut client::Session<'_>,
         signals: &mut Signals,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Place<'static>>, Failure> {
         let joining = Place::join(lease, self.name.as_bytes(), self.value.clone());
         let mut place = joining.await?;
         super::obstacles::report(&place);
@@ -89,7 +107,7 @@ impl Claim<'_> {
             if signals.next().now_or_never().is_some() {
                 return Err(Failure::error("context canceled"));
             }
-            return self.run_command(lease, &place).await;
+            return Ok(Some(place));
         }
         let own_key = RangeRequest {
             key: place.key.clone(),
@@ -101,7 +119,7 @@ impl Claim<'_> {
         }
         session.show(&Answer::Range(response, false))?;
         tokio::select! {
-            () = signals.next() => Ok(place.leave().await?),
+            () = signals.next() => Ok(place.leave().await.map(|()| None)?),
             () = lease.expired() => Err(Failure::error(self.expired)),
             () = place.lost() => Err(Failure::error(self.expired)),
         }
@@ -123,14 +141,12 @@ impl Claim<'_> {
         let failed = |ended: Ended| Failure::new(ended.text, ended.code);
         let is_etcdctl = own_name() == "etcdctl";
         let stops = !self.options.keep_running && !is_etcdctl;
-        // Catch SIGHUP too, so that closing the terminal doesn't end the renewals while the command is still running.
-        let _caught = fatal_signal()?;
         let (variables, lost) = ((self.variables)(place), Notify::new());
         let ttl = Duration::from_secs(self.ttl_seconds.unsigned_abs());
         let mut running = Box::pin(async {
             match stops {
                 true => supervise::guarded(self.command, &variables, ttl, lost.notified()).await,
-                false if is_etcdctl => exec::run(self.command, &variables, Stdio::null()).await,
+                false if is_etcdctl => run_as_etcdctl(self.command, &variables).await,
                 false => supervise::with_signals(self.command, &variables).await,
             }
         });
@@ -161,5 +177,16 @@ impl Claim<'_> {
         Err(Failure::error(
             "the lock was lost while the command was running, so the command was stopped",
         ))
+    }
+}
+
+/// Passes no signals on. Those that are fatal end only this process, which leaves the lock to expire, because the command
+/// is still running.
+async fn run_as_etcdctl(command: &[OsString], variables: &Variables) -> Result<(), Ended> {
+    let fatal = Caught::of(&[Signal::QUIT, Signal::USR1, Signal::USR2]);
+    let mut fatal = fatal.map_err(|error| Ended::error(error.to_string()))?;
+    tokio::select! {
+        ended = exec::run(command, variables, Stdio::null()) => ended,
+        signal = fatal.next() => end_by(signal),
     }
 }

@@ -89,4 +89,5 @@ pub use data::{as_data_arguments, backup_revision, run_data, run_etcdutl};
 pub use manual::OtherCommand;
 pub use replaced_backup::reason_to_keep_backup;
 pub use run::{run, with_command_first};
+pub use signal::{RAISE, raise};
 pub use supervise::{LOCK_HELPERS, run_lock_helper};

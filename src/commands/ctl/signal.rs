@@ -1,13 +1,18 @@
-//! Handles Ctrl-C and SIGTERM, for commands that must clean up before they exit.
+//! Handles signals, for commands that must clean up before they exit.
 
 use super::outcome::Failure;
 use futures_util::FutureExt;
-use quorate_base::env::process::ignores_signal;
+use quorate_base::env::process::{ignores_signal, send_signal};
 use rustix::process::Signal as Number;
 use std::future::poll_fn;
 use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{self, Command};
 use std::task::Poll;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The first argument that makes this program [raise a signal](raise).
+pub const RAISE: &str = "raise-signal";
 
 pub(super) struct Signals {
     interrupt: Signal,
@@ -75,4 +80,23 @@ impl Caught {
         let found = self.0.iter_mut().find(|(number, _)| *number == wanted);
         found.is_some_and(|(_, it)| it.recv().now_or_never().is_some())
     }
+}
+
+/// Ends this process as a caught signal would have, so that its parent sees the signal.
+///
+/// Only unsafe code can remove a handler, but an exec removes them all. So this program replaces itself with [`raise`].
+pub(super) fn end_by(signal: Number) -> ! {
+    let mut program = Command::new("/proc/self/exe");
+    let number = signal.as_raw().to_string();
+    drop(program.arg0("helper").args([RAISE, &number]).exec());
+    raise(signal.as_raw())
+}
+
+/// Sends this process a signal. The first process of a container survives that, and exits with the code that a shell
+/// would report.
+pub fn raise(number: i32) -> ! {
+    if let Some(signal) = Number::from_named_raw(number) {
+        send_signal(process::id(), signal);
+    }
+    process::exit(number.saturating_add(128))
 }
