@@ -21,6 +21,8 @@ use tokio::time::sleep;
 const COMMON_CORES: usize = 2;
 /// When a member stops, its streams get this long to deliver the events of writes in flight.
 const LAST_EVENTS: Duration = Duration::from_millis(200);
+/// How long a member that stops then tries to take its waiters out of their lock queues. That needs a quorum.
+const CLEANUP_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct Front {
     /// One gate each for the client ports, the HTTP-only ports and the metrics ports.
@@ -172,7 +174,7 @@ impl Front {
         Self::start(self.ports.clone(), config, env, vitals, raft_loop).await
     }
 
-    /// Stops accepting calls, and lets the running ones finish.
+    /// Stops accepting calls, and lets the running ones finish and clean up.
     pub(super) async fn close(mut self, node: &Node) {
         drop(self.ports);
         self.closing.send_replace(true);
@@ -185,6 +187,7 @@ impl Front {
             () = async { while self.tasks.join_next().await.is_some() {} } => node.end_streams(),
             () = last_events => {}
         }
+        node.finish_cleanups(CLEANUP_MAX).await;
     }
 }
 

@@ -1,11 +1,11 @@
 //! No key stays in a lock's queue for a caller that has given up, and a waiter names a key that will never leave.
 
 use crate::harness::auth::of;
-use crate::harness::process::{Server, command, etcd};
-use crate::harness::{Cluster, eventually};
+use crate::harness::process::{BINARY, Server, command, etcd, serve, signal};
+use crate::harness::{Cluster, TIMEOUT, eventually};
 use crate::lock::{grant, queue, unlock, wait_for_queue};
 use crate::lock_retry::{SERVICES, acquire, wait_for_writes, with_leases};
-use quorate::client::{Client, Place, Session};
+use quorate::client::{Client, Options, Place, Session};
 use quorate::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate::proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthUserDeleteRequest, DeleteRangeRequest, LeaseGrantRequest,
@@ -13,9 +13,11 @@ use quorate::proto::etcdserverpb::{
 };
 use quorate::proto::quorate::teams_client::TeamsClient;
 use quorate::proto::quorate::{QuotaRemoveRequest, QuotaSetRequest};
-use quorate::proto::v3lockpb::LockRequest;
+use quorate::proto::v3lockpb::{LockRequest, UnlockRequest};
+use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 async fn alarm(client: &Client, kind: AlarmType, action: AlarmAction) {
@@ -93,18 +95,49 @@ async fn waiter_leaves_the_queue_once_a_corrupt_alarm_is_cleared() {
         name: "l".into(),
         lease: 2,
     };
-    let mut request = tonic::Request::new(request);
-    request.set_timeout(Duration::from_secs(3));
-    let mut lock = cluster.lock(0);
-    let (ended, ()) = tokio::join!(lock.lock(request), async {
+    let raise_alarm = async {
         wait_for_queue(&cluster, "l/", 2).await;
         alarm(&client, AlarmType::Corrupt, AlarmAction::Activate).await;
-    });
-    ended.unwrap_err();
-    // This is rejected like the withdrawal, and after it.
-    unlock(&cluster, 0, "l/3").await.unwrap_err();
+    };
+    let mut lock = cluster.lock(0);
+    tokio::select! {
+        ended = lock.lock(request) => panic!("the waiter didn't wait: {ended:?}"),
+        () = raise_alarm => {}
+    }
+    // This is rejected like the withdrawal, and follows the cancellation on its connection.
+    let key = "l/3".into();
+    lock.unlock(UnlockRequest { key }).await.unwrap_err();
     alarm(&client, AlarmType::Corrupt, AlarmAction::Deactivate).await;
     wait_for_queue(&cluster, "l/", 1).await;
+}
+
+#[tokio::test]
+async fn member_takes_its_waiters_out_of_the_queue_before_it_stops() {
+    let mut cluster = Cluster::started(3);
+    let (_, stopping) = with_leases(&cluster).await;
+    let mut failing = Vec::new();
+    for queued @ (_, name) in SERVICES {
+        let held = acquire(&cluster, stopping, queued, 1);
+        held.await.unwrap().unwrap();
+        for version in 1..=2 {
+            failing.push(acquire(&cluster, stopping, queued, 2));
+            wait_for_writes(&cluster, name, version).await;
+        }
+        failing.push(acquire(&cluster, stopping, queued, 3));
+        wait_for_queue(&cluster, name, 3).await;
+    }
+    let member = cluster.take(stopping);
+    member.ask_to_stop();
+    for call in failing {
+        call.await.unwrap().unwrap_err();
+    }
+    eventually("the exit", async || member.has_ended().then_some(())).await;
+    member.end().unwrap();
+    for (_, name) in SERVICES {
+        // The key of the repeated call expires on a short lease.
+        wait_for_queue(&cluster, name, 1).await;
+        assert_eq!(queue(&cluster, name).await[0].lease, 1);
+    }
 }
 
 #[tokio::test]
@@ -302,5 +335,152 @@ fn commands_and_log_name_a_key_without_a_lease() {
     server.run(&["del", "job/state"]);
     for mut waiter in waiters {
         assert!(waiter.wait().unwrap().success());
+    }
+}
+
+const LONG_TTL: Duration = Duration::from_secs(600);
+
+async fn wait_for_keys(client: &Client, name: &str, keys: i64) {
+    let has_them = async || (count(client, name).await == keys).then_some(());
+    eventually("the queue to reach its length", has_them).await;
+}
+
+/// Starts a command, and waits until it is the second in the queue `job`.
+async fn start_waiter(mut program: Command, line: &str, client: &Client) -> Child {
+    program.args(line.split(' ')).stderr(Stdio::piped());
+    let waiter = program.spawn().unwrap();
+    wait_for_keys(client, "job", 2).await;
+    waiter
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn library_and_command_leave_through_another_member_if_theirs_is_killed() {
+    let (mut servers, _) = Server::three(serve);
+    let all = Vec::from_iter(servers.iter().map(|it| it.place.endpoint.as_str())).join(",");
+    let connect = async |to: &str| Options::new(to).timeout(LONG_TTL).connect().await.unwrap();
+    let (other, client) = (
+        connect(&servers[1].place.endpoint).await,
+        connect(&all).await,
+    );
+    client.prefer(0);
+    let _held = other.lock("job", LONG_TTL).await.unwrap();
+    let mut program = servers[0].client();
+    program.env("ETCDCTL_ENDPOINTS", all);
+    let mut waiter = start_waiter(program, "lock --ttl 600 job", &other).await;
+    let library = tokio::spawn(async move { client.lock("job", LONG_TTL).await.map(drop) });
+    wait_for_keys(&other, "job", 3).await;
+    servers[0].kill();
+    library.abort();
+    signal(&waiter, Signal::TERM);
+    assert_eq!(waiter.wait().unwrap().code(), Some(1));
+    wait_for_keys(&other, "job", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fatal_signal_ends_a_command_after_it_has_left_the_queue() {
+    let server = Server::started(&[]);
+    let client = Client::connect(&server.place.endpoint).await.unwrap();
+    let held = client.lock("job", LONG_TTL).await.unwrap();
+    for (line, sent) in [
+        ("lock job", Signal::HUP),
+        ("lock job /bin/true", Signal::QUIT),
+        ("elect job me", Signal::USR1),
+        ("elect job me -- /bin/true", Signal::USR2),
+    ] {
+        let mut program = server.client();
+        // SIGQUIT can leave a core file.
+        program.current_dir(server.place.data_dir.parent().unwrap());
+        let mut waiter = start_waiter(program, line, &client).await;
+        signal(&waiter, sent);
+        assert_eq!(waiter.wait().unwrap().signal(), Some(sent.as_raw()));
+        assert_eq!(count(&client, "job").await, 1, "{line}");
+    }
+
+    let mut nohup = command("nohup".as_ref());
+    nohup.arg(BINARY).stdout(Stdio::null());
+    nohup.env("ETCDCTL_ENDPOINTS", &server.place.endpoint);
+    let mut waiter = start_waiter(nohup, "lock job /bin/true", &client).await;
+    signal(&waiter, Signal::HUP);
+    held.release().await.unwrap();
+    assert!(waiter.wait().unwrap().success());
+
+    // The command of `etcdctl` outlives it, so the lock must stay.
+    let mut etcdctl = server.client();
+    let script = "kill -USR1 $PPID; while kill -0 $PPID; do sleep 0.05; done";
+    etcdctl.arg0("etcdctl").stderr(Stdio::null());
+    etcdctl.args(["lock", "job", "--", "/bin/sh", "-c", script]);
+    let ended = etcdctl.status().unwrap();
+    assert_eq!(ended.signal(), Some(Signal::USR1.as_raw()));
+    assert_eq!(count(&client, "job").await, 1);
+}
+
+/// A member where `app` can use the lock `job`, with a client for `root` and one for `app`.
+async fn with_users() -> (Server, Client, Client) {
+    let server = Server::started(&["--bcrypt-cost=4"]);
+    for line in [
+        "user add root:root",
+        "user grant-role root root",
+        "user add app:app",
+        "role add app",
+        "role grant-permission app --prefix readwrite job/",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        let output = server.client().args(line.split(' ')).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+    let options = || Options::new(&server.place.endpoint).timeout(LONG_TTL);
+    let root = options().password("root", "root").connect().await.unwrap();
+    let app = options().password("app", "app").connect().await.unwrap();
+    (server, root, app)
+}
+
+fn allow(server: &Server, what: &str) {
+    let line = format!("--user root:root role grant-permission app --prefix {what} job/");
+    server.run(&Vec::from_iter(line.split(' ')));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn session_stops_renewing_a_key_that_it_may_no_longer_remove() {
+    let (server, root, app) = with_users().await;
+    let _held = root.lock("job", LONG_TTL).await.unwrap();
+    for leaves in [false, true] {
+        allow(&server, "readwrite");
+        let mut session = Session::begin(&app, 600).await.unwrap();
+        let mut place = Place::join(&session, b"job", "".into()).await.unwrap();
+        // The cluster still renews this user's lease.
+        allow(&server, "write");
+        match leaves {
+            true => place.leave().await.unwrap_err(),
+            false => place.wait_turn().await.unwrap_err(),
+        };
+        drop(place);
+        let expired = tokio::time::timeout(TIMEOUT, session.expired());
+        expired.await.unwrap();
+        session.end().await.unwrap();
+        assert_eq!(count(&root, "job").await, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_that_loses_a_permission_fails_and_its_key_goes() {
+    let (server, root, app) = with_users().await;
+    let _held = root.lock("job", LONG_TTL).await.unwrap();
+    // Only a user who can still write can revoke the lease. Otherwise it has to expire.
+    for (left, ttl) in [("write", 600), ("read", 8)] {
+        allow(&server, "readwrite");
+        let line = format!("--user app:app lock --ttl {ttl} job /bin/true");
+        let waiter = start_waiter(server.client(), &line, &root).await;
+        let (locked, ()) = tokio::join!(app.lock("job", Duration::from_secs(ttl)), async {
+            wait_for_keys(&root, "job", 3).await;
+            allow(&server, left);
+        });
+        let error = locked.err().unwrap().to_string();
+        assert!(error.contains("permission denied"), "{error}");
+        let ended = waiter.wait_with_output().unwrap();
+        let said = String::from_utf8(ended.stderr).unwrap();
+        assert_eq!(ended.status.code(), Some(1), "{said}");
+        assert_eq!(said.contains("the key stays"), left == "read", "{said}");
+        wait_for_keys(&root, "job", 1).await;
     }
 }

@@ -28,6 +28,7 @@ use quorate_store::state_machine::command::{
 use quorate_store::state_machine::outcome::{OperationResult, TxnOutcome};
 use quorate_store::state_machine::{Caller, Command, Outcome, Reply};
 use std::sync::Arc;
+use tokio::sync::watch;
 use tonic::Status;
 
 /// The TTL in seconds of the lease granted to a client that doesn't supply one. That lease is not renewed.
@@ -111,6 +112,8 @@ pub(in crate::api) struct Spot {
     pub(in crate::api) node: Arc<Node>,
     pub(in crate::api) name: Bytes,
     pub(in crate::api) key: Bytes,
+    /// Keeps the member from stopping while the key may have to be withdrawn.
+    pub(in crate::api) cleanup: watch::Receiver<bool>,
 }
 
 impl Spot {

@@ -50,6 +50,7 @@ pub(in crate::api) async fn acquire<Response: Message>(
             node: call.node().clone(),
             key: lock_queue::key(&name, lease),
             name,
+            cleanup: call.node().pending_cleanup(),
         },
         caller: call.caller.clone(),
         lease,

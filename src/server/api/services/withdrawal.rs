@@ -1,5 +1,5 @@
 //! Removes the key of a Lock or Campaign that has given up. A leftover key would block its queue for as long as its lease
-//! is renewed, so this keeps trying until it succeeds, or the member stops.
+//! is renewed, so this keeps trying until it succeeds. A member that stops waits a few seconds for that.
 //!
 //! The member acts under its own name, because the caller's token or permissions may be gone by now. It only undoes what
 //! the caller was allowed to write.
@@ -12,7 +12,7 @@ use quorate_node::{NodeError, ReadLimits};
 use quorate_store::state_machine::command::{CompareTarget, Operation, Txn};
 use quorate_store::state_machine::{Caller, Command, Outcome, Refusal, Reply};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The time for one step of a withdrawal, and the pause after a failure.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,10 +36,8 @@ pub(super) async fn after_doubt(
     before: Option<Seen>,
     outcome: impl Future<Output = Result<Reply, NodeError>>,
 ) {
-    let outcome = tokio::select! {
-        biased;
-        outcome = outcome => outcome,
-        () = spot.node.streams_end() => return,
+    let Some(outcome) = unless_stopped(&spot, outcome).await else {
+        return;
     };
     match outcome {
         Ok(Reply {
@@ -114,11 +112,29 @@ async fn persist<F>(spot: &Spot, attempt: impl Fn() -> F)
 where
     F: Future<Output = Result<(), NodeError>>,
 {
-    while let Err(error) = attempt().await {
-        if timeout(PAUSE, spot.node.streams_end()).await.is_ok() {
-            return tracing::warn!(%error, "cannot leave lock queue before stopping; the key stays until its lease ends");
+    let repeat = async {
+        while let Err(error) = attempt().await {
+            if matches!(error, NodeError::Stopped) {
+                return warn_of_leftover();
+            }
+            sleep(PAUSE).await;
         }
+    };
+    unless_stopped(spot, repeat).await;
+}
+
+async fn unless_stopped<T>(spot: &Spot, work: impl Future<Output = T>) -> Option<T> {
+    let mut cleanup = spot.cleanup.clone();
+    tokio::select! {
+        biased;
+        done = work => return Some(done),
+        _ = cleanup.wait_for(|is_over| *is_over) => warn_of_leftover(),
     }
+    None
+}
+
+fn warn_of_leftover() {
+    tracing::warn!("cannot leave lock queue before stopping; the key stays until its lease ends");
 }
 
 struct Leaving<'a> {
