@@ -499,6 +499,36 @@ async fn long_compares_enter_the_log_one_at_a_time_and_other_writes_pass_them() 
 }
 
 #[tokio::test]
+async fn deletes_of_many_keys_take_turns_and_other_writes_pass_them() {
+    let cluster = limited().await;
+    for batch in 0..10 {
+        let puts = (0..128).map(|it| put_of(&format!("k{batch}/{it}")));
+        send(&cluster, txn_of(puts)).await.unwrap().unwrap();
+    }
+    cluster.gates[0].hang();
+    // 25 of these cover 32,000 keys.
+    let deletes = Vec::from_iter((0..28).map(|number| {
+        let (mut kv, delete) = (cluster.kv(0), delete_before("l"));
+        tokio::spawn(async move {
+            let in_txn = txn_of([Request::RequestDeleteRange(delete.clone())]);
+            match number % 2 {
+                0 => kv.delete_range(delete).await.map(drop),
+                _ => kv.txn(in_txn).await.map(drop),
+            }
+        })
+    }));
+    metric_reaches(&cluster, "etcd_server_proposals_pending", 25).await;
+    metric_reaches(&cluster, "quorate_long_reads_pending", 3).await;
+    let quiet = send(&cluster, txn_of([put_of("quiet")]));
+    metric_reaches(&cluster, "etcd_server_proposals_pending", 26).await;
+    cluster.gates[0].release();
+    quiet.await.unwrap().unwrap();
+    for deleted in join_all(deletes).await {
+        deleted.unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
 async fn previous_values_beyond_the_limit_reach_every_kind_of_watcher() {
     let cluster = limited().await;
     fill(&cluster).await;

@@ -45,7 +45,7 @@ impl Preview {
             may_be_too_large: may_be_too_large(replica, command, budget),
             reply_bytes: reply_bytes(replica, caller, command),
             places: match command {
-                Command::Txn(txn) => Places::of(&replica.store(), txn),
+                Command::Txn(_) | Command::DeleteRange(_) => Places::of(&replica.store(), command),
                 _ => Places::default(),
             },
             deletion_time: deletion_time(replica, command),
@@ -73,7 +73,7 @@ impl Reads {
             (admission.disk_space, held_bytes) = (size.disk_space, size.held_bytes);
         }
         // The order matters. Earlier lists may need memory to finish and make room, so a call that waits for room must not
-        // hold any. And other clients' compares shouldn't wait for a call that waits for memory.
+        // hold any. And other clients' scans shouldn't wait for a call that waits for memory.
         if let places @ 1.. = preview.places.lists {
             let permit = Box::pin(self.turn_for_lists(places, limits)).await?;
             admission.places.push(permit);
@@ -83,10 +83,10 @@ impl Reads {
         if bytes > SMALL_BYTES {
             admission.reply_memory = Some(Box::pin(self.reserve_reply(bytes, limits)).await?);
         }
-        if let places @ 1.. = preview.places.compares {
+        if let places @ 1.. = preview.places.scans {
             let _slot = self.replica.meters.long_read()?;
             let turn =
-                (self.compares).enter(places, async {}, limits.waiter(), limits.client_deadline);
+                (self.scans).enter(places, async {}, limits.waiter(), limits.client_deadline);
             admission.places.push(Box::pin(turn).await?);
         }
         let has_waited =

@@ -20,8 +20,8 @@ pub struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) availability: Arc<AvailabilityWatch>,
     pub(super) disk_budget: Arc<DiskBudget>,
-    /// Where transactions with long compares, and those with long lists, take turns.
-    pub(super) compares: Lane,
+    /// Where writes with long compares or deletes, and those with long lists, take turns.
+    pub(super) scans: Lane,
     pub(super) lists: Lane,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
@@ -43,7 +43,7 @@ impl Reads {
             replica: availability.replica.clone(),
             availability: availability.clone(),
             disk_budget,
-            compares: Lane::default(),
+            scans: Lane::default(),
             lists: Lane::default(),
             queue: ReadQueue::new(
                 threads.worker("readers")?,

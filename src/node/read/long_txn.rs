@@ -1,6 +1,6 @@
-//! Makes transactions with long compares or lists take turns before they are proposed.
+//! Makes writes with long compares, deletes or lists take turns before they are proposed.
 //!
-//! Every write waits for the entries before it to be applied. So only a limited amount of comparing can be on its way
+//! Every write waits for the entries before it to be applied. So only a limited amount of scanning can be on its way
 //! through the log. Lists are read after the write, but need memory until then, so their number is limited too.
 
 use super::queue::LIST_COST;
@@ -10,7 +10,7 @@ use quorate_base::fair_lock::FairLock;
 use quorate_base::memory::Waiter;
 use quorate_base::types::RangeEnd;
 use quorate_store::mvcc::Store;
-use quorate_store::state_machine::command::{Operation, Txn};
+use quorate_store::state_machine::command::{Command, Operation, Txn};
 use quorate_store::state_machine::{admission, footprint};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// The places in a [`Lane`].
 const PLACES: u32 = 256;
-/// A transaction takes one place for each this many keys that it compares. So a full lane holds about 8 ms of scanning,
-/// or one longer transaction.
+/// A write takes one place for each this many keys that it compares or deletes. So a full lane holds about 32,000 keys,
+/// or one longer write.
 const KEYS_PER_PLACE: u64 = 128;
 /// A transaction with long lists takes this many places, and one more for each KiB that it puts. Its lists keep a copy of
 /// the changes before them in the batch.
@@ -30,19 +30,21 @@ const SHORT_LISTS_MAX: usize = 16;
 /// The places that a command needs in each lane. Nearly all commands need none.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Places {
-    pub(super) compares: u32,
+    pub(super) scans: u32,
     pub(super) lists: u32,
 }
 
 impl Places {
     /// Reads so little that any thread can call it, and nothing if the command names only single keys.
-    pub(super) fn of(store: &Store, txn: &Txn) -> Self {
+    pub(super) fn of(store: &Store, command: &Command) -> Self {
         let places = |wanted: u64| u32::try_from(wanted).unwrap_or(PLACES).min(PLACES);
         Self {
-            compares: places(footprint::compared_keys(store, txn).div_ceil(KEYS_PER_PLACE)),
-            lists: match may_have_long_lists(store, txn) {
-                true => places(PLACES_OF_LISTS + (admission::of_txn(txn) >> 10)),
-                false => 0,
+            scans: places(footprint::scanned_keys(store, command).div_ceil(KEYS_PER_PLACE)),
+            lists: match command {
+                Command::Txn(txn) if may_have_long_lists(store, txn) => {
+                    places(PLACES_OF_LISTS + (admission::of_txn(txn) >> 10))
+                }
+                _ => 0,
             },
         }
     }

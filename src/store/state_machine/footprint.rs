@@ -54,20 +54,26 @@ fn glance(view: &ReadView<'_>, range: &KeyRange, bytes: &mut usize) -> bool {
     scanned.is_ok() && *bytes <= GLANCE_BYTES
 }
 
-/// At most how many keys the transaction's compares scan. It is 0 if that is only a few, and `u64::MAX` if they read the
-/// values of many keys. Reads so little that any thread can call it.
-pub fn compared_keys(store: &Store, txn: &Txn) -> u64 {
+/// At most how many keys the command's compares and deletes scan. It is 0 if that is only a few, and `u64::MAX` if they
+/// compare the values of many keys. Reads so little that any thread can call it.
+pub fn scanned_keys(store: &Store, command: &Command) -> u64 {
     let (mut ranges, mut reads_values) = (Vec::new(), false);
-    txn.each_nested(&mut |txn| {
-        for compare in txn
-            .compare
-            .iter()
-            .filter(|it| it.range.end != RangeEnd::Single)
-        {
-            ranges.push(&compare.range);
-            reads_values |= matches!(compare.target, CompareTarget::Value(_));
-        }
-    });
+    let is_span = |range: &&KeyRange| range.end != RangeEnd::Single;
+    match command {
+        Command::DeleteRange(delete) => ranges.extend(Some(&delete.range).filter(is_span)),
+        Command::Txn(txn) => txn.each_nested(&mut |txn| {
+            for compare in txn.compare.iter().filter(|it| is_span(&&it.range)) {
+                ranges.push(&compare.range);
+                reads_values |= matches!(compare.target, CompareTarget::Value(_));
+            }
+            for operation in txn.success.iter().chain(&txn.failure) {
+                if let Operation::DeleteRange(delete) = operation {
+                    ranges.extend(Some(&delete.range).filter(is_span));
+                }
+            }
+        }),
+        _ => {}
+    }
     ranges.dedup();
     if ranges.is_empty() || are_nearly_empty(store, ranges.iter().copied()) {
         return 0;
