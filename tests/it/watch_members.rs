@@ -61,13 +61,18 @@ async fn stopping_member_reports_progress_to_the_watchers_that_asked_for_it() {
         created.push(watching.next().await);
     }
     cluster.put(0, "other", "x").await;
-    cluster.stop(0);
+    // `Cluster::stop` would cut the connection if the member is slow.
+    let member = cluster.take(0);
+    member.ask_to_stop();
     let last = watching.next().await;
     assert_eq!(
         (last.watch_id, revision(&last)),
         (created[1].watch_id, revision(&created[1]) + 1)
     );
     assert_eq!(watching.end().await.code(), Code::Unavailable);
+    drop(watching);
+    eventually("the exit", async || member.has_ended().then_some(())).await;
+    member.end().unwrap();
 }
 
 #[tokio::test]
