@@ -130,6 +130,19 @@ impl Authenticator {
         }
     }
 
+    /// Whether a token that [`Self::identify`] accepted has since expired or been logged out, according to the local
+    /// state. The check doesn't count as a use, so it doesn't keep the token alive.
+    pub fn has_ended(&self, token: &str) -> bool {
+        let is_gone =
+            |id: TokenId| !self.local.holds(&id, Instant::now()) && self.is_stored(&id) != Ok(true);
+        self.replica.is_auth_enabled()
+            && match &self.tokens {
+                Tokens::Simple => tokens::id(token).is_none_or(is_gone),
+                Tokens::Signed(signer) => signer.caller(token, self.replica.unix_ms()).is_none(),
+                Tokens::None => true,
+            }
+    }
+
     async fn by_token(&self, token: &str, deadline: Instant) -> Result<Caller, NodeError> {
         let refused = NodeError::Refused(Refusal::InvalidAuthToken.into());
         match &self.tokens {

@@ -49,6 +49,12 @@ impl LocalTokens {
         token
     }
 
+    /// Whether the token is still valid. Doesn't restart its TTL.
+    pub(super) fn holds(&self, id: &TokenId, now: Instant) -> bool {
+        let issued = self.issued.lock();
+        issued.get(id).is_some_and(|it| now - it.used < self.ttl)
+    }
+
     /// Returns the caller that the token was issued to, unless the token has expired. Restarts the token's TTL.
     pub(super) fn caller(&self, id: &TokenId, now: Instant) -> Option<Caller> {
         let mut issued = self.issued.lock();
@@ -76,6 +82,7 @@ mod tests {
             [10, 19, 29].map(|it| local.caller(&id, at(it)).is_some()),
             [true, true, false]
         );
+        assert_eq!([28, 29].map(|it| local.holds(&id, at(it))), [true, false]);
         assert_ne!(issue("a", 29), token);
     }
 }

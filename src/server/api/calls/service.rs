@@ -205,8 +205,8 @@ impl EtcdService {
     }
 
     /// For long-lived HTTP responses, returns a function that checks whether the caller in `headers` is still logged
-    /// in. The function returns false when the user is deleted, the password changes, or authentication is enabled
-    /// while the caller is anonymous.
+    /// in. The function returns false when the token expires or is logged out, the user is deleted, the password
+    /// changes, or authentication is enabled while the caller is anonymous.
     ///
     /// The client must have just made a successful `Status` call. A member with a full disk relies on that: it can't
     /// verify a login that is newer than its own state, but during that call it asks the leader to.
@@ -229,7 +229,10 @@ impl EtcdService {
         Ok(move || {
             let is_known = |caller| Rule::Named.allows(&node.replica.auth(), caller).is_ok();
             let is_confirmed = |until| Instant::now() < until && node.availability.is_frozen();
-            caller.as_ref().is_some_and(is_known) || confirmed_until.is_some_and(is_confirmed)
+            let has_ended = |token: &str| node.auth.has_ended(token);
+            (caller.as_ref().is_some_and(is_known)
+                && !shown.token.as_deref().is_some_and(has_ended))
+                || confirmed_until.is_some_and(is_confirmed)
         })
     }
 
