@@ -102,6 +102,7 @@ fn the_printed_steps_give_a_cluster_with_tls_users_and_an_encrypted_archive() {
         members.join(" ")
     ))
     .unwrap();
+    assert!(printed.contains("/ui/") && printed.contains("QUORATE_UI=write"));
     // An editor saves one file with Windows line ends.
     run(r"sed -i 's/$/\r/' quorate-cluster/members/n2/settings").unwrap();
     let _running = names.map(|name| {

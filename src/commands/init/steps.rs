@@ -91,8 +91,11 @@ pub(crate) fn created(
     });
     format!(
         "Wrote {dir}. Keep it private and back it up, because it has the keys of the cluster's CAs.\n{key}{warning}{}\n\
+         Each member serves a web page, such as {}/ui/. A browser needs a client certificate to open it.\n\
+         The page is read-only unless you add QUORATE_UI=write to the member's settings.\n\n\
          The certificates expire on {expiry}. Before then, run: {}\n",
         numbered(&steps),
+        members.first().map(Member::client_url).unwrap_or_default(),
         command(&Target::NONE, ["init", "--renew", "--dir", dir])
     )
 }
