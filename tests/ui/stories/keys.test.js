@@ -36,7 +36,7 @@ test("New key stays open and keeps its text after every error", async () => {
       await page.route(/kv\/txn/, (route) => route.abort(), { times: 1 });
       await fails("new/C:\\xdata", /can't be reached/);
       await click(page, "Create");
-      await page.getByText("Created at revision").waitFor();
+      await page.getByText(/^Created at revision/).waitFor();
     },
     { expected: /ERR_FAILED/ },
   );
@@ -188,6 +188,12 @@ test("another cluster at the same address drops the screen and its question", as
       proxy.moveTo(other.url);
       await item(page, "other/").waitFor();
       assert.doesNotMatch(await page.locator("body").innerText(), /first\/|Delete 1 key/);
+      await says(page, "All keys");
+      await click(page, "New key…");
+      await page.locator("#new-value").fill("a draft");
+      proxy.moveTo(first.url);
+      await says(page, "Your text wasn't saved");
+      await page.locator("dialog code", { hasText: "a draft" }).waitFor();
     },
     { expected: /ERR_/ },
   );

@@ -88,11 +88,80 @@ test("leaving the page ends its token", () =>
     }, /invalid auth token/);
   }));
 
-test("with JWTs, logging out says that the token stays valid", async (t) => {
+/** The flag that makes a member issue JWTs. @param {import("node:test").TestContext} t */
+function jwtFlag(t) {
   const folder = mkdtempSync(join(tmpdir(), "quorate-ui-jwt-"));
   t.after(() => rmSync(folder, { recursive: true }));
   writeFileSync(join(folder, "key"), "a secret that is only for this test");
-  const [member] = await cluster(t, { flags: [`--auth-token=jwt,sign-method=HS256,priv-key=${join(folder, "key")}`] });
+  return `--auth-token=jwt,sign-method=HS256,priv-key=${join(folder, "key")}`;
+}
+
+for (const kind of ["simple token", "JWT"]) {
+  test(`an expired ${kind} clears the screen and the address without any click`, async (t) => {
+    const [member] = await cluster(t, { flags: [kind === "JWT" ? `${jwtFlag(t)},ttl=10s` : "--auth-token-ttl=6"] });
+    await member.put("secrets/k", "TOP-SECRET");
+    await look(member.url, "#keys/secrets/k", async (page) => {
+      await page.getByText("TOP-SECRET").waitFor();
+      await page.getByText("TOP-SECRET").waitFor({ state: "detached", timeout: 40_000 });
+      assert.doesNotMatch(page.url() + (await page.content()), /secret/i);
+      await logIn(page);
+      await page.getByText("TOP-SECRET").waitFor();
+      assert.match(page.url(), /#keys\/secrets\/k$/);
+    });
+  });
+}
+
+test("a token that is logged out elsewhere clears the screen, and typing uses the token", () =>
+  look(url, "#keys/secrets/root-only", async (page) => {
+    await click(page, "Edit");
+    const [request] = await Promise.all([page.waitForRequest(/maintenance\/status/), page.locator("textarea").fill("a draft")]);
+    const headers = { Authorization: String(await request.headerValue("authorization")) };
+    await page.evaluate((headers) => fetch("api/logout", { method: "POST", headers }).then(() => {}), headers);
+    await page.getByText("Log in as root to continue your unfinished work.").waitFor();
+    await shot(page, "session-ended");
+    assert.doesNotMatch(page.url() + (await page.content()), /secret/i);
+    await Promise.all([page.waitForEvent("dialog").then((dialog) => dialog.dismiss()), logIn(page, "ann")]);
+    await logIn(page);
+    assert.equal(await page.locator("textarea").inputValue(), "a draft");
+  }));
+
+test("Back shows no key of the previous user, after a logout or a reload", async () => {
+  for (const end of [(/** @type {Page} */ page) => click(page, "Log out"), (/** @type {Page} */ page) => page.reload()]) {
+    await look(url, "#history/secrets/", async (page) => {
+      await page.getByText("root at").waitFor();
+      for (const address of ["watch/secrets/", "keys/secrets/"]) {
+        await page.goto(`${url}/ui/#${address}`);
+        await page.locator(`[aria-current][href="#${address.split("/")[0]}"]`).waitFor();
+      }
+      await says(page, "secrets/");
+      await page.getByRole("treeitem", { name: "root-only" }).click();
+      await page.getByText("TOP-SECRET").waitFor();
+      await end(page);
+      await says(page, "Log in");
+      const back = async (/** @type {string} */ view) => {
+        await page.evaluate("history.back()");
+        await page.locator(`[aria-current][href="#${view}"]`).waitFor();
+      };
+      const address = () => page.evaluate("location.hash");
+      assert.equal(await address(), "#keys");
+      // Once while the page waits for a login, and twice after it.
+      await page.evaluate(
+        "new Promise((done) => { addEventListener('hashchange', () => done(), { once: true }); history.back(); })",
+      );
+      assert.equal(await address(), "#keys");
+      await logIn(page, "ann");
+      await page.getByRole("treeitem", { name: "sub/" }).waitFor();
+      await says(page, "app/");
+      for (const view of ["watch", "history"]) {
+        await back(view);
+        assert.doesNotMatch((await address()) + (await page.locator("main input").first().inputValue()), /secret/);
+      }
+    });
+  }
+});
+
+test("with JWTs, logging out says that the token stays valid", async (t) => {
+  const [member] = await cluster(t, { flags: [jwtFlag(t)] });
   await look(member.url, "#keys", async (page) => {
     await says(page, "All keys");
     await click(page, "Log out");

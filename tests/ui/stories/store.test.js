@@ -194,7 +194,7 @@ test("a folder shows what takes up its space", async () => {
 test("a new key is created once", () =>
   look(url, "#keys/flags/", async (page) => {
     for (const [value, said] of [
-      ["first", "Created at revision"],
+      ["first", /^Created at revision/],
       ["second", "the key already exists"],
     ]) {
       await page.getByRole("button", { name: "New key…" }).click();

@@ -98,23 +98,29 @@ function byId(id) {
   return found;
 }
 /**
- * A button ignores clicks until the promise of its previous click has settled, so that a double click acts once.
+ * Shows that a button's action is running. Does nothing if its previous action hasn't finished yet.
+ * @param {Element} made
+ * @param {() => unknown} action
+ */
+async function whileBusy(made, action) {
+  if (made.ariaBusy) return;
+  made.ariaBusy = "true";
+  try {
+    await action();
+  } finally {
+    made.ariaBusy = null;
+  }
+}
+/**
+ * The button is busy until the promise that `press` returns has settled.
  * @param {string} label
  * @param {() => unknown} press
  * @param {Attributes} [attributes]
+ * @returns {HTMLButtonElement}
  */
 function button(label, press, attributes = {}) {
-  let isBusy = false;
-  const onclick = async () => {
-    if (isBusy) return;
-    isBusy = true;
-    try {
-      await press();
-    } finally {
-      isBusy = false;
-    }
-  };
-  return el("button", { type: "button", onclick, ...attributes }, label);
+  const made = el("button", { type: "button", onclick: () => whileBusy(made, press), ...attributes }, label);
+  return made;
 }
 /**
  * @param {string} name
@@ -339,18 +345,38 @@ const hover = (text) => ({
   onpointerleave: untip,
 });
 
-/** @type {ReturnType<typeof setTimeout> | undefined} */
-let saidUntil;
-/** @param {string} text */
-function told(text) {
-  const box = byId("said");
-  box.textContent = text;
-  box.hidden = false;
-  clearTimeout(saidUntil);
-  saidUntil = setTimeout(() => {
-    box.hidden = true;
-  }, 5000);
+/**
+ * Shows the outcome of an action below the view, until the user's next action.
+ * @param {string} text
+ * @param {boolean} [isBad]
+ */
+function told(text, isBad = false) {
+  const list = byId("outcomes");
+  if ([...list.children].some((one) => one.textContent === text)) return;
+  list.append(el("div", { class: isBad ? "notice bad" : "notice plain" }, text));
 }
+const forgetOutcomes = () => put(byId("outcomes"));
+
+const DISCARD = "Discard your unsaved changes?";
+/**
+ * Returns the question to ask before some work is lost, or false while there is nothing to lose. `isFinal` is set when the
+ * user or the whole page is leaving, and not only the address changes.
+ * @typedef {(isFinal: boolean) => string | false} Guard
+ */
+/** @type {Set<Guard>} */
+const guards = new Set();
+/**
+ * Protects typed text or a running action. Returns a function that ends the protection.
+ * @param {Guard} guard
+ */
+function guardWork(guard) {
+  guards.add(guard);
+  return () => void guards.delete(guard);
+}
+/** @param {boolean} isFinal */
+const questionsBeforeLeaving = (isFinal) => [...new Set([...guards].map((guard) => guard(isFinal) || ""))].filter(Boolean);
+/** Asks first if work would be lost. */
+const mayLeave = (isFinal = false) => questionsBeforeLeaving(isFinal).every((question) => confirm(question));
 
 /**
  * Shows a dialog, and resolves to whether the user confirmed. Without an action, there is nothing to confirm.
@@ -358,38 +384,62 @@ function told(text) {
  * @param {Child} body
  * @param {string | null} action
  * @param {boolean} [grave]
- * @param {() => unknown} [submit] runs the action. If it fails, the dialog shows the error and keeps what was typed
+ * @param {() => unknown} [submit] runs the action. The dialog can't be canceled meanwhile, and stays open after an error
  * @returns {Promise<boolean>}
  */
 function ask(title, body, action, grave = false, submit = undefined) {
   return new Promise((answer) => {
-    const box = el("dialog", { "aria-labelledby": "asked" });
+    const box = el("dialog", { "aria-labelledby": "asked" }, el("h2", { id: "asked" }, title), body);
+    const fields = /** @type {HTMLInputElement[]} */ ([...box.querySelectorAll("textarea, input[type=text]")]);
+    const initial = fields.map((field) => field.value);
+    const isEdited = () => fields.some((field, i) => field.value !== initial[i]);
+    const release = guardWork(() => isEdited() && DISCARD);
     const end = (/** @type {boolean} */ yes) => {
+      release();
       box.close();
       box.remove();
       answer(yes);
     };
-    const wrong = el("div", { role: "alert" });
-    const agree = async () => {
-      if (submit) await submit();
-      end(true);
+    const [wrong, progress] = [el("div", { role: "alert" }), el("span", { class: "note", role: "status" })];
+    const lock = (/** @type {boolean} */ isLocked) => {
+      no.disabled = isLocked;
+      for (const field of fields) field.readOnly = isLocked;
+      say(progress, isLocked ? "Working…" : "");
     };
+    const agree = async () => {
+      put(wrong);
+      lock(true);
+      try {
+        if (submit) await submit();
+        end(true);
+      } finally {
+        lock(false);
+      }
+    };
+    const cancel = () => {
+      if (!no.disabled && (!isEdited() || confirm(DISCARD))) end(false);
+    };
+    const no = button(action ? "Cancel" : "Close", cancel);
     const yes = action === null ? null : button(action, () => attempt(agree, wrong), { class: grave ? "grave" : "first" });
-    box.addEventListener("keydown", ({ key, target, isComposing }) => {
-      if (submit && key === "Enter" && !isComposing && target instanceof HTMLInputElement) yes?.click();
-    });
-    put(
-      box,
-      el("h2", { id: "asked" }, title),
-      body,
+    fill(box, [
       wrong,
-      el(
-        "footer",
-        button(action ? "Cancel" : "Close", () => end(false)),
-        yes,
-      ),
-    );
-    box.addEventListener("cancel", () => end(false));
+      el("footer", progress, no, yes),
+      {
+        onkeydown: (/** @type {KeyboardEvent} */ { key, target, isComposing }) => {
+          if (submit && key === "Enter" && !isComposing && fields.some((one) => one === target && one.type === "text"))
+            yes?.click();
+        },
+        oncancel: (/** @type {Event} */ event) => {
+          event.preventDefault();
+          cancel();
+        },
+        // Browsers close a dialog on a second Escape, even if the page objects.
+        onclose: () => box.isConnected && !box.open && box.showModal(),
+        // The page sends these two when the address changes, and when the screen is cleared.
+        onleave: () => no.disabled || end(false),
+        onforget: () => end(false),
+      },
+    ]);
     document.body.append(box);
     box.showModal();
   });

@@ -22,7 +22,9 @@ function dropRequests() {
   ownership = new AbortController();
 }
 /** The POST requests that change nothing. */
-const READS = /\/v3\/(kv\/range|watch|lease\/timetolive|auth\/(user|role)\/get)$/;
+const READS = /\/v3\/(kv\/range|watch|lease\/timetolive|maintenance\/status|auth\/(user|role)\/get)$|^api\/(plan|obstacles)\?/;
+/** The errors of changes that the cluster may have made even so. @type {WeakSet<object>} */
+const unconfirmed = new WeakSet();
 
 /** Aborts every open request when the connections to the member turn out to be dead. */
 let connections = new AbortController();
@@ -71,7 +73,14 @@ async function request(path, options = {}) {
   headers["Grpc-Metadata-Quorate-Has-Alternatives"] = "true";
   const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
   const signal = AbortSignal.any([owner, connections.signal, ...(limit ? [limit] : [])]);
-  const response = await fetch(path, { ...options, signal, headers, credentials, cache: "no-store" });
+  const isSession = /\/(authenticate|logout)$/.test(path);
+  const isChange = options.method === "POST" && !READS.test(path) && !isSession;
+  /** @type {(error: Error) => never} */
+  const unanswered = (error) => {
+    if (isChange) unconfirmed.add(error);
+    throw error;
+  };
+  const response = await fetch(path, { ...options, signal, headers, credentials, cache: "no-store" }).catch(unanswered);
   if (response.ok) return response;
   const text = await response.text();
   // A proxy answers with a page of HTML.
@@ -85,16 +94,19 @@ async function request(path, options = {}) {
   if (message.endsWith("it is waiting for a quorum")) message = "the member has no quorum, so it can't answer this";
   const unknown =
     response.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(message);
-  if (!unknown || /\/(authenticate|logout)$/.test(path)) throw new Refused(response.status, message);
+  if ([502, 504].includes(response.status) || /request timed out/.test(message))
+    unanswered(new Refused(response.status, message));
+  if (!unknown || isSession) throw new Refused(response.status, message);
   // Another call may have logged in while this one was under way.
   if (token === feed.token) await login();
   // The cluster's state is the same for all users.
   if (!path.startsWith("api/live")) owner.throwIfAborted();
-  if (options.method === "POST" && !READS.test(path))
-    throw new Error("your session had ended, so nothing was changed. Try again");
+  if (isChange) throw new Error("your session had ended, so nothing was changed. Try again");
   return request(path, options);
 }
 
+/** A dialog can't be canceled while its change runs, so every change needs a time limit. */
+const CHANGE = { within: 60_000 };
 /**
  * Calls the public API through the JSON gateway.
  * @param {string} path
@@ -166,7 +178,7 @@ async function range(key, { end, ...options } = {}) {
  */
 async function write(seen, { put: puts = [], remove = [] }) {
   const there = new Set(seen.filter(([, mod]) => mod > 0).map(([key]) => key));
-  const answer = await call("kv/txn", {
+  const txn = {
     compare: seen.map(([key, mod]) => ({ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: mod })),
     success: [
       // An existing key keeps its lease unless the caller names one ("" for none).
@@ -179,7 +191,8 @@ async function write(seen, { put: puts = [], remove = [] }) {
       })),
       ...remove.map((key) => ({ request_delete_range: { key: btoa(key) } })),
     ],
-  });
+  };
+  const answer = await call("kv/txn", txn, CHANGE);
   return answer.succeeded ? Number(answer.header.revision) : null;
 }
 
@@ -190,10 +203,11 @@ async function write(seen, { put: puts = [], remove = [] }) {
  */
 async function removePrefix(prefix, seen) {
   const keys = { key: btoa(prefix), range_end: btoa(afterAll(prefix)) };
-  const { succeeded, responses, header } = await call("kv/txn", {
+  const txn = {
     compare: [{ ...keys, target: "MOD", result: "LESS", mod_revision: seen + 1 }],
     success: [{ request_delete_range: keys }],
-  });
+  };
+  const { succeeded, responses, header } = await call("kv/txn", txn, CHANGE);
   return succeeded
     ? { deleted: Number(responses[0].response_delete_range.deleted ?? 0), revision: Number(header.revision) }
     : null;
@@ -204,7 +218,7 @@ async function removePrefix(prefix, seen) {
  * @returns {Promise<Key[] | null>}
  */
 async function keysOfLease(id) {
-  const { TTL = 0, keys = [] } = await call("lease/timetolive", { ID: signed(id), keys: true });
+  const { TTL = 0, keys = [] } = await call("lease/timetolive", { ID: signed(id), keys: true }, { within: 15_000 });
   return Number(TTL) < 0 ? null : keys.map((/** @type {string} */ key) => atob(key)).sort();
 }
 

@@ -7,45 +7,76 @@ function keysView(box, address) {
   let selection = new AbortController();
   /** @type {ReturnType<typeof keyEditor> | null} */
   let editor = null;
-  const unsaved = () => editor?.unsaved() ?? false;
-  const closeEditor = () => {
+  const value = el("section", { class: "value", "aria-label": "Value" });
+  /** Ends the selection. Its pane accepts no input from then on, so the next one can't replace anything that was typed. */
+  function deselect() {
     editor?.close();
     editor = null;
-  };
-  const value = el("section", { class: "value", "aria-label": "Value" });
-  const tree = keyTree((key, folder, isStep) => {
-    if (!box.isConnected) return;
-    chosen = { key, all: folder };
-    closeEditor();
+    value.inert = true;
     selection.abort();
     selection = new AbortController();
-    const address = folder ? `#keys/${inAddress(key)}` : keyAddress(key);
-    history[isStep && address !== location.hash ? "pushState" : "replaceState"](null, "", address);
-    const { signal } = selection;
-    const outdated = (/** @type {unknown} */ error) => signal.aborted || Promise.reject(error);
-    attempt(() => (folder ? showFolder(key) : showKey(key)).catch(outdated), value);
-  });
+    return selection.signal;
+  }
+  /** @param {Child[]} children */
+  function present(...children) {
+    put(value, ...children);
+    value.inert = false;
+  }
+  /** @param {AbortSignal} signal */
+  const failed = (signal) => (/** @type {unknown} */ error) => {
+    if (!signal.aborted && !(error instanceof Dropped)) present(failure(error));
+  };
+  /**
+   * @param {Key} key
+   * @param {boolean} folder
+   * @param {boolean} [isStep]
+   */
+  function select(key, folder, isStep = false) {
+    chosen = { key, all: folder };
+    const signal = deselect();
+    setAddress(`#keys/${addressOf(chosen)}`, isStep);
+    (folder ? showFolder(key) : showKey(key)).catch(failed(signal));
+  }
+  const tree = keyTree(select);
   const total = el("span");
   let going = Promise.resolve();
   /**
-   * Selections load one at a time, so that the last one wins.
+   * The tree loads one selection at a time. The last one wins.
    * @param {Key} key
-   * @param {{isKey?: boolean, isStep?: boolean, refresh?: boolean}} [options]
+   * @param {Way & {refresh?: boolean}} way
    */
-  function go(key, options = {}) {
+  function go(key, way) {
+    const signal = deselect();
     const load = async () => {
       await loadGrants();
-      if (options.refresh) await tree.reload();
-      await tree.go(key, options);
+      if (way.refresh) await tree.reload();
+      await tree.go(key, way, signal);
     };
-    return (going = going.then(() => attempt(load, value)));
+    return (going = going.then(() => load().catch(failed(signal))));
   }
-  const goToAddress = (/** @type {string} */ next) => go(fromAddress(next), { isKey: /%2f$/i.test(next) });
+  /**
+   * Shows the result of a change, unless the user has moved on from the selection in which it began.
+   * @param {AbortSignal} begun
+   * @param {Key} key
+   * @param {Way} [way]
+   */
+  async function showChanged(begun, key, way) {
+    if (!begun.aborted) await go(key, { ...way, refresh: true });
+    else if (box.isConnected) await tree.reload();
+  }
+  /**
+   * As in the other views, a final * means a prefix.
+   * @param {string} text
+   * @param {(text: string) => Key} read
+   * @param {Way} way
+   */
+  const goToText = (text, read, way) => go(scopeOf(text, read).key, { ...way, isPrefix: text.endsWith("*") });
+  const goToAddress = (/** @type {string} */ next) => goToText(next, fromAddress, { isKey: /%2f$/i.test(next) });
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let typing;
   const goToField = () => {
     clearTimeout(typing);
-    if (mayLeave()) go(typed(field.value), { isStep: true });
+    return mayLeave() && goToText(field.value, typed, { isStep: true });
   };
   const field = el("input", {
     type: "search",
@@ -59,16 +90,19 @@ function keysView(box, address) {
     },
     oninput: () => {
       clearTimeout(typing);
-      if (!unsaved()) typing = setTimeout(goToField, 300);
+      if (!editor?.isUnsaved()) typing = setTimeout(goToField, 300);
     },
   });
   const create = async () => {
     if (!mayLeave()) return;
+    // The user has agreed to discard the edit, so the dialog is the only unsaved work from here on.
+    if (editor) select(chosen.key, chosen.all);
+    const { signal } = selection;
     const key = await createKey(chosen.all && chosen.key.endsWith("/") ? chosen.key : "");
-    if (key) go(key, { isKey: true, isStep: true, refresh: true });
+    if (key && isGranted("read", { key, all: false })) await showChanged(signal, key, { isKey: true, isStep: true });
   };
   const creator = changing("New key…", () => `${program()} put KEY VALUE`, create);
-  const refresh = () => mayLeave() && go(chosen.key, { isKey: !chosen.all, refresh: true });
+  const refresh = () => mayLeave() && go(chosen.key, { isKey: !chosen.all, isPrefix: chosen.all, refresh: true });
   put(
     box,
     heading(total, "Keys are grouped at each slash.", creator),
@@ -81,6 +115,7 @@ function keysView(box, address) {
   /** @param {Key} prefix */
   async function showFolder(prefix) {
     const [scope, { signal }] = [scopeOfPrefix(prefix), selection];
+    if (!grants.read.length) return present(el("p", { class: "lead" }, `${feed.user} has no permission to read any keys.`));
     const { pairs, count, old } = await firstPairs(scope);
     if (signal.aborted) return;
     const isWhole = isGranted("read", scope);
@@ -91,8 +126,7 @@ function keysView(box, address) {
       const total = `${usage.complete ? "" : "At least "}${bytes(usage.bytes)}, not counting old revisions`;
       put(space, el("h3", { class: "apart" }, total), usageTable(usage));
     };
-    put(
-      value,
+    present(
       el("h2", shown(prefix) || "All keys"),
       el(
         "p",
@@ -118,9 +152,9 @@ function keysView(box, address) {
     );
     const lost = await lastDeletion(prefix, signal);
     if (!lost) return;
-    const text = `${counted(lost.keys, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `;
+    const text = `${counted(lost.keys, "key was", "keys were")} deleted here at ${moment(lost.revision)}${inRequests(lost.requests)}. `;
     const next = lost.undone ? UNDONE : el("a", { href: undoAddress(lost) }, "Review and undo");
-    put(missing, el("div", { class: lost.undone ? "notice good" : "notice" }, text, next));
+    put(missing, el("div", { class: lost.undone ? "notice good" : "notice" }, text, next, neighborsOf(lost)));
   }
   /**
    * A recent mass deletion, or else a smaller one among the latest changes, or else one that has been undone.
@@ -140,6 +174,7 @@ function keysView(box, address) {
   }
   /** @param {Key} prefix */
   async function removeAll(prefix) {
+    const { signal } = selection;
     const line = `${program()} del --prefix ${keyArgument(prefix)}`;
     const changed = el(
       "div",
@@ -147,25 +182,27 @@ function keysView(box, address) {
       el("p", { class: "lead" }, "If clients keep writing, this command deletes the keys anyway:"),
       command(line),
     );
-    for (let isAgain = false; ; isAgain = true) {
+    const already = "These keys have already been deleted.";
+    for (let [isAgain, isDone] = [false, false]; !isDone; isAgain = true) {
       const { count, revision } = await range(prefix, { end: afterAll(prefix), count_only: true });
+      if (signal.aborted && !isAgain) return;
       if (!count) {
-        told("These keys have already been deleted.");
+        told(already);
         break;
       }
+      const submit = async () => {
+        const done = await removePrefix(prefix, revision);
+        isDone = done !== null;
+        if (done?.deleted === 0) told(already);
+        else if (done) told(`${counted(done.deleted, "key", "keys")} deleted at revision ${grouped(done.revision)}.`);
+      };
       const effects = el("div", el("p", "This deletes every key that starts with ", el("code", shown(prefix))), kept());
-      if (
-        !(await confirmChange(`Delete ${counted(count, "key", "keys")}?`, [effects, isAgain && changed], "Delete", line, true))
-      ) {
-        if (isAgain) break;
-        return;
-      }
-      const done = await removePrefix(prefix, revision);
-      if (!done) continue;
-      told(`${counted(done.deleted, "key", "keys")} deleted at revision ${grouped(done.revision)}.`);
-      break;
+      const title = `Delete ${counted(count, "key", "keys")}?`;
+      if (await confirmChange(title, [effects, isAgain && changed], "Delete", line, true, submit)) continue;
+      if (isAgain) break;
+      return;
     }
-    await go(prefix, { refresh: true });
+    await showChanged(signal, prefix, { isPrefix: true });
   }
   const kept = () => el("p", { class: "lead" }, "You can undo this in History, at least until the next compaction.");
 
@@ -175,12 +212,10 @@ function keysView(box, address) {
   async function showKey(key) {
     const { signal } = selection;
     const { pairs, old } = await range(key);
-    if (signal.aborted || chosen.key !== key) return;
-    closeEditor();
+    if (signal.aborted) return;
     if (pairs[0]) showPair(pairs[0], old);
     else {
-      put(
-        value,
+      present(
         el("h2", shown(key)),
         el("p", { class: "lead" }, "This key doesn't exist."),
         el(
@@ -203,29 +238,9 @@ function keysView(box, address) {
     const kind = wanted && kinds.has(wanted) ? wanted : ways[0];
     const text = textOf(pair.value);
     const isWritable = isGranted("write", { key: pair.key, all: false });
-    const editable = isWritable && text !== null && !kinds.has("Kubernetes") && pair.value.length <= LONG;
-    const remove = async () => {
-      const yes = await confirmChange(
-        "Delete this key?",
-        el(
-          "div",
-          el("p", el("code", shown(pair.key))),
-          writes() && el("p", { class: "lead" }, "If it has changed since you opened it, nothing is deleted."),
-          kept(),
-          pair.lease && el("p", "This key is attached to a lease, so its owner may recreate it right away."),
-        ),
-        "Delete",
-        `${program()} del ${keyArgument(pair.key)}`,
-        true,
-      );
-      if (!yes) return;
-      const revision = await write([[pair.key, pair.mod]], { remove: [pair.key] });
-      if (revision === null) told("Not deleted: the key has changed since you opened it.");
-      else told(`Deleted at revision ${grouped(revision)}.`);
-      await (revision === null ? showKey(pair.key) : go(pair.key.slice(0, pair.key.lastIndexOf("/") + 1), { refresh: true }));
-    };
-    put(
-      value,
+    const obstacle = whyNotEditable(pair.value, kinds.has("Kubernetes"));
+    const putLine = () => `${program()} put ${pair.lease ? "--ignore-lease " : ""}${keyArgument(pair.key)} < FILE`;
+    present(
       el("h2", shown(pair.key)),
       old && mayBeOld(),
       el(
@@ -246,33 +261,55 @@ function keysView(box, address) {
           ways.map((name) => button(name, () => showPair(pair, old, name), { role: "tab", "aria-selected": name === kind })),
         ),
         el("span", { class: "grow" }),
-        editable &&
-          changing(
-            "Edit",
-            () => `${program()} put ${pair.lease ? "--ignore-lease " : ""}${keyArgument(pair.key)} < FILE`,
-            () => (editor = keyEditor(value, pair, text, () => showKey(pair.key))),
-          ),
+        isWritable &&
+          !obstacle &&
+          text !== null &&
+          changing("Edit", putLine, () => (editor = keyEditor(value, pair, text, () => select(pair.key, false)))),
         el("a", { class: "button", href: `#history/${address}` }, "History"),
         el("a", { class: "button", href: `#watch/${address}` }, "Watch"),
-        pair.value.length > 4096 && button("Download", () => download(pair)),
-        isWritable && button("Delete…", () => attempt(remove), { class: "grave" }),
+        (pair.value.length > 4096 || text === null) && button("Download", () => download(pair)),
+        isWritable && button("Delete…", () => attempt(() => remove(pair)), { class: "grave" }),
       ),
+      isWritable && obstacle && el("p", { class: "note" }, obstacle),
       kinds.get(kind)?.(),
+      isWritable && obstacle && !kinds.has("Kubernetes") && command(putLine()),
     );
+  }
+  /** @param {Pair} pair */
+  async function remove({ key, mod, lease }) {
+    const { signal } = selection;
+    let isGone = true;
+    const submit = async () => {
+      const revision = await write([[key, mod]], { remove: [key] });
+      if (revision !== null) return told(`Deleted at revision ${grouped(revision)}.`);
+      // An earlier attempt may have succeeded, although its response was lost.
+      isGone = (await range(key, { count_only: true })).count === 0;
+      if (isGone) told("The key has already been deleted.");
+      else told("Not deleted: the key has changed since you opened it.", true);
+    };
+    const effects = el(
+      "div",
+      el("p", el("code", shown(key))),
+      writes() && el("p", { class: "lead" }, "If it has changed since you opened it, nothing is deleted."),
+      kept(),
+      lease && el("p", "This key is attached to a lease, so its owner may recreate it right away."),
+    );
+    if (!(await confirmChange("Delete this key?", effects, "Delete", `${program()} del ${keyArgument(key)}`, true, submit)))
+      return;
+    await showChanged(signal, isGone ? key.slice(0, key.lastIndexOf("/") + 1) : key, { isKey: !isGone });
   }
 
   goToAddress(address);
   return {
     go: goToAddress,
-    unsaved,
     slowly() {
       say(total, isGranted("read", EVERYTHING) ? counted(latest()?.keys ?? 0, "key", "keys") : "Keys");
       creator.hidden = !grants.write.length;
     },
     leave() {
       clearTimeout(typing);
+      deselect();
       selection.abort();
-      closeEditor();
     },
   };
 }

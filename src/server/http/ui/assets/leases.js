@@ -139,6 +139,12 @@ function leasesView(box) {
     const keys = await keysOfLease(lease.id);
     if (!keys) return told("This lease has already ended.");
     const held = found.held.find((one) => one.holder.lease === lease.id);
+    let hasChanged = false;
+    const submit = async () => {
+      // A revoke can't be part of a transaction, so this is the closest check there is.
+      hasChanged = JSON.stringify(await keysOfLease(lease.id)) !== JSON.stringify(keys);
+      if (!hasChanged) await call("lease/revoke", { ID: signed(lease.id) }, CHANGE);
+    };
     const yes = await confirmChange(
       "Revoke this lease?",
       el(
@@ -164,11 +170,10 @@ function leasesView(box) {
       "Revoke",
       `${program()} lease revoke ${lease.id}`,
       true,
+      submit,
     );
     if (!yes) return;
-    // A revoke can't be part of a transaction, so this is the closest check there is.
-    if (JSON.stringify(await keysOfLease(lease.id)) !== JSON.stringify(keys)) return end(lease, true);
-    await call("lease/revoke", { ID: signed(lease.id) });
+    if (hasChanged) return end(lease, true);
     told("Lease revoked.");
     await load();
   }

@@ -19,9 +19,14 @@ function login(notice) {
     });
     const password = el("input", { type: "password", id: "password", autocomplete: "current-password" });
     const wrong = el("div", { role: "alert" }, notice);
-    let isBusy = false;
+    const submit = el("button", { class: "first" }, "Log in");
+    const kept = questionsBeforeLeaving(true).length > 0 && `Log in as ${feed.user} to continue your unfinished work.`;
+    const lead = feed.user
+      ? prose("Your session has ended.", kept)
+      : "This cluster requires authentication. Reloading the page logs you out.";
     const enter = async () => {
       const user = name.value;
+      if (user !== feed.user && !mayLeave(true)) return;
       const { token } = await call(
         "auth/authenticate",
         { name: user, password: password.value },
@@ -48,13 +53,11 @@ function login(notice) {
         {
           onsubmit: (/** @type {Event} */ event) => {
             event.preventDefault();
-            if (isBusy) return;
-            isBusy = true;
-            attempt(enter, wrong).then(() => (isBusy = false));
+            whileBusy(submit, () => attempt(enter, wrong));
           },
         },
         el("h2", { id: "who" }, "Log in"),
-        el("p", { class: "lead" }, "This cluster requires authentication. Reloading the page logs you out."),
+        el("p", { class: "lead" }, lead),
         wrong,
         el(
           "div",
@@ -64,7 +67,7 @@ function login(notice) {
           el("label", { for: "password" }, "Password"),
           password,
         ),
-        el("footer", el("button", { class: "first" }, "Log in")),
+        el("footer", submit),
       ),
     );
     // There is nothing to see without logging in.
@@ -91,6 +94,15 @@ function explainOutage(error) {
   );
 }
 
+let keptAliveAt = 0;
+/** A token expires when it isn't used, and typing makes no requests. So this makes one, or a long edit would end the session. */
+function keepLoggedIn() {
+  if (!feed.token || asking || Date.now() - keptAliveAt < 5000) return;
+  keptAliveAt = Date.now();
+  // The page's stream reports an unreachable member.
+  call("maintenance/status", {}, { within: 5000 }).catch(() => {});
+}
+
 /** Ends the page's token on every member. Resolves to why it stays valid, or to "" if it has ended. */
 async function endToken() {
   try {
@@ -105,7 +117,7 @@ async function endToken() {
   }
 }
 function logOut() {
-  if (!mayLeave()) return;
+  if (!mayLeave(true)) return;
   byId("logout").hidden = true;
   forgetScreen();
   put(byId("main"), el("p", { class: "note view", role: "status" }, "Logging out…"));

@@ -187,10 +187,16 @@ function membersView(box) {
         ),
       ),
     );
-    if (!(await confirmChange(`Remove ${name}?`, effects, `Remove ${name}`, `${program()} member remove ${member.id}`, true)))
-      return;
-    await call("cluster/member/remove", { ID: unsigned(member.id) });
-    told(`${name} was removed.`);
+    const submit = async () => {
+      try {
+        await call("cluster/member/remove", { ID: unsigned(member.id) }, CHANGE);
+        told(`${name} was removed.`);
+      } catch (error) {
+        if (!(error instanceof Refused && /member not found/.test(error.message))) throw error;
+        told(`${name} has already been removed.`);
+      }
+    };
+    await confirmChange(`Remove ${name}?`, effects, `Remove ${name}`, `${program()} member remove ${member.id}`, true, submit);
   }
   async function add() {
     const [model] = feed.members;
@@ -250,8 +256,12 @@ function membersView(box) {
       code,
     );
     draw();
-    if (!(await ask("Add a member", form, writes() ? "Add as a learner" : null))) return;
-    await call("cluster/member/add", { peerURLs: [peer.value], isLearner: true });
+    const submit = async () => {
+      // An earlier attempt may have succeeded, although its response was lost.
+      if (feed.members.some((one) => one.learner && !one.name && one.peer.includes(peer.value))) return;
+      await call("cluster/member/add", { peerURLs: [peer.value], isLearner: true }, CHANGE);
+    };
+    if (!(await ask("Add a member", form, writes() ? "Add as a learner" : null, false, submit))) return;
     await ask(`${name.value} was added`, [el("p", { class: "lead" }, "Start it on its machine:"), command(line())], null);
   }
   slowly();

@@ -2,9 +2,9 @@
 
 /**
  * The callbacks of the visible view. `frame` runs on every animation frame, `slowly` four times a second. `go` opens another
- * address in the same view. `unsaved` says whether leaving would lose an edit.
+ * address in the same view.
  * @typedef {{frame?: () => void, slowly?: () => void, go?: (address: string) => void, key?: (key: string) => void,
- *   unsaved?: () => boolean, leave?: () => void}} View
+ *   leave?: () => void}} View
  */
 /** @typedef {(box: HTMLElement, address: string) => View} ViewOf */
 
@@ -55,23 +55,33 @@ function changing(label, line, press, attributes) {
  * @param {string} action
  * @param {string} line
  * @param {boolean} [grave]
+ * @param {() => unknown} [submit] makes the change while the dialog is still open
  */
-const confirmChange = (title, effects, action, line, grave) =>
-  writes() ? ask(title, effects, action, grave) : ask(title, [effects, instead(line)], null);
+const confirmChange = (title, effects, action, line, grave, submit) =>
+  writes() ? ask(title, effects, action, grave, submit) : ask(title, [effects, instead(line)], null);
 
 /** @param {unknown} error */
-function reasonOf(error) {
+const isUnconfirmed = (error) => error instanceof Error && unconfirmed.has(error);
+/** @param {unknown} error */
+const reasonOf = (error) => prose(causeOf(error), isUnconfirmed(error) && "The change may have been made anyway.");
+/** The API's errors are written for programs and logs, so the common ones are shortened. @param {unknown} error */
+function causeOf(error) {
+  const refusal = error instanceof Refused ? error.message : "";
+  const [, prefix, limit] = /^quorate: prefix quota exceeded: (.*) has a limit of ([^,]+),/.exec(refusal) ?? [];
+  if (limit) return `This would exceed the ${limit} quota of ${prefix}. An administrator can raise it.`;
+  if (/request is too large|larger than max/.test(refusal)) return "This exceeds the cluster's request size limit.";
+  if (refusal.endsWith("database space exceeded")) return "The cluster is out of space. Overview shows what to do.";
   if (isDenied(error)) return `${feed.user} doesn't have permission to do this.`;
-  if (error instanceof Refused && /has been compacted/.test(error.message))
-    return "The history that this needs has been compacted.";
+  if (/has been compacted/.test(refusal)) return "The history that this needs has been compacted.";
   if (error instanceof DOMException) return "The request timed out.";
   if (error instanceof TypeError && /fetch|network|load failed/i.test(error.message)) return "The member can't be reached.";
-  return `${capital(error instanceof Error ? error.message : String(error)).replace(/\.$/, "")}.`;
+  const text = (error instanceof Error ? error.message : String(error)).replace(/^quorate: |\.$/g, "");
+  return `${capital(text.replace(/\b(\d{4,}) bytes\b/g, (_, count) => bytes(Number(count))))}.`;
 }
 /** @param {unknown} error */
 const failure = (error) => el("div", { class: "notice bad" }, reasonOf(error));
 /**
- * Runs an action for a click or a navigation. Shows any error in `box`, or else as a brief message.
+ * Runs an action for a click or a navigation. Shows any error in `box`, or else below the view.
  * @param {() => unknown} action
  * @param {Element} [box]
  */
@@ -81,7 +91,7 @@ async function attempt(action, box) {
   } catch (error) {
     if (error instanceof Dropped) return;
     if (box) put(box, failure(error));
-    else told(reasonOf(error));
+    else told(reasonOf(error), true);
   }
 }
 
@@ -89,10 +99,36 @@ async function attempt(action, box) {
 
 /** @type {{name: string, view: View, box: HTMLElement} | null} */
 let current = null;
-/** Asks first if an edit would be lost. */
-const mayLeave = () => !current?.view.unsaved?.() || confirm("Discard your unsaved changes?");
+/**
+ * Changes the address without loading a view. A page can't delete entries from the browser's history, so each entry records
+ * its user, and loses its key when anyone else returns to it.
+ * @param {string} address
+ * @param {boolean} [isStep] whether the browser's Back button should undo this
+ */
+function setAddress(address, isStep = false) {
+  if (asking) hidden.address = address;
+  else history[isStep && address !== location.hash ? "pushState" : "replaceState"]({ user: feed.user }, "", address || "#");
+}
+/** @param {string} address */
+const withoutKey = (address) => address.replace(/\/.*/s, "") || "#";
+/** Removes the key from the address, unless its user is logged in. A link that no user has opened yet stays as it is. */
+function concealAddress(isLoggedIn = !asking) {
+  const user = history.state?.user;
+  if (user && !(isLoggedIn && user === feed.user)) history.replaceState(null, "", withoutKey(location.hash));
+}
+/** @param {HashChangeEvent} event */
+function addressChanged({ oldURL }) {
+  concealAddress();
+  if (asking) return;
+  if (!mayLeave()) return setAddress(new URL(oldURL).hash);
+  for (const dialog of openDialogs()) dialog.dispatchEvent(new Event("leave"));
+  forgetOutcomes();
+  if (feed.hello) show();
+}
 function show() {
   if (asking) return;
+  concealAddress();
+  if (feed.user) setAddress(location.hash);
   untip();
   const [, name, asked] = /^#?([^/]*)\/?(.*)$/s.exec(location.hash) ?? [];
   const address = asked || (name === "keys" ? inAddress(home().key) : addressOf(home()));
@@ -105,7 +141,7 @@ function show() {
     else link.removeAttribute("aria-current");
   }
   const box = el("div", { class: "view" });
-  put(byId("main"), lost, box);
+  put(byId("main"), lost, undoBox, box);
   scrollTo(0, 0);
   current = { name: id, view: open(box, address), box };
   current.view.slowly?.();
@@ -118,6 +154,7 @@ function header() {
   put(
     byId("where"),
     el("span", { class: "place", title: text }, text),
+    hello.dev && losses,
     hello.mode === "read" &&
       el(
         "span",
@@ -134,9 +171,14 @@ let [known, knownCluster] = ["", 0];
 /** Updates the page if the cluster, its members or the page's mode have changed. */
 function changed() {
   if (knownCluster !== feed.generation) {
+    const drafts = questionsBeforeLeaving(true).length ? [...document.querySelectorAll("textarea")] : [];
     forgetScreen();
     known = "";
-    told("Another cluster now answers at this address.");
+    const news = "Another cluster now answers at this address.";
+    told(news);
+    // The form is gone, so that it can't write to the wrong cluster.
+    const texts = drafts.filter(({ value }) => value).map(({ value }) => command(value));
+    if (texts.length) ask("Your text wasn't saved", [el("p", news, " Copy the text if you still need it."), texts], null);
   }
   knownCluster = feed.generation;
   // Ignore URLs, because a new member publishes them late. They are looked up when needed.
@@ -156,12 +198,13 @@ function changed() {
 
 // --- The screen belongs to one user and one cluster.
 
-/** The dialogs that were open when the session ended, and the address at that time. */
-const hidden = { dialogs: /** @type {Element[]} */ ([]), address: "" };
+/** The dialogs that were open when the session ended, the address at that time, and the user who had opened it. */
+const hidden = { dialogs: /** @type {Element[]} */ ([]), address: "", user: "" };
 const openDialogs = () => [...document.querySelectorAll("dialog:not(#login)")];
 /** Takes everything off the screen while the page waits for a login. */
 function hideScreen() {
-  Object.assign(hidden, { dialogs: openDialogs(), address: location.hash });
+  Object.assign(hidden, { dialogs: openDialogs(), address: location.hash, user: history.state?.user ?? "" });
+  concealAddress(false);
   for (const part of [...hidden.dialogs, ...byId("main").children]) part.remove();
   byId("said").hidden = true;
   untip();
@@ -169,10 +212,11 @@ function hideScreen() {
 }
 function restoreScreen() {
   header();
-  if (current) {
-    history.replaceState(null, "", hidden.address || "#");
-    put(byId("main"), lost, current.box);
-  } else if (feed.hello) show();
+  byId("said").hidden = false;
+  // A reload leaves no view, but its user still returns to the same place, unless they have opened another link since.
+  if (current || (hidden.user === feed.user && location.hash === withoutKey(hidden.address))) setAddress(hidden.address);
+  if (current) put(byId("main"), lost, undoBox, current.box);
+  else if (feed.hello) show();
   for (const dialog of /** @type {HTMLDialogElement[]} */ (hidden.dialogs.splice(0))) {
     dialog.close();
     document.body.append(dialog);
@@ -182,12 +226,13 @@ function restoreScreen() {
 /** Drops the view, its questions and requests, and everything that was read with the user's permissions. */
 function forgetScreen() {
   dropRequests();
-  for (const dialog of [...hidden.dialogs.splice(0), ...openDialogs()]) dialog.dispatchEvent(new Event("cancel"));
+  for (const dialog of [...hidden.dialogs.splice(0), ...openDialogs()]) dialog.dispatchEvent(new Event("forget"));
   current?.view.leave?.();
   // The address can name a key.
   if (current) history.replaceState(null, "", `#${current.name}`);
   current = null;
-  byId("said").hidden = true;
+  forgetOutcomes();
+  forgetUndo();
   Object.assign(deleted, { list: [], revision: 0 });
   Object.assign(measured, { usage: null, size: 0 });
 }
@@ -222,12 +267,28 @@ function announce() {
     `<path d="${path}" fill="none" stroke="#fff" stroke-width="4" stroke-linecap="round"/></svg>`;
   set(byId("icon"), { href: `data:image/svg+xml,${encodeURIComponent(icon)}` });
   byId("main").classList.toggle("stale", gone());
+  if (feed.hello.dev) drawLosses();
 
   // The overview has the headline already.
   const text = current?.name !== "overview" && level === "bad" ? `${word}. ${headline} ` : "";
   if (text === announced) return;
   announced = text;
   put(lost, text && el("div", { class: "notice bad" }, text, el("a", { href: "#overview" }, "Details")));
+}
+
+// --- Clicks.
+
+/**
+ * Every action dismisses the outcomes of earlier ones. A double click acts once, even if its second half lands on a button
+ * that the first half brought up.
+ * @param {MouseEvent} event
+ */
+function beforeClick(event) {
+  if (!(event.target instanceof Element && event.target.closest("button, [role=button], [role=treeitem]"))) return;
+  if (event.detail > 1) {
+    event.preventDefault();
+    event.stopPropagation();
+  } else if (!asking) forgetOutcomes();
 }
 
 // --- Keyboard shortcuts. 1 to 6 select a view, / focuses the input field, and Escape leaves it.
@@ -245,7 +306,7 @@ addEventListener("keydown", (event) => {
     event.preventDefault();
     field.focus();
     field.select();
-  } else current?.view.key?.(event.key);
+  } else if (!event.repeat) current?.view.key?.(event.key);
 });
 
 // --- The theme follows the system until the user chooses one.
@@ -277,14 +338,18 @@ function begin() {
     Object.entries(VIEWS).map(([id, [title]]) => el("a", { href: `#${id}` }, title)),
   );
   put(byId("main"), lost, el("p", { class: "note view", role: "status" }, "Connecting…"));
-  addEventListener("hashchange", (event) => {
-    if (asking) return;
-    if (!mayLeave()) history.replaceState(null, "", event.oldURL);
-    else if (feed.hello) show();
-  });
-  addEventListener("beforeunload", (event) => current?.view.unsaved?.() && event.preventDefault());
+  addEventListener("hashchange", addressChanged);
+  addEventListener("beforeunload", (event) => questionsBeforeLeaving(true).length && event.preventDefault());
+  addEventListener("click", beforeClick, { capture: true });
   byId("logout").addEventListener("click", logOut);
+  addEventListener("input", keepLoggedIn);
   addEventListener("pagehide", () => feed.token && endToken());
+  // Back can bring the whole page out of the browser's cache, with its screen and a token that may still work.
+  addEventListener("pageshow", ({ persisted }) => {
+    if (!persisted || !feed.token) return;
+    feed.token = "";
+    login();
+  });
   // Its address would open the overview.
   byId("skip").addEventListener("click", (event) => {
     event.preventDefault();

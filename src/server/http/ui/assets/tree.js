@@ -10,6 +10,10 @@ const ROW = 28;
  * A visible row: a branch, or a link that loads more of a folder.
  * @typedef {{branch: Branch, rest?: "before" | "after"}} Row
  */
+/**
+ * `isKey` chooses a key that ends in a slash, and not the folder. `isPrefix` chooses a prefix, even if a key has the same name.
+ * @typedef {{isKey?: boolean, isPrefix?: boolean, isStep?: boolean}} Way
+ */
 
 const CHILDREN = 200;
 
@@ -190,12 +194,14 @@ function keyTree(picked) {
   /**
    * Opens the folders that lead to a key, and scrolls to it or to the closest match.
    * @param {Key} path
-   * @param {{isKey?: boolean, isStep?: boolean}} [options] `isKey` chooses a key that ends in a slash, and not the folder
+   * @param {Way} way
+   * @param {AbortSignal} signal is aborted if the user has chosen something else in the meantime
    */
-  async function go(path, { isKey = false, isStep = false } = {}) {
+  async function go(path, { isKey = false, isPrefix = false, isStep = false }, signal) {
     let branch = root;
     for (;;) {
-      const leads = (/** @type {Branch} */ child) => child.key === path || (child.folder && path.startsWith(child.key));
+      const leads = (/** @type {Branch} */ child) =>
+        child.folder ? path.startsWith(child.key) : child.key === path && !isPrefix;
       const cut = path.indexOf("/", branch.key.length);
       const wanted = cut < 0 ? path : path.slice(0, cut + 1);
       // The key may have been created or deleted since the folder was listed, or be in a part that isn't loaded.
@@ -217,6 +223,7 @@ function keyTree(picked) {
     }
     const partial = !branch.folder || branch.key === path;
     list();
+    if (signal.aborted) return;
     choose(partial ? branch.key : path, branch.folder && !isKey, isStep);
     const place = rows.findIndex((row) => !row.rest && (partial ? row.branch === branch : row.branch.key >= path));
     tree.scrollTop = Math.max(0, ((place < 0 ? rows.length : place) - 5) * ROW);
@@ -259,6 +266,6 @@ function keyTree(picked) {
     box: tree,
     go,
     /** Lists the open folders again. */
-    reload: () => reloadOpen(root),
+    reload: () => reloadOpen(root).then(list),
   };
 }

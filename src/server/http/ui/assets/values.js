@@ -36,9 +36,7 @@ function waysToShow(data) {
   const ways = new Map();
   if (object) ways.set("Kubernetes", () => kubernetesTable(object));
   else if (isCompressedObject(data))
-    ways.set("Kubernetes", () =>
-      el("p", { class: "note" }, "This object is compressed and can't be shown or edited here. Use kubectl."),
-    );
+    ways.set("Kubernetes", () => el("p", { class: "note" }, "This object is compressed and can't be shown here."));
   if (text !== null && !part && isJson(text)) ways.set("JSON", () => pre(indented(text)));
   if (text !== null && !ways.has("Kubernetes")) ways.set("Text", () => pre(text.slice(0, LONG)));
   return ways.set("Hex", () =>
