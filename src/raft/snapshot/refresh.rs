@@ -54,6 +54,8 @@ impl Refresher {
         let since = index(self.log.state().last).saturating_sub(covered);
         if since <= self.log.tail_entries(self.entries_max, BYTES_MAX)
             || index(store.load().applied()) <= covered
+            // The old snapshot is only slower, which is no reason to use up the ballast or the last free space.
+            || !self.snapshots.has_room()
         {
             return Ok(false);
         }
@@ -119,5 +121,17 @@ mod tests {
         assert_eq!(more, (true, Some(9)), "bytes");
         // A snapshot doesn't include entries that are logged but not yet applied.
         assert_eq!(refreshed(log(99, 100), 11).await, (true, Some(9)));
+    }
+
+    #[tokio::test]
+    async fn outdated_snapshot_is_kept_if_the_disk_has_no_room_for_another() {
+        let member = Fixture::new();
+        let old = member.built(3).await;
+        let store = member.applier(9).store();
+        let refresher = Refresher::new(member.snapshots.clone(), &store, log(9, 100), 11);
+        member.snapshots.set_has_room(false, true);
+        assert!(!refresher.refresh(&old).await.unwrap());
+        member.snapshots.set_has_room(true, true);
+        assert!(refresher.refresh(&old).await.unwrap());
     }
 }
