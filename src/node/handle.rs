@@ -23,6 +23,7 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_raft::PeerTable;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
 
 /// A running member, as the API sees it. Each component only depends on the components listed before it.
@@ -46,6 +47,7 @@ pub struct Node {
     pub times: Times,
     pub archive: ArchiveMonitor,
     streams_over: watch::Sender<bool>,
+    cleanups_over: watch::Sender<bool>,
 }
 
 impl Node {
@@ -100,7 +102,6 @@ impl Node {
             reads: reads.clone(),
             hasher: env.threads.worker("hasher")?,
         };
-        let disk_budget = running.compactor.disk_budget.clone();
         let inspector = Arc::new(Inspector::new(running, &availability, &leases));
         peers.set_inspect_source(Arc::new(Arc::downgrade(&inspector)));
         Ok(Arc::new(Self {
@@ -114,7 +115,7 @@ impl Node {
                 links,
                 reconfigurer: running.reconfigurer.clone(),
             },
-            backups: Backups::new(&hashes, running.snapshots.clone(), disk_budget),
+            backups: Backups::new(&hashes, running.snapshots.clone()),
             quotas: PrefixQuotas {
                 writes: writes.clone(),
                 hashes: hashes.clone(),
@@ -124,6 +125,7 @@ impl Node {
             times: Times::default(),
             archive: ArchiveMonitor::new(replica.clone(), matches!(config.archive, Archive::To(_))),
             streams_over: watch::Sender::new(false),
+            cleanups_over: watch::Sender::new(false),
             replica,
             availability,
             reads,
@@ -151,5 +153,18 @@ impl Node {
         let mut over = self.streams_over.subscribe();
         // The sender lives as long as this node.
         over.wait_for(|over| *over).await.ok();
+    }
+
+    /// For a call that has to undo its writes if it fails. A member that stops waits until this value and its clones are
+    /// dropped. The value turns true when the member can't wait any longer.
+    pub fn pending_cleanup(&self) -> watch::Receiver<bool> {
+        self.cleanups_over.subscribe()
+    }
+
+    /// Waits up to `limit` for the [pending cleanups](Self::pending_cleanup), and tells the rest to give up.
+    pub async fn finish_cleanups(&self, limit: Duration) {
+        let finished = self.cleanups_over.closed();
+        tokio::time::timeout(limit, finished).await.ok();
+        self.cleanups_over.send_replace(true);
     }
 }

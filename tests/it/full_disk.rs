@@ -6,7 +6,11 @@ use futures_util::future::join_all;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quorate::proto::peer::InspectRequest;
+use quorate::proto::peer::peer_client::PeerClient;
+use quorate_fault_injection::damage::{Damage, Part};
 use rand::Rng;
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -64,6 +68,21 @@ impl SmallDisk {
                 taken => return taken.map(|()| file).unwrap(),
             }
         }
+    }
+
+    /// Takes every free byte, and also the member's ballast unless it `keeps_ballast`. Returns once the member has noticed.
+    async fn fill(&self, member: &Server, keeps_ballast: bool) -> std::fs::File {
+        has_ballast(member, 32 << 20).await;
+        // Pause the member, so that it can't refill its ballast.
+        member.signal(Signal::STOP);
+        waitpid(Some(Pid::from_child(&member.child)), WaitOptions::UNTRACED).unwrap();
+        if !keeps_ballast {
+            std::fs::write(member.place.data_dir.join("member/ballast"), "").unwrap();
+        }
+        let taken = self.leave(0);
+        member.signal(Signal::CONT);
+        member.wait_for_log("disk space is low");
+        taken
     }
 
     fn three(size: &str) -> ([Self; 3], [Place; 3]) {
@@ -297,6 +316,115 @@ async fn backup_of_a_disk_without_a_free_byte_succeeds_and_does_not_stop_the_mem
     server.run(&["snapshot", "save", file.to_str().unwrap()]);
     assert!(file.metadata().unwrap().len() > 1 << 20);
     assert_eq!(server.text(&["del", "k/", "--prefix"]), "12\n");
+}
+
+fn stop(member: &mut Server) -> Vec<String> {
+    member.signal(Signal::TERM);
+    let log = member.remaining_log();
+    assert_eq!(member.child.wait().unwrap().code(), Some(0), "{log:#?}");
+    log
+}
+
+fn loaded_keys(member: &Server) -> usize {
+    let keys = member.text(&["get", "k/", "--prefix", "--keys-only"]);
+    keys.matches("k/").count()
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn stop_on_a_disk_without_a_free_byte_is_clean() {
+    for keeps_ballast in [true, false] {
+        let (disk, mut server) = SmallDisk::with_member("400m");
+        // These writes stay in the memtables until the stop.
+        assert_eq!(load(&server, 1).await, [""; 0]);
+        let taken = disk.fill(&server, keeps_ballast).await;
+        let log = stop(&mut server);
+        if keeps_ballast {
+            let has_flushed = !log.iter().any(|it| it.contains("without flushing"));
+            assert!(has_flushed, "{log:#?}");
+        } else {
+            drop(taken);
+        }
+        server.spawn_again(serve(), &[]);
+        server.becomes_ready();
+        assert_eq!(loaded_keys(&server), 12);
+    }
+}
+
+/// A cluster whose only intact state is that of n0, on a disk without a free byte. The other two members are starting.
+async fn damaged_but_for_a_full_member(
+    keeps_ballast: bool,
+) -> (SmallDisk, Vec<Server>, std::fs::File) {
+    let mut places = [(); 3].map(|()| Place::new());
+    let disk = SmallDisk::under(&mut places[0], "400m");
+    let purging = || {
+        let mut program = patient();
+        program.arg("--snapshot-count=100");
+        program
+    };
+    let (mut members, flags) = Server::three_at(places, purging);
+    members.iter().for_each(Server::gets_all_features);
+    // Make every member purge its log. A complete log would be enough for the repair.
+    let mut kv = connect(&members[0]).await;
+    for _ in 0..100 {
+        let request = PutRequest {
+            key: "early".into(),
+            ..PutRequest::default()
+        };
+        kv.put(request).await.unwrap();
+    }
+    for member in &members {
+        let peer = PeerClient::connect(member.place.peer_url.clone()).await;
+        let mut peer = peer.unwrap();
+        eventually("a purged log", async || {
+            let seen = peer.inspect(InspectRequest::default()).await.ok()?;
+            seen.into_inner().purged.filter(|it| it.index > 0)
+        })
+        .await;
+    }
+    // These writes stay in the memtables, so a copy of the state has to flush them.
+    assert_eq!(load(&members[0], 1).await, [""; 0]);
+    for member in &mut members[1..] {
+        stop(member);
+        let dir = member.place.data_dir.join("member");
+        let files = [Part::State, Part::Snapshot].map(|it| it.files(&dir).unwrap());
+        for file in files.concat() {
+            if file.extension().is_some_and(|it| it == "sst") {
+                Damage::Truncate.apply(&file, 10, 0).unwrap();
+            }
+        }
+    }
+    let taken = disk.fill(&members[0], keeps_ballast).await;
+    for (member, flags) in members.iter_mut().zip(&flags).skip(1) {
+        member.spawn_again(patient(), &flags.each_ref().map(String::as_str));
+    }
+    (disk, members, taken)
+}
+
+fn are_repaired(members: &[Server]) {
+    for member in members {
+        let line = member.wait_for_log("repaired this member's files");
+        assert!(line.contains(r#""source":"n"#), "{line}");
+        member.becomes_ready();
+        assert_eq!(loaded_keys(member), 12);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn member_without_a_free_byte_gives_its_state_to_a_damaged_majority() {
+    let (_disk, mut members, _taken) = damaged_but_for_a_full_member(true).await;
+    are_repaired(&members[1..]);
+    assert_eq!(members[0].child.try_wait().unwrap(), None);
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn repair_names_the_donor_that_has_neither_room_nor_ballast() {
+    let (_disk, members, taken) = damaged_but_for_a_full_member(false).await;
+    members[1].wait_for_log("n0 can send its state once you free up space on its disk");
+    drop(taken);
+    are_repaired(&members[1..]);
 }
 
 #[tokio::test]
@@ -579,11 +707,11 @@ async fn member_that_loses_files_on_a_full_disk_waits_for_room_to_save_them() {
     assert_eq!(load(&server, 1).await, [""; 0]);
     defragment(&server).await;
     let dir = server.place.data_dir.join("member");
-    server.signal(rustix::process::Signal::STOP);
+    server.signal(Signal::STOP);
     std::fs::write(dir.join("ballast"), "").unwrap();
     std::fs::remove_dir_all(dir.join("state-000001")).unwrap();
     let taken = disk.leave(5 << 20);
-    server.signal(rustix::process::Signal::CONT);
+    server.signal(Signal::CONT);
     server.wait_for_log("free up disk space so that this member can save");
     assert!(server.page("/livez").starts_with("HTTP/1.1 200"));
     assert!(server.page("/readyz").starts_with("HTTP/1.1 503"));

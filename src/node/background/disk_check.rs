@@ -45,7 +45,7 @@ impl DiskCheck {
             usable_before: before.map(|it| it.usable),
         };
         let plan = reserve(&facts);
-        snapshots.set_has_room(plan.can_build_snapshot);
+        snapshots.set_has_room(plan.can_build_snapshot, plan.can_build_with_ballast);
         budget.carry_out(&plan, &facts, store)?;
         if plan.is_tight {
             facts.temporary = self

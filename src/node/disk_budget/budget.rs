@@ -1,12 +1,12 @@
 //! Resizes the ballast (a file that holds disk space in reserve) and pauses RocksDB's compactions, depending on the
 //! free disk space. Every method blocks.
 
-use super::ballast::Ballast;
 use super::disk_reserve::{BallastStep, DiskFacts, Reserve};
 use parking_lot::Mutex;
 use quorate_base::env::{Disk, disk_quota};
 use quorate_base::types::Revision;
 use quorate_store::mvcc::Store;
+use quorate_store::storage::Ballast;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) struct DiskBudget {
 impl DiskBudget {
     pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Self {
-            ballast: Ballast::new(disk.clone(), data_dir),
+            ballast: Ballast::new(disk.clone(), &data_dir.join("member")),
             disk,
             claimed: AtomicU64::new(0),
             overdrawn: Mutex::default(),
@@ -41,17 +41,11 @@ impl DiskBudget {
         self.ballast.bytes()
     }
 
-    /// Releases the ballast if the disk is full. Call this before work that must succeed even on a full disk: starting
-    /// up, compacting, backing up, or rewriting files that another program has deleted.
-    pub(crate) fn make_room(&self) {
-        self.ballast.release_if(Ballast::looks_full);
-    }
-
     /// Call this when the member exits because a write found no room. If the file system still reports free space, the
     /// write hit a file system quota. This records that, because the next start wouldn't notice it.
     pub(crate) fn prepare_start_after_full_disk(&self, data_dir: &Path) {
         if self.ballast.looks_full().is_ok_and(|it| !it) {
-            self.ballast.release_if(|_| Ok(true));
+            self.ballast.release();
             if let Err(error) = disk_quota::mark(&*self.disk, &data_dir.join("member")) {
                 tracing::warn!(%error, "cannot record that the file system's quota is used up");
             }
@@ -86,14 +80,7 @@ impl DiskBudget {
             Err(error) => tracing::warn!(%error, "cannot pause or resume RocksDB's compactions"),
         }
         match plan.ballast {
-            BallastStep::SpendOnFlush(bytes) => {
-                tracing::info!(
-                    free,
-                    "using the ballast file's space to flush recent writes"
-                );
-                self.ballast.shrink_by(bytes)?;
-                store.flush().map_err(io::Error::other)?;
-            }
+            BallastStep::SpendOnFlush => store.flush().map_err(io::Error::other)?,
             BallastStep::SpendOnBacklog(bytes) => {
                 tracing::info!(free, "using the ballast file's space to catch up");
                 self.ballast.shrink_by(bytes)?;

@@ -5,15 +5,13 @@
 
 use quorate_base::disk_space::CATCH_UP_MARGIN_BYTES;
 use quorate_base::env::disk::free_bytes_min;
-use quorate_store::storage::Headroom;
+use quorate_store::storage::{Ballast, FLUSH_MARGIN_BYTES, Headroom};
 
 /// A value is written three times: to the log, under its key, and as an event.
 const COPIES: u64 = 3;
 /// The size of a log segment. Logging takes up to this much extra space, because the log prepares its next segment
 /// ahead of time: it zero-fills two bytes there for each byte that it logs.
 const SEGMENT_BYTES: u64 = 16 << 20;
-/// A flush or a snapshot leaves this much for the log and RocksDB's small files.
-const FLUSH_MARGIN_BYTES: u64 = 2 << 20;
 /// When the ballast file is shrunk to make room for missed entries, this much of it is kept for the next start.
 const BALLAST_KEPT_BYTES: u64 = 8 << 20;
 /// The usable space counts as steady if it shrinks by less than this between two checks.
@@ -66,6 +64,8 @@ pub(crate) struct DiskFacts {
 pub(crate) struct Reserve {
     pub(crate) space: Space,
     pub(crate) can_build_snapshot: bool,
+    /// Whether a snapshot or a copy fits once the engine has taken the ballast's space.
+    pub(crate) can_build_with_ballast: bool,
     pub(crate) pauses_compactions: bool,
     /// Whether temporary files matter, so that they are worth counting and removing.
     pub(crate) is_tight: bool,
@@ -75,7 +75,7 @@ pub(crate) struct Reserve {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum BallastStep {
     Keep { spare: u64 },
-    SpendOnFlush(u64),
+    SpendOnFlush,
     SpendOnBacklog(u64),
 }
 
@@ -100,6 +100,7 @@ pub(crate) fn reserve(facts: &DiskFacts) -> Reserve {
     // A copy in progress and temporary files use the space that is reserved for them, so they must not raise the alarm.
     let pending = unwritten + state.compaction + copy.saturating_sub(facts.copied.unwrap_or(0));
     let wanted = fixed + pending - facts.temporary.min(state.compaction);
+    let checkpoint = state.flushes + copy + FLUSH_MARGIN_BYTES;
     Reserve {
         space: Space {
             free,
@@ -108,11 +109,12 @@ pub(crate) fn reserve(facts: &DiskFacts) -> Reserve {
             usable,
             is_steady,
         },
-        can_build_snapshot: free >= state.flushes + copy + FLUSH_MARGIN_BYTES,
+        can_build_snapshot: free >= checkpoint,
+        can_build_with_ballast: free.saturating_add(ballast) >= checkpoint,
         pauses_compactions: free < fixed / 2 + pending,
         is_tight: free < fixed + pending + state.compaction,
         ballast: if is_steady && flushes_early(free, state.flushes, ballast) {
-            BallastStep::SpendOnFlush(state.flushes)
+            BallastStep::SpendOnFlush
         } else if is_steady && load.blocks_quorum && ballast > BALLAST_KEPT_BYTES {
             BallastStep::SpendOnBacklog(ballast - BALLAST_KEPT_BYTES)
         } else {
@@ -129,16 +131,16 @@ fn backlog_room(spare: u64) -> u64 {
     (spare.saturating_sub(SEGMENT_BYTES) / COPIES).max(spare / (COPIES + 2))
 }
 
-/// Whether to shrink the ballast, and flush the memtables now into the space that this frees.
+/// Whether to flush the memtables now, into the ballast's space.
 ///
-/// Otherwise the next delete could start a flush that doesn't fit, which stops the member. Returns false if almost
-/// nothing is free, because another program is then probably waiting to take the released space.
+/// Otherwise the next delete could make RocksDB start a flush on its own, which can't use the ballast. Returns false if
+/// almost nothing is free, because another program is then probably waiting to take the released space.
 fn flushes_early(free: u64, memtables: u64, ballast: u64) -> bool {
-    let needed = memtables + FLUSH_MARGIN_BYTES;
     memtables > FLUSH_MARGIN_BYTES
         && ballast > 0
-        && (STEADY_BYTES..needed + CATCH_UP_MARGIN_BYTES).contains(&free)
-        && free + ballast >= needed
+        && free >= STEADY_BYTES
+        && Ballast::share(free, memtables, 0) > 0
+        && free + ballast >= memtables + FLUSH_MARGIN_BYTES
 }
 
 #[cfg(test)]

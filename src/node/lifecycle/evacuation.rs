@@ -6,10 +6,10 @@
 use super::damage::{Damaged, is_full_disk};
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
-use crate::disk_budget::DiskBudget;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
 use quorate_base::mark::reached;
+use quorate_store::storage::Ballast;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -66,9 +66,7 @@ fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {
     let _lock = relocked
         .transpose()
         .context("cannot lock the directory again")?;
-    if let Some(dir) = watch.member_dir.parent() {
-        DiskBudget::new(watch.disk.clone(), dir).make_room();
-    }
+    Ballast::new(watch.disk.clone(), &watch.member_dir).release_if_full();
     let (lost_before, lost_segment) = (data_dir.identity.lost.clone(), log.check_files().err());
     // Mark the directory as incomplete until the log is rewritten. Without its last segment, a log looks intact but
     // shorter, and a member that starts from it must not vote.

@@ -37,7 +37,7 @@ use quorate_raft::{
     Timers, Workers, last_membership, members_of, probe, supported_level,
 };
 use quorate_store::state_machine::StateMachine;
-use quorate_store::storage::Failure;
+use quorate_store::storage::{Ballast, Failure};
 use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,7 +133,7 @@ async fn run_member(
         };
         return Box::pin(repair.run(listeners, stop)).await;
     }
-    respect_quota(&config, &mut env, &data_dir);
+    respect_quota(&mut env, &data_dir);
     let recovery = Recovery {
         journal,
         env: env.clone(),
@@ -187,14 +187,14 @@ async fn run_member(
     Ok(Ended::Stopped)
 }
 
-fn respect_quota(config: &Config, env: &mut Env, data_dir: &DataDir) {
+fn respect_quota(env: &mut Env, data_dir: &DataDir) {
     if let Some(disk) = quorate_base::env::disk_quota::respecting(&env.disk, &data_dir.member_dir) {
         let free = disk.free_bytes(&data_dir.member_dir).ok();
         tracing::warn!(
             free,
             "a quota of the file system limits this member's disk space"
         );
-        DiskBudget::new(disk.clone(), &config.data_dir).make_room();
+        Ballast::new(disk.clone(), &data_dir.member_dir).release_if_full();
         env.disk = disk;
     }
 }
@@ -204,7 +204,7 @@ fn open_directory(
     env: &Env,
     start_mode: &StartMode,
 ) -> anyhow::Result<(DataDir, Peers)> {
-    DiskBudget::new(env.disk.clone(), &config.data_dir).make_room();
+    Ballast::new(env.disk.clone(), &config.data_dir.join("member")).release_if_full();
     let (cluster, node) = start_mode.identity();
     let data_dir = DataDir::open(
         &config.data_dir,
@@ -324,8 +324,9 @@ impl OpenMember {
         };
         let (must_force, lookout) = checked?;
         if must_force {
-            let (disk, machine) = (self.env.disk.as_ref(), &state.machine);
-            force_new_cluster::apply(&self.config, disk, data_dir, &self.log, machine).await?;
+            let (config, log, keeps) = (&self.config, &self.log, self.startup.keeps_revisions);
+            force_new_cluster::apply(config, &self.env, keeps, data_dir, log, &state.machine)
+                .await?;
         }
         // Start keeping a second copy of the vote only now, because repairs trust that copy. Before the checks above,
         // the vote could be a guess by a repair that accepted data loss.
@@ -743,11 +744,18 @@ impl OpenMember {
             );
         }
         let store = consensus.store().load_full();
+        let (disk, data_dir) = (self.env.disk.clone(), self.config.data_dir.clone());
         let finish = move || match store.finish().inspect_err(|it| store.record_damage(it)) {
             // Tolerate the error: RocksDB refuses to flush after a compaction has hit damage, and the log still has the
             // unflushed entries.
             Err(error) if store.damage().is_some() => {
                 tracing::warn!(%error, "stopping without flushing the damaged state");
+                Ok(())
+            }
+            // The log has those entries if the disk is full, too.
+            Err(error) if error.failure() == Some(Failure::FullDisk) => {
+                tracing::warn!(%error, "stopping without flushing the state, because the disk is full");
+                DiskBudget::new(disk, &data_dir).prepare_start_after_full_disk(&data_dir);
                 Ok(())
             }
             flushed => flushed,

@@ -12,7 +12,7 @@ use quorate_base::memory::Budget;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{Snapshots, StateDir, discard_fetched, state_damage};
 use quorate_store::state_machine::{StateMachine, StateOptions};
-use quorate_store::storage::{BackgroundWork, COMPACTION_BYTES_MAX, StateFile};
+use quorate_store::storage::{BackgroundWork, Ballast, COMPACTION_BYTES_MAX, StateFile};
 use std::io::ErrorKind;
 use std::path::Path;
 use tokio::sync::watch;
@@ -56,6 +56,10 @@ impl State {
         discard_fetched(env.disk.as_ref(), member_dir)
             .context("cannot remove an unused copy of the state")?;
         let snapshots = open_snapshots(env, member_dir)?;
+        if dir.lacks_hard_links() {
+            reached("start-without-hard-links");
+            snapshots.set_copied();
+        }
         if !snapshots.is_label_true() {
             snapshots
                 .discard()
@@ -93,21 +97,19 @@ pub(super) fn state_dir(
     if options.engine.starts_paused {
         reached("start-with-compactions-paused");
     }
+    options.engine.ballast = Some(Ballast::new(env.disk.clone(), &data_dir.member_dir));
+    options.engine.lacks_hard_links =
+        !file_system::has_hard_links(env.disk.as_ref(), &data_dir.member_dir);
     options.engine.stagger_flushes(data_dir.identity.node);
     StateDir::new(data_dir.member_dir.clone(), env.disk.clone(), options)
 }
 
 pub(super) fn open_snapshots(env: &Env, member_dir: &Path) -> anyhow::Result<Snapshots> {
-    let snapshots = Snapshots::open(
+    Snapshots::open(
         member_dir.join("snapshot"),
         env.disk.clone(),
         env.randomness.clone(),
         env.threads.worker("snapshot")?,
     )
-    .context("cannot open snapshots")?;
-    if !file_system::has_hard_links(env.disk.as_ref(), member_dir) {
-        reached("start-without-hard-links");
-        snapshots.set_copied();
-    }
-    Ok(snapshots)
+    .context("cannot open snapshots")
 }

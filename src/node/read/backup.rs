@@ -3,7 +3,6 @@
 use super::hashing::Hashes;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
-use crate::disk_budget::DiskBudget;
 use crate::replica::Replica;
 use quorate_base::env::Worker;
 use quorate_base::types::Revision;
@@ -83,18 +82,16 @@ pub struct Backups {
     availability: Arc<AvailabilityWatch>,
     hasher: Worker,
     snapshots: Snapshots,
-    disk_budget: Arc<DiskBudget>,
     permits: Arc<Semaphore>,
 }
 
 impl Backups {
-    pub(crate) fn new(hashes: &Hashes, snapshots: Snapshots, disk_budget: Arc<DiskBudget>) -> Self {
+    pub(crate) fn new(hashes: &Hashes, snapshots: Snapshots) -> Self {
         Self {
             replica: hashes.reads.replica.clone(),
             availability: hashes.reads.availability.clone(),
             hasher: hashes.hasher.clone(),
             snapshots,
-            disk_budget,
             permits: Arc::new(Semaphore::new(BACKUPS_MAX)),
         }
     }
@@ -149,10 +146,7 @@ impl Backups {
         held_level: Option<FeatureLevel>,
     ) -> Result<(BackupWriter, StateCopy), BackupFailure> {
         let store = self.replica.consensus.store().clone();
-        // The copy begins with a flush, and a flush that fails on a full disk stops the member.
-        let disk_budget = self.disk_budget.clone();
-        let make_room = move || disk_budget.make_room();
-        let copy = self.snapshots.copy_with(store, make_room).await?;
+        let copy = self.snapshots.copy(store).await?;
         let files = copy.files().iter().map(|file| FileEntry {
             name: file.name.clone(),
             bytes: file.bytes,

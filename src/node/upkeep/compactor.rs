@@ -67,25 +67,14 @@ impl Compactor {
     pub(crate) async fn run(self) {
         self.merge_leftovers().await;
         let mut reclaimed = Instant::now();
-        let bounds = |store: &Store| (store.compact_revision(), store.oldest_revision());
-        let mut compacted = bounds(&self.store.load());
         loop {
             timeout(PAUSE, self.requests.arrived.notified()).await.ok();
             let defragments = self.is_defragmenting();
             let is_urgent =
                 self.requests.is_space_short.swap(false, Ordering::AcqRel) || defragments;
             let mut is_due = is_urgent || reclaimed.elapsed() >= RECLAIM_INTERVAL;
-            let (now, disk_budget) = (self.store.load_full(), self.disk_budget.clone());
-            let before = std::mem::replace(&mut compacted, bounds(&now));
-            let remove = move || {
-                if defragments || compacted != before {
-                    disk_budget.make_room();
-                }
-                // A compaction may have been applied since `compacted` was read, and a flush that fails on a full disk
-                // stops the member.
-                now.remove_compacted_with(|| disk_budget.make_room())
-            };
-            match self.worker.run(remove).await {
+            let now = self.store.load_full();
+            match self.worker.run(move || now.remove_compacted()).await {
                 Ok(Ok(Step::Idle | Step::Waiting)) => {}
                 Ok(Ok(Step::Removed)) => {
                     reached("compaction-finished");
@@ -141,7 +130,7 @@ impl Compactor {
             // Keep going if defragmenting fails, because the later steps matter even more after a failure halfway
             // through.
             let defragmented = match defragments {
-                true => defragment(&store, room(&snapshots)?).context("failed to defragment"),
+                true => defragment(&store).context("failed to defragment"),
                 false => Ok(false),
             };
             if store.reclaim(room(&snapshots)?)? {
@@ -190,13 +179,10 @@ fn room(snapshots: &Snapshots) -> io::Result<u64> {
         .map(rewrite_room)
 }
 
-fn defragment(store: &Store, room: u64) -> anyhow::Result<bool> {
+fn defragment(store: &Store) -> anyhow::Result<bool> {
     tracing::info!("starting defragment");
-    let sizes = store.sizes()?;
-    // A recent small value is stored twice: under its key, and as an event.
-    let has_room = sizes.on_disk.min(2 * sizes.logical_in_use) <= room;
+    let has_room = store.defragment()?;
     if has_room {
-        store.defragment()?;
         reached("defragment-finished");
         tracing::info!("finished defragment");
     } else {

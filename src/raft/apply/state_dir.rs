@@ -62,6 +62,10 @@ impl StateDir {
         Ok(dir)
     }
 
+    pub fn lacks_hard_links(&self) -> bool {
+        self.options.engine.lacks_hard_links
+    }
+
     /// Counts the SST files of the current state. The engine keeps all of them open.
     pub fn tables(&self) -> io::Result<usize> {
         let Some(dir) = self.current()?.map(|name| self.member_dir.join(name)) else {

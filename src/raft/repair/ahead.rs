@@ -24,9 +24,7 @@ impl Consensus {
         let _retained = snapshots.transfers().begin(*self.applied().borrow());
         let own = Holdings {
             fragments: vec![self.log().spans()],
-            state: None,
-            marks: Vec::new(),
-            is_current_leader: false,
+            ..Holdings::default()
         };
         let end = own.ends().max().or(self.log().state().purged);
         let mut copies = fetch::offers(links, self.log().state().purged).await;

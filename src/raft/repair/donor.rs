@@ -81,6 +81,10 @@ impl Donor {
                 let own = consensus.term();
                 let is_newest = own >= term || consensus.read_index().await.is_ok();
                 let store = consensus.store().load_full();
+                let is_trusted = store.damage().is_none()
+                    && self.status.lock().state_damage.is_empty()
+                    && !is_suspect(&store.alarms(), self.me);
+                let has_room = self.snapshots.has_room_with_ballast();
                 let holdings = Holdings {
                     fragments: vec![consensus.log().spans()],
                     state: store.applied(),
@@ -92,13 +96,11 @@ impl Donor {
                             .state()
                             .vote
                             .is_some_and(|it| it.term == own),
+                    lacks_room: is_trusted && !has_room,
                 };
-                let is_intact =
-                    store.damage().is_none() && self.status.lock().state_damage.is_empty();
-                let can_send = self.snapshots.has_room() && !is_suspect(&store.alarms(), self.me);
                 (
                     holdings,
-                    is_intact && can_send,
+                    is_trusted && has_room,
                     consensus.newest_membership(),
                 )
             }

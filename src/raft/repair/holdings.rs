@@ -15,6 +15,8 @@ pub(super) struct Holdings {
     pub(super) marks: Vec<Mark>,
     /// Whether this member is the leader, and at least as recent as any leader that the asking member has followed.
     pub(super) is_current_leader: bool,
+    /// Whether only a full disk keeps this member from offering its state.
+    pub(super) lacks_room: bool,
 }
 
 impl Holdings {
@@ -41,6 +43,7 @@ impl Holdings {
                 format: MARK_FORMAT,
             }),
             is_current_leader: self.is_current_leader,
+            lacks_room: self.lacks_room,
             ..peer::HoldingsResponse::default()
         }
     }
@@ -63,6 +66,7 @@ impl Holdings {
                 .map(position_from_proto),
             marks: marks.collect(),
             is_current_leader: response.is_current_leader,
+            lacks_room: response.lacks_room,
         }
     }
 }

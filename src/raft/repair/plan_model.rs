@@ -117,8 +117,8 @@ impl Repairs {
         Holdings {
             fragments: vec![Span::join([(START, false)].into_iter().chain(entries))],
             state: Some(START),
-            marks: Vec::new(),
             is_current_leader: (member.leads || seems_to_lead) && member.term >= asking_term,
+            ..Holdings::default()
         }
     }
 

@@ -129,7 +129,7 @@ impl Survey {
                 .iter()
                 .filter_map(|it| Mark::of(&it.info.head))
                 .collect(),
-            is_current_leader: false,
+            ..Holdings::default()
         }
     }
 }

@@ -43,6 +43,7 @@ struct Shared {
     kept: Mutex<Kept>,
     refusal: Mutex<Option<Refusal>>,
     has_room: AtomicBool,
+    has_room_with_ballast: AtomicBool,
     are_copied: AtomicBool,
 }
 
@@ -127,6 +128,7 @@ impl Snapshots {
                 kept,
                 refusal: Mutex::default(),
                 has_room: AtomicBool::new(true),
+                has_room_with_ballast: AtomicBool::new(true),
                 are_copied: AtomicBool::new(false),
             }),
         })
@@ -154,14 +156,20 @@ impl Snapshots {
         });
     }
 
-    /// Whether the disk has room to flush the state and build a snapshot. Routine builds wait for that, because a failed
-    /// one stops the member.
+    /// Whether the disk has room to flush the state and build a snapshot. Routine builds wait for that, because they
+    /// would otherwise use up the ballast.
     pub fn has_room(&self) -> bool {
         self.shared.has_room.load(Ordering::Relaxed)
     }
 
-    pub fn set_has_room(&self, has_room: bool) {
+    /// Like [`Self::has_room`], but counts the ballast's space too. Without that room, a copy can stop the member.
+    pub(crate) fn has_room_with_ballast(&self) -> bool {
+        self.shared.has_room_with_ballast.load(Ordering::Relaxed)
+    }
+
+    pub fn set_has_room(&self, has_room: bool, with_ballast: bool) {
         self.shared.has_room.store(has_room, Ordering::Relaxed);
+        (self.shared.has_room_with_ballast).store(with_ballast, Ordering::Relaxed);
     }
 
     /// Whether each snapshot takes as much space as the state, because the file system has no hard links.

@@ -56,20 +56,8 @@ impl StateCopy {
 impl Snapshots {
     /// Copies whichever state is current when the worker runs the job.
     pub async fn copy(&self, store: SharedStore) -> io::Result<StateCopy> {
-        self.copy_with(store, || {}).await
-    }
-
-    /// Like [`Self::copy`], but the worker calls `before_flush` just before it flushes the state.
-    pub async fn copy_with(
-        &self,
-        store: SharedStore,
-        before_flush: impl FnOnce() + Send + 'static,
-    ) -> io::Result<StateCopy> {
         let this = self.clone();
-        let copy = move || {
-            before_flush();
-            this.copy_blocking(&store.load_full())
-        };
+        let copy = move || this.copy_blocking(&store.load_full());
         self.worker().run(copy).await?
     }
 

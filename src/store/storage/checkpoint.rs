@@ -16,6 +16,7 @@ impl Engine {
     /// of milliseconds, so don't call it on the apply thread.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), Error> {
         let checkpoint = Checkpoint::new(&self.db).map_err(Error::engine("start a checkpoint"))?;
+        self.make_room(self.lacks_hard_links)?;
         self.background.before(self)?;
         // A log size of zero forces a flush. There is no write-ahead log, so the checkpoint would otherwise miss the
         // rows in the memtables.

@@ -2,6 +2,7 @@
 
 use super::Failure;
 use super::background::BackgroundWork;
+use super::ballast::Ballast;
 use super::filters::{Filters, Sieve};
 use super::keys::Family;
 use super::layout::{Layout, Layouts};
@@ -33,6 +34,8 @@ pub struct Engine {
     pub(super) cache: Cache,
     pub(super) memtable_bytes: Mutex<usize>,
     pub(super) layouts: Layouts,
+    pub(super) ballast: Option<Ballast>,
+    pub(super) lacks_hard_links: bool,
 }
 
 /// The limit on open files for a read-only engine. With a limit, RocksDB opens at most 16 tables at startup, and the
@@ -90,6 +93,8 @@ impl Engine {
             cache,
             memtable_bytes: options.memtable_bytes.into(),
             layouts: Layouts::new(layouts),
+            ballast: options.ballast.clone(),
+            lacks_hard_links: options.lacks_hard_links,
         })
     }
 
@@ -122,6 +127,8 @@ impl Engine {
             cache,
             memtable_bytes: options.memtable_bytes.into(),
             layouts: Layouts::default(),
+            ballast: None,
+            lacks_hard_links: options.lacks_hard_links,
         })
     }
 
@@ -233,6 +240,7 @@ impl Engine {
 
     /// Returns when everything written before the call is durable.
     pub fn flush(&self) -> Result<(), Error> {
+        self.make_room(false)?;
         let families = Family::ALL.map(|family| self.family(family));
         let families: Vec<&&ColumnFamily> = families.iter().collect();
         let flushed = self.db.flush_cfs_opt(&families, &wait_for_flush());
@@ -337,6 +345,8 @@ impl Engine {
         from: Option<&[u8]>,
         to: Option<&[u8]>,
     ) -> Result<(), Error> {
+        // RocksDB first flushes the memtables, if they have keys in the range.
+        self.make_room(false)?;
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(match to {

@@ -49,7 +49,12 @@ impl Engine {
 
     /// The free space on the engine's disk, or `u64::MAX` if that is unknown.
     pub fn free_bytes(&self) -> u64 {
-        RealDisk.free_bytes(self.dir()).unwrap_or(u64::MAX)
+        let free = match &self.ballast {
+            // The member's disk also knows the file system's quota.
+            Some(ballast) => ballast.free_bytes(),
+            None => RealDisk.free_bytes(self.dir()),
+        };
+        free.unwrap_or(u64::MAX)
     }
 
     /// Stops or resumes starting automatic compactions. A running one finishes. Returns whether that is a change.

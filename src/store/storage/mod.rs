@@ -15,6 +15,7 @@
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `filters`: the rows that compactions leave out.
 //! * `headroom`: the disk space that flushes and compactions need.
+//! * `ballast`: a file that holds space back for them.
 //! * `small_files`: merges the files that RocksDB never would.
 //! * `resize`: changes how much memory an open engine uses.
 //! * `checkpoint`: copies of the directory, with or without hard links.
@@ -30,6 +31,7 @@
 //! * [`mod@format`]: the directory's format version, which is checked before RocksDB opens it.
 
 mod background;
+mod ballast;
 pub mod batch;
 mod checkpoint;
 pub mod engine;
@@ -52,6 +54,7 @@ pub mod varint;
 pub mod view;
 
 pub use background::BackgroundWork;
+pub use ballast::{Ballast, FLUSH_MARGIN_BYTES};
 pub use batch::Batch;
 pub use engine::Engine;
 pub use failure::Failure;

@@ -2,6 +2,7 @@
 
 use super::Error;
 use super::background::BackgroundWork;
+use super::ballast::Ballast;
 use super::filters::Filters;
 use super::keys::Family;
 use super::layout::Layout;
@@ -58,7 +59,7 @@ const FLUSHED_FILES: i32 = 12;
 const FLUSHED_BYTES: u64 = 256 << 20;
 
 /// The settings that an operator or a test can change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct EngineOptions {
     /// The size of the cache for data blocks, filters and indexes.
     pub block_cache_bytes: usize,
@@ -71,6 +72,10 @@ pub struct EngineOptions {
     pub serves: bool,
     /// Whether compactions wait for [`Engine::pause_compactions`](super::Engine::pause_compactions) to allow them.
     pub starts_paused: bool,
+    /// The file that the engine takes space from if the disk is full. Only a member's own state has one.
+    pub ballast: Option<Ballast>,
+    /// Whether a checkpoint needs room for a copy of the tables.
+    pub lacks_hard_links: bool,
 }
 
 impl Default for EngineOptions {
@@ -81,6 +86,8 @@ impl Default for EngineOptions {
             background: BackgroundWork::Concurrent,
             serves: true,
             starts_paused: false,
+            ballast: None,
+            lacks_hard_links: false,
         }
     }
 }
@@ -91,9 +98,7 @@ impl EngineOptions {
         Self {
             block_cache_bytes: MIB,
             memtable_bytes: MIB,
-            background: BackgroundWork::Concurrent,
-            serves: true,
-            starts_paused: false,
+            ..Self::default()
         }
     }
 

@@ -196,6 +196,11 @@ impl Mender {
             (_, Some(_)) => "no member offers an intact, undisputed state that fits its log",
             (_, None) => "no member offers the damaged entries",
         };
+        let full = copies.iter().filter(|(_, it)| it.lacks_room);
+        let lack = full.fold(lack.to_owned(), |text, (node, _)| {
+            let name = self.name(*node);
+            format!("{text}; {name} can send its state once you free up space on its disk")
+        });
         let absent = self
             .links
             .member_ids()
@@ -206,7 +211,7 @@ impl Mender {
             .conflict()
             .map(|it| it.members)
             .unwrap_or_default();
-        absent.fold(lack.to_owned(), |text, node| match forked.contains(&node) {
+        absent.fold(lack, |text, node| match forked.contains(&node) {
             true => format!("{text}; {} has another history", self.name(node)),
             false => format!("{text}; {} doesn't answer", self.name(node)),
         })

@@ -21,6 +21,7 @@ use super::{Floor, Store};
 use crate::mvcc::Error;
 use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::storage::Family;
+use quorate_base::disk_space::rewrite_room;
 
 /// The outcome of a removal step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,12 +45,6 @@ impl Store {
     /// Removes the compacted data that is safe to remove now. Blocks on a flush, and on a rewrite of the history if
     /// that frees enough space, so never call it on the apply thread.
     pub fn remove_compacted(&self) -> Result<Step, Error> {
-        self.remove_compacted_with(|| {})
-    }
-
-    /// Like [`Self::remove_compacted`], but calls `before_flush` if it has to flush. The caller can't predict that,
-    /// because a compaction can be applied at any moment.
-    pub fn remove_compacted_with(&self, before_flush: impl FnOnce()) -> Result<Step, Error> {
         // Holding this lock also ensures that only one removal step runs at a time.
         let mut cleaned = self.cleaned.lock();
         let head = self.published().head.clone();
@@ -62,8 +57,13 @@ impl Store {
             return Ok(Step::Idle);
         }
         let durable = self.durable_head()?;
-        if durable.oldest() < head.oldest() || durable.events_floor < head.events_floor {
-            before_flush();
+        let must_flush =
+            durable.oldest() < head.oldest() || durable.events_floor < head.events_floor;
+        // Both are false in the first step after opening, unless a new compaction was applied.
+        if must_flush || cleaned.rewritten < head.oldest() {
+            self.engine.make_room_to_reclaim();
+        }
+        if must_flush {
             self.flush()?;
         }
         let durable = self.durable_head()?;
@@ -134,7 +134,7 @@ impl Store {
         let files = self.engine.files(Family::Events)?;
         // Files may have been dropped since the last merge.
         cleaned.joined = cleaned.joined.min(files);
-        if files - cleaned.joined < LOOSE_FILES {
+        if files - cleaned.joined < LOOSE_FILES || self.engine.is_paused() {
             return Ok(false);
         }
         self.engine.merge_last_files(Family::Events)?;
@@ -142,8 +142,15 @@ impl Store {
         Ok(true)
     }
 
-    /// Rewrites every file that can have obsolete data. Blocks only the calling thread, possibly for minutes.
-    pub fn defragment(&self) -> Result<(), Error> {
+    /// Rewrites every file that can have obsolete data, or returns false if the disk has no room for that. Blocks only
+    /// the calling thread, possibly for minutes.
+    pub fn defragment(&self) -> Result<bool, Error> {
+        self.engine.make_room_to_reclaim();
+        let sizes = self.sizes()?;
+        // A recent small value is stored twice: under its key, and as an event.
+        if sizes.on_disk.min(2 * sizes.logical_in_use) > rewrite_room(self.engine.free_bytes()) {
+            return Ok(false);
+        }
         self.remove_compacted()?;
         self.flush()?;
         let mut cleaned = self.cleaned.lock();
@@ -152,7 +159,7 @@ impl Store {
             self.engine.rewrite(family)?;
         }
         cleaned.rewritten = cleaned.history;
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -160,8 +167,10 @@ impl Store {
 mod tests {
     use super::*;
     use crate::mvcc::{Alarm, AlarmKind, StoreOptions, WriteTxn, Writer};
-    use crate::storage::{BackgroundWork, Bounds, EngineOptions, Scan, keys};
+    use crate::storage::{BackgroundWork, Ballast, Bounds, EngineOptions, Scan, keys};
     use bytes::Bytes;
+    use quorate_base::env::Disk;
+    use quorate_base::env::disk_memory::MemoryDisk;
     use quorate_base::types::Position;
     use quorate_base::types::Revision;
     use std::path::Path;
@@ -198,21 +207,29 @@ mod tests {
     }
 
     #[test]
-    fn caller_can_make_room_before_the_flush_that_a_compaction_needs() {
+    fn full_disk_keeps_its_ballast_until_there_is_space_to_reclaim() {
+        let (disk, member_dir) = (MemoryDisk::default(), Path::new("/member"));
+        disk.create_dir_all(member_dir).unwrap();
+        let ballast = Ballast::new(Arc::new(disk.clone()), member_dir);
+        ballast.keep(0, u64::MAX).unwrap();
+        disk.set_capacity(Some(20 << 20));
+        let mut options = StoreOptions::default();
+        options.engine.ballast = Some(ballast.clone());
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = open(dir.path());
+        let mut writer = Writer::open(dir.path(), &options).unwrap();
         let store = writer.store().clone();
-        let durable = || store.durable_head().unwrap().oldest();
-        let unneeded = || panic!("there is nothing to flush");
         puts(&mut writer, 5);
-        store.remove_compacted_with(unneeded).unwrap();
+        store.remove_compacted().unwrap();
+        assert_ne!(ballast.bytes(), 0);
         compact(&mut writer, 4);
-        let mut seen = None;
-        store
-            .remove_compacted_with(|| seen = Some(durable()))
-            .unwrap();
-        assert_eq!((seen, durable()), (Some(-1), 4));
-        store.remove_compacted_with(unneeded).unwrap();
+        store.remove_compacted().unwrap();
+        assert_eq!(ballast.bytes(), 0);
+        assert_eq!(store.durable_head().unwrap().oldest(), 4);
+
+        ballast.keep(0, u64::MAX).unwrap();
+        disk.set_capacity(Some(disk.used()));
+        assert!(store.defragment().unwrap());
+        assert_eq!(ballast.bytes(), 0);
     }
 
     #[test]

@@ -116,7 +116,7 @@ impl TestStore {
                 store.remove_compacted().unwrap();
                 store.reclaim(u64::MAX).unwrap();
             }
-            Upkeep::Defragment => store.defragment().unwrap(),
+            Upkeep::Defragment => assert!(store.defragment().unwrap()),
             Upkeep::Crash => {
                 drop(store);
                 self.crash();
