@@ -21,11 +21,11 @@ impl Global {
         self.command([words, &key].concat())
     }
 
-    /// The command that restores the keys under `prefix` that were deleted after revision `target`.
-    pub(crate) fn restore_command(&self, prefix: &[u8], target: i64) -> String {
-        let target = target.to_string();
+    /// The command that restores the keys under `prefix` that one deletion removed, after revision `target`.
+    pub(crate) fn restore_command(&self, prefix: &[u8], target: i64, last: i64) -> String {
+        let (target, last) = (target.to_string(), last.to_string());
         self.command_for_key(
-            &["revert", "--missing", "--to", &target, "--prefix"],
+            &["revert", "--to", &target, "--deletion", &last, "--prefix"],
             prefix,
         )
     }

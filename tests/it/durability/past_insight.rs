@@ -60,7 +60,7 @@ fn piped_history_prints_one_line_for_each_key_of_a_mass_deletion() {
         let notes = String::from_utf8(output.stderr).unwrap();
         let endpoint = &server.place.endpoint;
         let undo = format!(
-            "To undo: quorate revert --missing --to 2 --prefix app/ --endpoints {endpoint}\n"
+            "To undo: quorate revert --to 2 --deletion 3 --prefix app/ --endpoints {endpoint}\n"
         );
         assert!(notes.ends_with(&undo), "{notes}");
     }
@@ -93,13 +93,14 @@ fn history_on_a_terminal_shows_a_mass_deletion_as_one_line_with_an_undo_command(
 
     let deletion = json!({
         "revision": 4, "last_revision": 4, "keys": 240, "prefix": STANDARD.encode("app/shop/"), "by": "",
+        "requests": 1, "burst": null,
     });
     let answer = |found: &[&Value]| json!({"deletions": found, "revision": 6, "complete": true});
     assert_eq!(api(&server, "deletions?after=3"), answer(&[&deletion]));
     assert_eq!(api(&server, "deletions?after=4"), answer(&[]));
     assert_eq!(api(&server, "deletions?min=241"), answer(&[]));
 
-    let undo = "revert --missing --to 3 --prefix app/shop/";
+    let undo = "revert --to 3 --deletion 4 --prefix app/shop/";
     let line = format!(
         "  240 keys under app/shop/ deleted. To undo: quorate {undo} --endpoints {}\n",
         server.place.endpoint

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate::types::{KeyRange, Position, Revision};
 use quorate_store::mvcc::read::changes::Visitor;
-use quorate_store::mvcc::read::deletions::{DeletionQuery, DeletionSearch};
+use quorate_store::mvcc::read::deletions::{Deletion, DeletionQuery, DeletionSearch};
 use quorate_store::mvcc::read::usage::UsageScan;
 use quorate_store::mvcc::{Event, StoreOptions, WriteTxn, Writer};
 use quorate_store::storage::EngineOptions;
@@ -242,14 +242,19 @@ fn large_values_make_smaller_pages() {
 /// The first revision, the last revision, the number of keys and their common prefix.
 type Mass = (Revision, Revision, u64, String);
 
+fn mass(it: &Deletion) -> Mass {
+    let directory = String::from_utf8(it.directory.clone()).unwrap();
+    (it.revision, it.last_revision, it.keys, directory)
+}
+
 impl Recorded {
     /// Searches for deletions of at least 3 keys, and checks that every step size gives the same result.
-    fn mass_deletions(
+    fn search(
         &self,
         prefix: &'static str,
         after: Revision,
         limit: usize,
-    ) -> (Vec<Mass>, Option<Revision>) {
+    ) -> (Vec<Deletion>, Option<Revision>) {
         let view = self.writer.store().view().unwrap();
         let [first, second] = [1, usize::MAX].map(|budget| {
             let mut search = DeletionSearch::new(DeletionQuery {
@@ -263,11 +268,17 @@ impl Recorded {
             search.finish()
         });
         assert_eq!(first, second);
-        let found = first.0.into_iter().map(|it| {
-            let directory = String::from_utf8(it.directory).unwrap();
-            (it.revision, it.last_revision, it.keys, directory)
-        });
-        (found.collect(), first.1)
+        first
+    }
+
+    fn mass_deletions(
+        &self,
+        prefix: &'static str,
+        after: Revision,
+        limit: usize,
+    ) -> (Vec<Mass>, Option<Revision>) {
+        let (found, unsearched) = self.search(prefix, after, limit);
+        (found.iter().map(mass).collect(), unsearched)
     }
 
     fn delete_key(&mut self, key: &'static str) {
@@ -295,7 +306,7 @@ fn mass_deletion_search_finds_a_burst_of_deletes_but_ignores_a_queue() {
         store.put("queue/job", "v");
         store.delete_key("queue/job");
     }
-    let large = (20, 21, 4, "b/".to_owned());
+    let large = (20, 20, 3, "b/c/".to_owned());
     let burst = (11, 17, 4, "a/".to_owned());
     let both = (vec![large.clone(), burst.clone()], None);
     assert_eq!(store.mass_deletions("", 0, 20), both);
@@ -309,13 +320,13 @@ fn mass_deletion_search_finds_a_burst_of_deletes_but_ignores_a_queue() {
         (vec![large.clone()], Some(19))
     );
     store.command(|txn| txn.compact(20).unwrap());
-    // The deletes of revision 20 can no longer be undone, so they aren't merged with the delete of revision 21.
-    let compacted = (20, 20, 3, "b/c/".to_owned());
-    assert_eq!(store.mass_deletions("", 0, 20), (vec![compacted], None));
+    assert_eq!(store.mass_deletions("", 0, 20), (vec![large], None));
+    // The deletes of revision 20 can no longer be undone, so they can't be joined with the delete of revision 21.
+    assert_eq!(store.search("", 0, 20).0[0].burst, None);
 }
 
 #[test]
-fn deletions_of_any_size_merge_across_unrelated_changes() {
+fn large_requests_stay_separate_in_a_burst_that_spans_unrelated_changes() {
     let mut store = Recorded::new();
     for key in "a/1/x a/1/y a/1/z a/2 a/3/x a/3/y a/3/z a/4 a/beat b/1".split(' ') {
         store.put(key, "v");
@@ -332,7 +343,38 @@ fn deletions_of_any_size_merge_across_unrelated_changes() {
     store.put("a/1/x", "recreated");
     store.delete_key("a/4");
     let all = (first, store.revision(), 8, "a/".to_owned());
-    assert_eq!(store.mass_deletions("", 0, 20), (vec![all], None));
+    let found = store.search("", 0, 20).0;
+    let newer = (first + 7, first + 7, 3, "a/3/".to_owned());
+    let older = (first, first, 3, "a/1/".to_owned());
+    assert_eq!(Vec::from_iter(found.iter().map(mass)), [newer, older]);
+    for deletion in found {
+        let burst = deletion.burst.unwrap();
+        assert_eq!((mass(&burst), burst.requests), (all.clone(), 4));
+    }
+    assert_eq!(store.mass_deletions("", 0, 1).1, Some(first + 6));
+    assert_eq!(store.mass_deletions("", first, 20).0.len(), 1);
+}
+
+#[test]
+fn a_loop_of_deletes_leaves_out_deletes_in_other_directories_at_its_ends() {
+    for nested in ["", "/data"] {
+        let mut store = Recorded::new();
+        let items = (0..60).map(|it| format!("a/items/{it}{nested}"));
+        let mut keys = vec!["a/tokens/1".to_owned(), "a/tokens/2".to_owned()];
+        keys.extend(items.chain(["a/flag".to_owned()]));
+        for key in &keys {
+            store.put(key.clone(), "v");
+        }
+        let before = store.revision();
+        for key in keys {
+            store.delete(&KeyRange::single(key.into()));
+        }
+        let found = store.search("", 0, 20).0;
+        let items = (before + 3, before + 62, 60, "a/items/".to_owned());
+        assert_eq!(Vec::from_iter(found.iter().map(mass)), [items]);
+        let burst = found[0].burst.as_ref().unwrap();
+        assert_eq!((found[0].requests, burst.requests), (60, 63));
+    }
 }
 
 #[test]

@@ -156,7 +156,7 @@ async fn as_text(
     if listing.appends_deletions() {
         done.stdout.extend(listing.deletion_lines().bytes());
     }
-    done.stderr = listing.notes(is_complete, search.next);
+    done.stderr = listing.notes(is_complete, &search);
     Ok(done)
 }
 
@@ -263,9 +263,8 @@ impl Listing<'_> {
         }
     }
 
-    /// The notes about changes that were not listed. `unsearched` is the newest revision that was not searched for mass
-    /// deletions, or 0.
-    fn notes(&self, is_complete: bool, unsearched: Revision) -> String {
+    /// The notes about changes that were not listed. `search` has all mass deletions, including the listed ones.
+    fn notes(&self, is_complete: bool, search: &DeletionsResponse) -> String {
         let hidden = counted(self.hidden, "older change");
         let advice = "Use --limit or --to to see more.";
         let mut text = match (self.hidden, is_complete) {
@@ -274,6 +273,7 @@ impl Listing<'_> {
             (_, true) => format!("{hidden} not shown. {advice}\n"),
             (_, false) => format!("At least {hidden} not shown. {advice}\n"),
         };
+        text.push_str(&self.join_lines(&search.deletions));
         if !self.deletions.is_empty() {
             let older = counted(self.deletions.len() as u64, "mass deletion");
             let (place, rest) = match self.folds_deletions {
@@ -288,6 +288,7 @@ impl Listing<'_> {
                 text.push_str(&format!("{rest} to see the rest.\n"));
             }
         }
+        let unsearched = search.next;
         if unsearched > 0 {
             text.push_str(&format!(
                 "The search for mass deletions stopped at revision {unsearched}. Use --to {unsearched} to continue.\n"
@@ -314,26 +315,61 @@ impl Listing<'_> {
     }
 
     fn deletion_line(&self, deletion: &Deletion) -> String {
-        // The deleted keys start with both the prefix that the user asked for and the mass deletion's prefix. Use the
-        // longer one, so that the undo command stays within the listed range.
-        let asked = self.options.range.arguments.first();
-        let asked = asked.map_or(&[][..], |prefix| prefix.as_bytes());
-        let prefix = std::cmp::max_by_key(asked, &deletion.prefix[..], |prefix| prefix.len());
-        let under = match prefix {
+        let undo = match self.undo_command(deletion) {
+            Some(command) => format!("To undo: {command}"),
+            None => "The old values have been compacted.".to_owned(),
+        };
+        let start = self.line_start(deletion.last_revision);
+        format!("{start}  {}. {undo}\n", self.describe(deletion))
+    }
+
+    /// Offers to join mass deletions with their neighboring requests, in one line for each burst.
+    fn join_lines(&self, deletions: &[Deletion]) -> String {
+        let mut bursts: Vec<&Deletion> = Vec::new();
+        for burst in deletions.iter().filter_map(|it| it.burst.as_deref()) {
+            if bursts.len() < MENTIONED_MAX && !bursts.contains(&burst) {
+                bursts.push(burst);
+            }
+        }
+        let line = |burst: &Deletion| {
+            Some(format!(
+                "Revisions {} to {}: {}. If they belong together, run: {}\n",
+                burst.revision,
+                burst.last_revision,
+                self.describe(burst),
+                self.undo_command(burst)?
+            ))
+        };
+        bursts.into_iter().filter_map(line).collect()
+    }
+
+    fn describe(&self, deletion: &Deletion) -> String {
+        let under = match self.prefix_of(deletion) {
             [] => String::new(),
             prefix => format!(" under {}", shown(prefix)),
         };
-        let before = deletion.revision - 1;
-        let undo = match before >= self.oldest {
-            true => format!("To undo: {}", self.global.restore_command(prefix, before)),
-            false => "The old values have been compacted.".to_owned(),
+        let requests = match deletion.requests {
+            _ if deletion.revision == deletion.last_revision => String::new(),
+            0 => " in several requests".to_owned(),
+            requests => format!(" in {}", counted(requests, "request")),
         };
-        format!(
-            "{}  {}{under} deleted{}. {undo}\n",
-            self.line_start(deletion.last_revision),
-            counted(deletion.keys, "key"),
-            by(" ", &deletion.user),
-        )
+        let (keys, user) = (counted(deletion.keys, "key"), by(" ", &deletion.user));
+        format!("{keys}{under} deleted{user}{requests}")
+    }
+
+    /// `None` if the old values have been compacted.
+    fn undo_command(&self, deletion: &Deletion) -> Option<String> {
+        let (prefix, before) = (self.prefix_of(deletion), deletion.revision - 1);
+        let last = deletion.last_revision;
+        (before >= self.oldest).then(|| self.global.restore_command(prefix, before, last))
+    }
+
+    /// The deleted keys start with both the prefix that the user asked for and the mass deletion's prefix. Returns the
+    /// longer one, so that the undo command stays within the listed range.
+    fn prefix_of<'d>(&'d self, deletion: &'d Deletion) -> &'d [u8] {
+        let asked = self.options.range.arguments.first();
+        let asked = asked.map_or(&[][..], |prefix| prefix.as_bytes());
+        std::cmp::max_by_key(asked, &deletion.prefix[..], |prefix| prefix.len())
     }
 
     fn line_start(&self, revision: Revision) -> String {

@@ -197,6 +197,8 @@ pub(in crate::api) async fn diff(
         key_value(pair)
     };
     let difference = |found: Difference| wire::Difference {
+        then_value_bytes: found.then.as_ref().map_or(0, |it| it.value.len() as u64),
+        now_value_bytes: found.now.as_ref().map_or(0, |it| it.value.len() as u64),
         then: found.then.map(|then| pair(then, request.keys_only)),
         now: found.now.map(|now| pair(now, true)),
         lease_ended: found.lease_ended,
@@ -235,18 +237,25 @@ pub(in crate::api) async fn deletions(
     let search = read
         .await
         .map_err(|error| status::failed(error, call.deadline))?;
-    let deletion = |(deletion, user): (Deletion, Option<String>)| wire::Deletion {
-        revision: deletion.revision,
-        last_revision: deletion.last_revision,
-        keys: deletion.keys,
-        prefix: deletion.directory.into(),
-        user: user.unwrap_or_default(),
-    };
+    let deletion =
+        |(deletion, user): (_, Option<String>)| wire_deletion(deletion, &user.unwrap_or_default());
     Ok(wire::DeletionsResponse {
         deletions: search.found.into_iter().map(deletion).collect(),
         revision: search.revision,
         next: search.unsearched.unwrap_or(0),
     })
+}
+
+fn wire_deletion(deletion: Deletion, user: &str) -> wire::Deletion {
+    wire::Deletion {
+        revision: deletion.revision,
+        last_revision: deletion.last_revision,
+        keys: deletion.keys,
+        requests: deletion.requests,
+        prefix: deletion.directory.into(),
+        user: user.to_owned(),
+        burst: deletion.burst.map(|it| Box::new(wire_deletion(*it, user))),
+    }
 }
 
 pub(in crate::api) async fn usage(

@@ -211,12 +211,18 @@ impl PageRequest<'_> {
                 "revision": deletion.revision,
                 "last_revision": deletion.last_revision,
                 "keys": deletion.keys,
+                "requests": deletion.requests,
                 "prefix": text(&deletion.prefix),
                 "by": deletion.user,
             })
         };
+        let with_burst = |found: &wire::Deletion| {
+            let mut value = deletion(found);
+            value["burst"] = found.burst.as_deref().map(deletion).into();
+            value
+        };
         Ok(json!({
-            "deletions": answer.deletions.iter().map(deletion).collect::<Vec<_>>(),
+            "deletions": answer.deletions.iter().map(with_burst).collect::<Vec<_>>(),
             "revision": answer.revision,
             "complete": answer.next == 0,
         }))

@@ -3,18 +3,21 @@
 //! Neighboring deletions of any size form a *burst* if they have one author and stay in one top-level directory. Other
 //! changes can lie in between. A single undo, to the revision before the burst, must bring back the last value of all
 //! its keys. So every key that a burst deletes must have been last put before the burst began. That also keeps queues
-//! and locks from forming bursts, because they keep putting the keys that they delete.
+//! and locks from forming bursts, because they keep putting the keys that they delete. A burst is only what a user can
+//! join. `separate` finds the mass deletions in it.
 //!
 //! ```text
 //! 7: delete a/x/1   8: put a/b   9: delete a/y/1   10: put a/z   11: delete a/z      7 to 9 is a burst of 2 keys in a/
 //! ```
 
 use super::read_view::ReadView;
+pub use super::separate::{Deletion, DeletionQuery};
+use super::separate::{Part, Separator, common_directory};
 use crate::mvcc::Error;
 use crate::mvcc::hash::etcd_record::Place;
 use crate::mvcc::store::row::{Change, Event, read_event};
 use crate::storage::{Bounds, Family, Scan, keys};
-use quorate_base::types::{KeyRange, Revision};
+use quorate_base::types::Revision;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -23,44 +26,11 @@ const GAP_MAX: Revision = 1000;
 /// How often the search looks for bursts that have ended, in revisions.
 const SWEEP_EVERY: Revision = 100;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Deletion {
-    /// The first and the last revision. They differ only for a burst.
-    pub revision: Revision,
-    pub last_revision: Revision,
-    pub keys: u64,
-    /// The deepest directory that contains all the keys. It ends in `/` or is empty.
-    pub directory: Vec<u8>,
-    /// See [`ReadView::author`].
-    pub author: u32,
-}
-
-#[derive(Clone, Debug)]
-pub struct DeletionQuery {
-    pub range: KeyRange,
-    /// The fewest keys that count as a mass deletion.
-    pub keys_min: u64,
-    /// Report only deletions that end after this revision. A burst that began earlier is still reported in full.
-    pub after: Revision,
-    /// The newest revision to search.
-    pub until: Revision,
-    pub limit: usize,
-}
-
-/// The deletions of one revision, or of several that were merged.
-#[derive(Clone)]
-struct Part {
-    deletion: Deletion,
-    /// The revision of the newest put of any deleted key, or the oldest available revision if that is later.
-    written: Revision,
-    /// The most keys that one revision deleted.
-    largest: u64,
-    /// The number of keys that were created in the directory between the first deletion and the last.
-    created: u64,
-}
-
 struct Burst {
     all: Part,
+    /// The oldest request, which `separator` gets only once it is known to stay in the burst.
+    oldest: Part,
+    separator: Separator,
     /// Set if the burst's oldest revision deleted only one key. Holds the revision of that key's last put, and what the
     /// burst would be without that deletion.
     lone: Option<(Revision, Part)>,
@@ -72,40 +42,35 @@ struct Burst {
     created_before: u64,
 }
 
-impl Part {
-    fn can_follow(&self, older: Revision) -> bool {
-        older > self.written && self.deletion.revision - older <= GAP_MAX
-    }
-
-    /// Many small deletions count only if few keys were created between them, because a long queue also deletes many
-    /// old keys, but creates just as many.
-    fn is_mass_deletion(&self, keys_min: u64) -> bool {
-        let keys = self.deletion.keys;
-        self.largest >= keys_min || (keys >= keys_min && self.created <= keys / 2)
-    }
-}
-
 impl Burst {
     /// Adds an older revision's deletions. Returns `false` and changes nothing if they don't belong to this burst.
-    fn extend(&mut self, older: &Part) -> bool {
+    fn extend(&mut self, older: &Part, query: &DeletionQuery) -> bool {
         let newer = match &self.lone {
             Some((_, without)) if self.is_lone_transient => without,
             _ => &self.all,
         };
-        if !newer.can_follow(older.deletion.revision) {
+        let revision = older.deletion.revision;
+        if revision <= newer.written || newer.deletion.revision - revision > GAP_MAX {
             return false;
         }
         let mut all = newer.clone();
         self.lone = (older.deletion.keys == 1).then(|| (older.written, all.clone()));
-        let shared = common_directory(&all.deletion.directory, &older.deletion.directory);
-        all.deletion.directory.truncate(shared);
-        all.deletion.revision = older.deletion.revision;
-        all.deletion.keys += older.deletion.keys;
-        all.written = all.written.max(older.written);
-        all.largest = all.largest.max(older.largest);
-        all.created += std::mem::take(&mut self.created_before);
+        let older = Part {
+            created: std::mem::take(&mut self.created_before),
+            ..older.clone()
+        };
+        all.join(&older);
+        let previous = std::mem::replace(&mut self.oldest, older);
+        if !self.is_lone_transient {
+            self.separator.add(previous, query);
+        }
         (self.all, self.is_lone_transient) = (all, false);
         true
+    }
+
+    fn mass_deletions(mut self, query: &DeletionQuery) -> Vec<Deletion> {
+        self.separator.add(self.oldest, query);
+        self.separator.finish(&self.all.deletion, query)
     }
 
     fn note_creation(&mut self, revision: Revision, key: &[u8]) {
@@ -242,15 +207,15 @@ impl DeletionSearch {
                 revision,
                 last_revision: revision,
                 keys: 0,
+                requests: 1,
                 directory: event.key.to_vec(),
                 author: event.author,
+                burst: None,
             },
             written: oldest,
-            largest: 0,
             created: 0,
         });
         part.deletion.keys += 1;
-        part.largest += 1;
         part.written = part.written.max(event.previous);
         let shared = common_directory(&part.deletion.directory, event.key);
         part.deletion.directory.truncate(shared);
@@ -262,11 +227,11 @@ impl DeletionSearch {
         let mut bursts = self.open.remove(&top).unwrap_or_default();
         let is_related = |it: &Burst| it.all.deletion.author == older.deletion.author;
         match bursts.iter().position(is_related) {
-            Some(at) if bursts[at].extend(&older) => {}
+            Some(at) if bursts[at].extend(&older, &self.query) => {}
             ended => {
-                let ended = ended.map(|at| bursts.swap_remove(at).all);
-                let ended = ended.filter(|it| it.is_mass_deletion(self.query.keys_min));
-                self.found.extend(ended.map(|it| it.deletion));
+                if let Some(ended) = ended.map(|at| bursts.swap_remove(at)) {
+                    self.found.extend(ended.mass_deletions(&self.query));
+                }
                 bursts.extend(self.begin_burst(older));
             }
         }
@@ -284,6 +249,8 @@ impl DeletionSearch {
             return None;
         }
         Some(Burst {
+            oldest: all.clone(),
+            separator: Separator::default(),
             all,
             lone: None,
             is_lone_transient: false,
@@ -292,11 +259,10 @@ impl DeletionSearch {
     }
 
     fn end_bursts(&mut self, has_ended: impl Fn(&Burst) -> bool) {
-        let (found, keys_min) = (&mut self.found, self.query.keys_min);
+        let (found, query) = (&mut self.found, &self.query);
         self.open.retain(|_, bursts| {
             let ended = bursts.extract_if(.., |burst| has_ended(burst));
-            let large = ended.filter(|burst| burst.all.is_mass_deletion(keys_min));
-            found.extend(large.map(|burst| burst.all.deletion));
+            found.extend(ended.flat_map(|burst| burst.mass_deletions(query)));
             !bursts.is_empty()
         });
     }
@@ -306,11 +272,4 @@ impl DeletionSearch {
 fn top_directory(path: &[u8]) -> &[u8] {
     let slash = path.iter().skip(1).position(|byte| *byte == b'/');
     &path[..slash.map_or(usize::from(path.starts_with(b"/")), |at| at + 2)]
-}
-
-/// The length of the longest common prefix that ends in `/`.
-fn common_directory(one: &[u8], other: &[u8]) -> usize {
-    let shared = one.iter().zip(other).take_while(|(a, b)| a == b).count();
-    let slash = one[..shared].iter().rposition(|byte| *byte == b'/');
-    slash.map_or(0, |at| at + 1)
 }

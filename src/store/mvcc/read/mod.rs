@@ -12,6 +12,7 @@
 //! * For browsing and undo: keys as a [`tree`], [`changes`] newest first, pairs from the [`past`], and a [`diff`]
 //!   of two revisions.
 //! * Long scans that run in steps: mass [`deletions`], and space [`usage`] under a prefix.
+//! * `separate`: which requests are reported as one mass deletion.
 
 pub(super) mod by_age;
 pub mod changes;
@@ -26,6 +27,7 @@ pub mod past;
 pub mod pieces;
 pub mod range;
 pub mod read_view;
+mod separate;
 pub mod state_cursor;
 pub mod tree;
 pub mod usage;
