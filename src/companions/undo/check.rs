@@ -20,6 +20,7 @@ pub struct Checked {
     pub lease_gone: u64,
     pub locks: u64,
     pub deselected: u64,
+    pub overtaken: u64,
     /// The differing keys that the undo should have reverted. Any other differing keys matched the target in the
     /// preview, and have been changed since.
     pub failed: u64,
@@ -30,9 +31,11 @@ pub struct Checked {
 /// is reported in several parts, and undoing the last part must not look like the end of the job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Earlier {
-    /// The number of keys that an undo to `target` would restore.
+    /// The number of keys that an undo of that deletion would restore.
     pub keys: u64,
+    /// The revision before the deletion, and its last one.
     pub target: Revision,
+    pub last_revision: Revision,
 }
 
 impl Checked {
@@ -53,6 +56,7 @@ impl Plan {
             match self.fate(&difference) {
                 Fate::Ignored => continue,
                 Fate::Deselected => checked.deselected += 1,
+                Fate::Overtaken => checked.overtaken += 1,
                 Fate::Lock => checked.locks += 1,
                 Fate::LeaseGone => checked.lease_gone += 1,
                 Fate::Reverted => {
@@ -102,14 +106,15 @@ impl Plan {
             seen: 0,
             ..self.clone()
         };
-        if self.deletion.is_some() {
-            wider
-                .limit_to_deletion(cluster, deletion.last_revision)
-                .await?;
-        }
+        let last_revision = deletion.last_revision;
+        wider.limit_to_deletion(cluster, last_revision).await?;
         wider.find_swept(cluster).await?;
         let keys = wider.preview(cluster, 0).await?.reverted.deleted;
         let target = wider.target;
-        Ok((keys > 0).then_some(Earlier { keys, target }))
+        Ok((keys > 0).then_some(Earlier {
+            keys,
+            target,
+            last_revision,
+        }))
     }
 }

@@ -19,7 +19,8 @@ const OTHERS_BYTES_MAX: usize = 64 << 20;
 const ENTRY_BYTES: usize = 64;
 
 impl Plan {
-    /// Limits the plan to restoring the deletion that ends at `last_revision`. Call it before the other stages.
+    /// Limits the plan to restoring the deletion that ends at `last_revision`. That joins the same user's earlier requests
+    /// since the target, if there are any. Call it before the other stages.
     pub async fn limit_to_deletion(
         &mut self,
         cluster: &dyn Cluster,
@@ -48,20 +49,25 @@ impl Plan {
         };
         let mut deletion = Deletion {
             last_revision,
-            prefix: found.prefix,
+            requests: 1,
+            prefix: match found.burst {
+                Some(burst) if last_revision > self.target + 1 => burst.prefix,
+                _ => found.prefix,
+            },
             user: found.user,
             others: BTreeSet::new(),
         };
-        deletion.others = self.other_deletions(cluster, &deletion).await?;
+        self.read_deletes(cluster, &mut deletion).await?;
         (self.missing_only, self.deletion) = (true, Some(deletion));
         Ok(())
     }
 
-    async fn other_deletions(
+    /// Counts the deletion's requests, and collects the keys of other deletions.
+    async fn read_deletes(
         &self,
         cluster: &dyn Cluster,
-        deletion: &Deletion,
-    ) -> Result<BTreeSet<Bytes>, ClientError> {
+        deletion: &mut Deletion,
+    ) -> Result<(), ClientError> {
         let mut request = self.deletes_until_seen();
         // Look for other users' deletes after `floor`. If the deletion is a single revision, skip that revision,
         // because all of its deletes come from one user.
@@ -69,7 +75,7 @@ impl Plan {
             true => deletion.last_revision,
             false => self.target,
         };
-        let (mut others, mut bytes) = (BTreeSet::new(), 0);
+        let (mut oldest, mut bytes) = (deletion.last_revision, 0);
         loop {
             let page = cluster.changes(request.clone()).await?;
             for change in page
@@ -77,11 +83,14 @@ impl Plan {
                 .iter()
                 .filter(|it| it.deleted && it.revision > floor)
             {
+                if !change.key.starts_with(&deletion.prefix) {
+                    continue;
+                }
+                if deletion.has_made(change) {
+                    deletion.requests += u64::from(change.revision < oldest);
+                    oldest = change.revision;
                 // Copy the key, so that the rest of the response can be freed.
-                if !deletion.has_made(change)
-                    && change.key.starts_with(&deletion.prefix)
-                    && others.insert(Bytes::copy_from_slice(&change.key))
-                {
+                } else if deletion.others.insert(Bytes::copy_from_slice(&change.key)) {
                     bytes += change.key.len() + ENTRY_BYTES;
                 }
             }
@@ -90,7 +99,7 @@ impl Plan {
                 return Err(Status::resource_exhausted(text).into());
             }
             if page.next <= floor {
-                return Ok(others);
+                return Ok(());
             }
             (request.before, request.before_part) = (page.next, page.next_part);
         }

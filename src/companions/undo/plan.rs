@@ -1,9 +1,11 @@
 //! Decides what an undo does to each key. The preview, the writes and the check all ask the same function.
 
+use super::attempts::KeyHashes;
 use super::cluster::{Cluster, key_of};
 use super::locks::may_be_lock;
 use bytes::Bytes;
-use futures_util::TryStreamExt;
+use futures_util::stream::BoxStream;
+use futures_util::{TryStreamExt, future};
 use quorate_base::types::Revision;
 use quorate_client::ClientError;
 use quorate_proto::quorate::{Change, ChangesRequest, DiffRequest, Difference};
@@ -30,12 +32,20 @@ pub struct Plan {
     pub except: BTreeSet<Bytes>,
     /// The deleted keys that had a lease, but are not released locks. [`Plan::find_swept`] finds them.
     pub swept: BTreeSet<Bytes>,
+    /// The keys that the user saw listed as possible locks. They stay locks even if their lease ends after the preview,
+    /// or [`Plan::without_lease`] would restore them unannounced.
+    pub listed_locks: BTreeSet<Bytes>,
+    /// Revert only these keys. [`Plan::limit_to_written`] sets it.
+    pub only: Option<KeyHashes>,
+    /// The keys that have changed since the attempt that this plan continues or takes back.
+    pub overtaken: KeyHashes,
 }
 
-/// One revision that deleted keys, or a burst of them. It begins after the plan's target.
+/// One request that deleted keys, or several that the user has joined. It begins after the plan's target.
 #[derive(Clone, Debug, Default)]
 pub struct Deletion {
     pub last_revision: Revision,
+    pub requests: u64,
     /// The folder that contains all its keys.
     pub prefix: Bytes,
     pub user: String,
@@ -64,9 +74,10 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Reverted,
-    /// The key exists although the user only asked for missing keys, or is not part of the deletion that the plan is
-    /// limited to, or has already been restored without its lease.
+    /// The key exists although the user only asked for missing keys, or is outside the deletion or the earlier undo that
+    /// the plan is limited to, or has already been restored without its lease.
     Ignored,
+    Overtaken,
     Deselected,
     Lock,
     LeaseGone,
@@ -86,6 +97,13 @@ pub struct Row {
     pub kind: Kind,
     /// The revision of the key's last change, or 0 if it is deleted.
     pub mod_revision: Revision,
+    /// Whether the undo writes or deletes the key. If not, the next three fields say why.
+    pub is_reverted: bool,
+    pub is_overtaken: bool,
+    pub may_be_lock: bool,
+    pub is_lease_gone: bool,
+    /// Whether it will be listed in [`Written::to_check`](super::Written::to_check).
+    pub needs_check: bool,
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +123,32 @@ pub struct Preview {
     pub lock_rows: Vec<Row>,
     /// The number of keys that will be listed in [`Written::to_check`](super::Written::to_check).
     pub to_check: u64,
+    /// The number of keys in [`Plan::overtaken`] that would otherwise be reverted. The next field lists the first ones.
+    pub overtaken: u64,
+    pub overtaken_rows: Vec<Row>,
+}
+
+impl Preview {
+    /// Counts a row. Keeps up to `reverted_max` rows in [`Self::rows`], and up to `flagged_max` in each other list.
+    pub fn add(&mut self, row: &Row, reverted_max: usize, flagged_max: usize) {
+        if row.is_reverted {
+            self.reverted.add(row.kind);
+        }
+        self.locks += u64::from(row.may_be_lock);
+        self.lease_gone += u64::from(row.is_lease_gone);
+        self.to_check += u64::from(row.needs_check);
+        self.overtaken += u64::from(row.is_overtaken);
+        for (belongs, rows, max) in [
+            (row.is_reverted, &mut self.rows, reverted_max),
+            (row.may_be_lock, &mut self.lock_rows, flagged_max),
+            (row.is_lease_gone, &mut self.lease_gone_rows, flagged_max),
+            (row.is_overtaken, &mut self.overtaken_rows, flagged_max),
+        ] {
+            if belongs && rows.len() < max {
+                rows.push(row.clone());
+            }
+        }
+    }
 }
 
 impl Kind {
@@ -141,46 +185,51 @@ impl Plan {
         let mut preview = Preview::default();
         let mut differences = cluster.differences(self.keys_until(self.seen));
         while let Some(difference) = differences.try_next().await? {
-            let (kind, fate) = (Kind::of(&difference), self.fate(&difference));
-            let list = |rows: &mut Vec<Row>| {
-                if rows.len() < rows_max {
-                    rows.push(Row {
-                        // Copy the key, so that the rest of the response can be freed.
-                        key: Bytes::copy_from_slice(key_of(&difference)),
-                        kind,
-                        mod_revision: difference.now.as_ref().map_or(0, |it| it.mod_revision),
-                    });
-                }
-            };
-            preview.differing.add(kind);
-            if fate == Fate::Reverted {
-                preview.reverted.add(kind);
-                preview.to_check += u64::from(self.needs_check(&difference));
-                list(&mut preview.rows);
-            }
-            if matches!(fate, Fate::Reverted | Fate::Lock) && self.may_be_lock(&difference) {
-                preview.locks += 1;
-                list(&mut preview.lock_rows);
-            }
-            if difference.lease_ended && matches!(fate, Fate::Reverted | Fate::LeaseGone) {
-                preview.lease_gone += 1;
-                list(&mut preview.lease_gone_rows);
+            preview.differing.add(Kind::of(&difference));
+            if let Some(row) = self.row(&difference) {
+                preview.add(&row, rows_max, rows_max);
             }
         }
         Ok(preview)
+    }
+
+    /// The whole plan, in key order: every key that the undo reverts, and every key that it has to skip.
+    pub fn rows<'p>(&'p self, cluster: &'p dyn Cluster) -> BoxStream<'p, Result<Row, ClientError>> {
+        let differences = cluster.differences(self.keys_until(self.seen));
+        Box::pin(differences.try_filter_map(move |it| future::ok(self.row(&it))))
+    }
+
+    fn row(&self, difference: &Difference) -> Option<Row> {
+        let fate = self.fate(difference);
+        let is_reverted = fate == Fate::Reverted;
+        (!matches!(fate, Fate::Ignored | Fate::Deselected)).then(|| Row {
+            // Copy the key, so that the rest of the response can be freed.
+            key: Bytes::copy_from_slice(key_of(difference)),
+            kind: Kind::of(difference),
+            mod_revision: difference.now.as_ref().map_or(0, |it| it.mod_revision),
+            is_reverted,
+            is_overtaken: fate == Fate::Overtaken,
+            may_be_lock: fate == Fate::Lock || (is_reverted && self.may_be_lock(difference)),
+            is_lease_gone: fate == Fate::LeaseGone || (is_reverted && difference.lease_ended),
+            needs_check: is_reverted && self.needs_check(difference),
+        })
     }
 
     pub(super) fn fate(&self, difference: &Difference) -> Fate {
         let is_permanent = difference.now.as_ref().is_some_and(|now| now.lease == 0);
         let lacks_only_lease = difference.same_value && difference.lease_ended && is_permanent;
         let is_unrelated = |deletion: &Deletion| !deletion.includes(key_of(difference));
+        let is_foreign = |only: &KeyHashes| !only.contains(key_of(difference));
         if (self.missing_only && difference.now.is_some())
+            || self.only.as_ref().is_some_and(is_foreign)
             || self.deletion.as_ref().is_some_and(is_unrelated)
             || (self.without_lease && lacks_only_lease)
         {
             Fate::Ignored
         } else if self.except.contains(key_of(difference)) {
             Fate::Deselected
+        } else if self.overtaken.contains(key_of(difference)) {
+            Fate::Overtaken
         } else if !self.include_locks && self.may_be_lock(difference) {
             Fate::Lock
         } else if difference.lease_ended && !self.without_lease {
@@ -191,11 +240,9 @@ impl Plan {
     }
 
     fn may_be_lock(&self, difference: &Difference) -> bool {
-        may_be_lock(
-            difference,
-            self.target,
-            self.swept.contains(key_of(difference)),
-        )
+        let key = key_of(difference);
+        self.listed_locks.contains(key)
+            || may_be_lock(difference, self.target, self.swept.contains(key))
     }
 
     /// Whether restoring this key can bring back a lock whose holder has finished since the sweep. The holder's own
@@ -208,6 +255,7 @@ impl Plan {
     pub fn skipped(&self, preview: &Preview) -> u64 {
         u64::from(!self.include_locks) * preview.locks
             + u64::from(!self.without_lease) * preview.lease_gone
+            + preview.overtaken
     }
 
     /// Asks for the deletes up to the preview, newest first.

@@ -1,5 +1,6 @@
 //! Races that a real cluster can't be made to lose on cue. `tests/it/durability/` has the ordinary cases.
 
+use super::plan::Fate;
 use super::{Checked, Cluster, Plan, Written};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -115,7 +116,7 @@ impl Cluster for Emptied {
                     then,
                     now,
                     lease_ended: key == LEASED && self.lease_expires && request.to != SEEN,
-                    same_value: false,
+                    ..Difference::default()
                 }));
             }
         }
@@ -196,6 +197,34 @@ async fn lease_that_ends_after_the_preview_is_dropped_only_on_request() {
             (100 - keys, without_lease)
         );
     }
+}
+
+#[test]
+fn listed_lock_stays_skipped_if_its_lease_ends_after_the_preview() {
+    let mut plan = Plan {
+        without_lease: true,
+        swept: [].into(),
+        ..plan()
+    };
+    let mut released = Difference {
+        then: Some(pair(LEASED, "holder")),
+        ..Difference::default()
+    };
+    assert_eq!(plan.fate(&released), Fate::Lock);
+    released.lease_ended = true;
+    assert_eq!(plan.fate(&released), Fate::Reverted);
+    plan.listed_locks.insert(vec![LEASED].into());
+    assert_eq!(plan.fate(&released), Fate::Lock);
+}
+
+#[tokio::test]
+async fn keys_that_an_undo_found_in_place_are_not_among_its_own_writes() {
+    let cluster = Emptied::default();
+    cluster.put(pair(70, "old"));
+    let written = cluster.write(&plan()).await;
+    assert_eq!((written.keys, written.found_in_place), (100, 1));
+    // The transaction whose comparison failed has no revision of its own.
+    assert_eq!(written.revisions.len(), 2);
 }
 
 #[tokio::test]

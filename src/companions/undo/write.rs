@@ -3,6 +3,7 @@
 //! Each changes a key only if it is unchanged since the preview. So other clients' writes are preserved, a transaction
 //! without a response can be resent, and running the undo again after an interruption does the remaining work.
 
+use super::attempts::KeyHashes;
 use super::cluster::{Cluster, key_of};
 use super::plan::{Fate, Plan};
 use bytes::Bytes;
@@ -16,12 +17,11 @@ use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use quorate_proto::quorate::{ChangesRequest, DiffRequest, Difference};
-use std::collections::BTreeSet;
+use quorate_store::state_machine::command::Txn;
 use tonic::{Code, Status};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The size of a transaction. If the cluster's limits are lower, it is split.
-const KEYS_PER_STEP: usize = 64;
+pub(super) const KEYS_PER_STEP: usize = 64;
 const BYTES_PER_STEP: usize = 512 << 10;
 
 /// What an undo has done so far.
@@ -39,6 +39,13 @@ pub struct Written {
     pub too_large: u64,
     /// The cluster's revision after the last transaction, or 0 before the first.
     pub revision: Revision,
+    /// The revisions of its transactions, which [`Plan::limit_to_written`] needs to take the undo back.
+    pub revisions: Vec<Revision>,
+    /// Those of `keys` that already had their old value when a transaction arrived. An earlier attempt or another client
+    /// wrote them, so they aren't in `revisions`.
+    pub found_in_place: u64,
+    /// Whether the undo stopped at a transaction that may have been applied.
+    pub is_in_doubt: bool,
 }
 
 impl Plan {
@@ -47,8 +54,12 @@ impl Plan {
         &self,
         cluster: &dyn Cluster,
         written: &mut Written,
-        progress: &(dyn Fn(u64) + Sync),
+        progress: &(dyn Fn(&Written) + Sync),
     ) -> Result<(), ClientError> {
+        let obstacles = self.obstacles(cluster, 1).await?.texts;
+        if !obstacles.is_empty() {
+            return Err(Status::failed_precondition(obstacles.join(" ")).into());
+        }
         let mut differences = cluster.differences(DiffRequest {
             keys_only: false,
             ..self.keys_until(self.seen)
@@ -59,7 +70,7 @@ impl Plan {
             if self.fate(&difference) != Fate::Reverted {
                 continue;
             }
-            if difference.now.is_none() && deleted_again.contains(&xxh3_64(key_of(&difference))) {
+            if difference.now.is_none() && deleted_again.contains(key_of(&difference)) {
                 written.overtaken += 1;
                 continue;
             }
@@ -68,7 +79,7 @@ impl Plan {
             let size = 3 * key_of(&difference).len() + value;
             if step.len() == KEYS_PER_STEP || bytes + size > BYTES_PER_STEP {
                 self.write_step(cluster, step, written).await?;
-                progress(written.keys);
+                progress(written);
                 (step, bytes) = (Vec::new(), 0);
             }
             step.push(difference);
@@ -77,17 +88,14 @@ impl Plan {
         self.write_step(cluster, step, written).await
     }
 
-    /// Returns the keys that were deleted since the preview, as hashes to save memory. A transaction's comparison can't
-    /// detect that a missing key was created and deleted again.
-    async fn deleted_since_preview(
-        &self,
-        cluster: &dyn Cluster,
-    ) -> Result<BTreeSet<u64>, ClientError> {
+    /// Returns the keys that were deleted since the preview. A transaction's comparison can't detect that a missing
+    /// key was created and deleted again.
+    async fn deleted_since_preview(&self, cluster: &dyn Cluster) -> Result<KeyHashes, ClientError> {
         let mut request = ChangesRequest {
             before: 0,
             ..self.deletes_until_seen()
         };
-        let mut deleted = BTreeSet::new();
+        let mut deleted = KeyHashes::default();
         if self.seen == 0 {
             return Ok(deleted);
         }
@@ -101,7 +109,9 @@ impl Plan {
                 .changes
                 .iter()
                 .filter(|it| it.deleted && it.revision > self.seen);
-            deleted.extend(later.map(|it| xxh3_64(&it.key)));
+            for change in later {
+                deleted.insert(&change.key);
+            }
             if page.next <= self.seen {
                 break;
             }
@@ -134,7 +144,10 @@ impl Plan {
                 Reason::RequestTooLarge,
                 Reason::TooLarge,
             ];
-            if !lost_lease && !limits.contains(&error.reason()) {
+            // A quota counts the versions that a transaction replaces as live, so a smaller transaction may fit.
+            let may_fit_in_parts = error.reason() == Reason::OverQuota && part.len() > 1;
+            if !lost_lease && !may_fit_in_parts && !limits.contains(&error.reason()) {
+                written.is_in_doubt = may_have_applied(&error);
                 return Err(error);
             }
             match part.as_mut_slice() {
@@ -166,6 +179,9 @@ impl Written {
         answer: &TxnResponse,
     ) -> Result<Vec<Difference>, ClientError> {
         self.revision = answer.header.as_ref().map_or(0, |header| header.revision);
+        if answer.succeeded {
+            self.revisions.push(self.revision);
+        }
         let invalid = || Status::unknown("the response to a transaction is inconsistent");
         let (sent, mut again) = (part.len(), Vec::new());
         for (at, difference) in part.into_iter().enumerate() {
@@ -188,6 +204,7 @@ impl Written {
                     self.overtaken += 1;
                     continue;
                 }
+                self.found_in_place += 1;
             }
             self.keys += 1;
             self.without_lease += u64::from(difference.lease_ended);
@@ -204,12 +221,17 @@ impl Written {
     }
 }
 
+fn may_have_applied(error: &ClientError) -> bool {
+    let is_late = matches!(error, ClientError::Status(it) if it.code() == Code::DeadlineExceeded);
+    (is_late || error.is_passing()) && !error.reason().is_unserved()
+}
+
 /// The key's mod revision in the preview.
 fn seen_at(difference: &Difference) -> Revision {
     difference.now.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
-fn restored_lease(difference: &Difference) -> LeaseId {
+pub(super) fn restored_lease(difference: &Difference) -> LeaseId {
     let then = difference.then.as_ref().filter(|_| !difference.lease_ended);
     then.map_or(0, |pair| pair.lease)
 }
@@ -240,6 +262,7 @@ fn transaction(part: &[Difference]) -> TxnRequest {
         };
         let read = Request::RequestRange(RangeRequest {
             key: key.clone(),
+            limit: Txn::UNDO_MARK,
             ..RangeRequest::default()
         });
         request.success.push(RequestOp {

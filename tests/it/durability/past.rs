@@ -5,7 +5,6 @@ use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::{CompactionRequest, HashKvRequest, PutRequest, RangeRequest};
 use quorate::proto::quorate::{ChangesRequest, PastRequest};
-use std::process::Stdio;
 use std::time::Duration;
 
 #[test]
@@ -409,14 +408,16 @@ fn revert_survives_a_member_crash() {
     server.text(&["del", "--prefix", "job/"]);
     let mut revert = server.client();
     revert.args(["revert", "--prefix", "job/", "--to", "61", "--yes"]);
-    let revert = revert.stdout(Stdio::piped()).spawn().unwrap();
+    // The plan doesn't fit in a pipe that nothing reads.
+    let stdout = tempfile::NamedTempFile::new().unwrap();
+    let mut revert = revert.stdout(stdout.reopen().unwrap()).spawn().unwrap();
     while server.text(&["get", "job/00/00"]).is_empty() {}
     server.child.kill().unwrap();
     server.child.wait().unwrap();
     server.spawn_again(serve(), &[]);
-    let done = revert.wait_with_output().unwrap();
-    let said = String::from_utf8(done.stdout).unwrap();
-    assert!(done.status.success(), "{said}");
+    let status = revert.wait().unwrap();
+    let said = std::fs::read_to_string(stdout.path()).unwrap();
+    assert!(status.success(), "{said}");
     assert!(said.contains("reverted 6000 keys"), "{said}");
     assert_eq!(server.text(&["get", "--prefix", "job/"]), before);
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 /// Runs these operations in one transaction.
 fn transact(server: &Server, operations: impl Iterator<Item = String>) {
@@ -19,11 +19,20 @@ fn transact(server: &Server, operations: impl Iterator<Item = String>) {
 
 /// The first undo command that `history` prints.
 fn suggestion(server: &Server, prefix: &str) -> String {
+    command_after(&history(server, prefix), "To undo: ")
+}
+
+/// The stdout and stderr of `history`.
+fn history(server: &Server, prefix: &str) -> String {
     let mut history = server.client();
     let output = history.args(["history", "--prefix", prefix]).output();
-    let listed = String::from_utf8(output.unwrap().stdout).unwrap();
-    let found = listed.lines().find_map(|it| it.split_once("To undo: "));
-    found.unwrap_or_else(|| panic!("{listed}")).1.to_owned()
+    let Output { stdout, stderr, .. } = output.unwrap();
+    String::from_utf8([stdout, stderr].concat()).unwrap()
+}
+
+fn command_after(text: &str, label: &str) -> String {
+    let found = text.lines().find_map(|it| it.split_once(label));
+    found.unwrap_or_else(|| panic!("{text}")).1.to_owned()
 }
 
 /// Runs a `revert` command in a real shell, and confirms it.
@@ -85,7 +94,7 @@ fn suggested_undo_restores_exactly_its_keys_in_a_real_shell() {
 }
 
 #[test]
-fn suggested_undo_covers_a_deletion_in_batches() {
+fn suggested_join_covers_a_deletion_in_batches() {
     let server = Server::started(&[]);
     let batch = |verb: &str, first: usize, end: usize, value: &str| {
         transact(
@@ -101,9 +110,69 @@ fn suggested_undo_covers_a_deletion_in_batches() {
         batch("del", first, end, "");
         server.text(&["put", &format!("app/new/{first}"), "v"]);
     }
-    let said = paste(&server, "sh", &suggestion(&server, "app/"));
+    let offer = "300 keys under app/ deleted in 5 requests. If they belong together, run: ";
+    let join = command_after(&history(&server, "app/"), offer);
+    let said = paste(&server, "sh", &join);
+    assert!(said.contains("joins 5 separate delete requests"), "{said}");
     assert!(said.contains("reverted 300 keys"), "{said}");
     assert_eq!(server.text(&["get", "app/0", "app/3"]), before);
+}
+
+#[test]
+fn suggested_undo_lists_all_its_keys_and_leaves_deliberate_deletes_alone() {
+    let server = Server::started(&[]);
+    let items = || (0..100).map(|it| format!("web/items/{it:02}"));
+    let tokens = ["web/tokens/a", "web/tokens/b", "web/items/revoked"];
+    let keys = items().chain(tokens.map(str::to_owned));
+    transact(&server, keys.map(|key| format!("put {key} v")));
+    server.text(&["del", tokens[0]]);
+    server.text(&["del", tokens[2]]);
+    server.text(&["del", "--prefix", "web/items/"]);
+    server.text(&["del", tokens[1]]);
+    let undo = suggestion(&server, "web/");
+    let plan = String::from_iter(items().map(|key| format!("+ {key}\n"))) + "reverting to";
+    let said = paste(&server, "sh", &format!("{undo} --dry-run"));
+    assert!(said.starts_with(&plan), "{said}");
+    assert_eq!(server.text(&["ls"]), "");
+    assert!(paste(&server, "sh", &undo).starts_with(&plan));
+    let keys = server.text(&["get", "--prefix", "web/", "--keys-only"]);
+    assert!(keys.split_whitespace().eq(items()), "{keys}");
+}
+
+#[test]
+fn taking_a_revert_back_touches_only_the_keys_that_it_wrote() {
+    let server = Server::started(&[]);
+    transact(&server, (0..70).map(|it| format!("put app/{it:02} old")));
+    server.text(&["del", "--prefix", "app/"]);
+    server.text(&["put", "app/new", "first"]);
+    server.text(&["put", "app/newer", "first"]);
+    // The hint is only for people, so it needs a terminal.
+    let line = format!(
+        r#""$QUORATE" --endpoints {} --command-timeout 30s revert --prefix app/ --to 2 -y"#,
+        server.place.endpoint
+    );
+    let mut terminal = command(Path::new("script"));
+    terminal.env("QUORATE", BINARY);
+    let output = terminal.args(["-qec", &line, "/dev/null"]).output();
+    let said = String::from_utf8(output.unwrap().stdout).unwrap();
+    let back = command_after(&said, "to take back the changes to 72 keys, run: ");
+    assert!(back.contains("--to 5 --take-back 6-7"), "{back}");
+
+    server.text(&["put", "app/theirs", "v"]);
+    server.text(&["put", "app/69", "edited"]);
+    server.text(&["put", "app/newer", "second"]);
+    server.text(&["del", "app/newer"]);
+    let mut revert = server.client();
+    revert.args("revert --prefix app/ --to 5 --take-back 6-7 -y".split(' '));
+    let output = revert.output().unwrap();
+    assert_eq!(output.status.code(), Some(6), "{output:?}");
+    let said = String::from_utf8(output.stdout).unwrap();
+    let skipped = "2 keys changed after that revert, and will be skipped:\n! app/69\n! app/newer\n";
+    assert!(said.contains(skipped), "{said}");
+    assert_eq!(
+        server.text(&["get", "--prefix", "app/"]),
+        "app/69\nedited\napp/new\nfirst\napp/theirs\nv\n"
+    );
 }
 
 #[test]

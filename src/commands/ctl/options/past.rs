@@ -4,6 +4,7 @@ use super::Moment;
 use super::archive::{Access, KeyFile};
 use clap::Args;
 use quorate_base::config::BucketUrl;
+use quorate_undo::Revisions;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -94,18 +95,27 @@ pub(crate) struct Revert {
     /// Restore only deleted keys, and leave changed and new keys as they are
     #[arg(long)]
     pub(crate) missing: bool,
-    /// Restore only the keys of the deletion that ends at this revision, and not those that were deleted again later
+    /// Restore only the keys that this revision deleted, and those that its user deleted between --to and it
     #[arg(long, value_name = "REVISION", conflicts_with_all = ["archive", "snapshot"])]
     pub(crate) deletion: Option<i64>,
+    /// Revert only the keys that an earlier revert wrote in these revisions, such as 12-16,19, unless they have changed since
+    #[arg(long, value_name = "REVISIONS", conflicts_with_all = ["archive", "snapshot", "missing", "deletion"])]
+    pub(crate) take_back: Option<Revisions>,
     /// Also restore keys whose lease is gone. They never expire
     #[arg(long)]
     pub(crate) without_lease: bool,
     /// Also revert locks, elections, and leased keys that are new or were deleted singly. A lock can get two holders
     #[arg(long)]
     pub(crate) include_locks: bool,
+    /// Leave out the keys that you have no permission to write
+    #[arg(long)]
+    pub(crate) only_writable: bool,
     /// Accept an archive or a snapshot that isn't known to be from this cluster's past
     #[arg(long)]
     pub(crate) other_cluster: bool,
+    /// Print the whole plan, and change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
     /// Don't ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,

@@ -4,20 +4,25 @@ use super::older::{Older, cleaning_up};
 use super::origin::{self, Origin};
 use super::remote::Remote;
 use super::times::Times;
-use super::{advise_older, counted, current_header, load_older, range, shown, warn_unless_text};
+use super::{
+    advise_older, counted, current_header, is_unimplemented, load_older, range, shown,
+    warn_unless_text,
+};
 use crate::archive_progress::Meter;
 use crate::options::{Moment, Revert};
 use crate::outcome::{Done, Failure, complain, write_out};
 use crate::session::Session;
 use crate::session::password::read_word;
+use crate::terminal;
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use quorate_client::{Client, Reason};
-use quorate_undo::{Checked, Kind, Plan, Preview, Row, Written};
+use quorate_undo::{Checked, Kind, Plan, Preview, Revisions, Row, Written};
 use std::os::unix::ffi::OsStrExt;
 use tokio::sync::oneshot;
 
-/// Keys listed before the confirmation prompt.
-const LINES: usize = 20;
+/// The plan is printed in pieces of this size.
+const PIECE_BYTES: usize = 64 << 10;
 
 pub(crate) async fn revert(session: &Session, options: &Revert) -> Result<Done, Failure> {
     let outcome = cleaning_up(&options.old_state, plan_and_write(session, options)).await;
@@ -54,12 +59,19 @@ async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Fai
     if let Some(older) = older.as_ref().filter(|_| !options.other_cluster) {
         check_origin(client, older, &plan).await?;
     }
-    let cluster = Remote(client, older.as_ref());
+    let user = session.user_name()?;
+    let cluster = Remote(client, older.as_ref(), &user);
     if let Some(last_revision) = options.deletion {
         plan.limit_to_deletion(&cluster, last_revision).await?;
     }
+    if let Some(revisions) = &options.take_back {
+        plan.limit_to_written(&cluster, revisions).await?;
+    }
     plan.find_swept(&cluster).await?;
-    let preview = plan.preview(&cluster, LINES).await?;
+    if options.only_writable {
+        leave_out_forbidden(&mut plan, &cluster).await?;
+    }
+    let preview = list_keys(&mut plan, &cluster).await?;
     let remark = older.as_ref().map(|it| it.remark.clone());
     let target = format!(
         "revision {}{}",
@@ -78,10 +90,91 @@ async fn plan_and_write(session: &Session, options: &Revert) -> Result<Done, Fai
         });
     }
     write_out(format!("this changes {}\n", session.cluster_name(Some(&header))).as_bytes())?;
+    reject_if_blocked(session, &plan, &cluster).await?;
+    if options.dry_run {
+        return Ok(Done::default());
+    }
     if !options.yes {
         confirm(session).await?;
     }
     carry_out(session, options, &plan, &cluster, &preview).await
+}
+
+async fn leave_out_forbidden(plan: &mut Plan, cluster: &Remote<'_>) -> Result<(), Failure> {
+    let found = plan.obstacles(cluster, usize::MAX).await?;
+    let keys = counted(found.forbidden_keys, "key");
+    match (found.forbidden_keys, found.allowed_keys) {
+        (0, _) => {}
+        // Keep them in the plan, so that the command fails instead of finding nothing to revert.
+        (_, 0) => return Ok(()),
+        _ => write_out(format!("leaving out {keys} that you can't write\n").as_bytes())?,
+    }
+    plan.except.extend(found.forbidden);
+    Ok(())
+}
+
+/// Spares the user a question about an undo that can't finish.
+async fn reject_if_blocked(
+    session: &Session,
+    plan: &Plan,
+    cluster: &Remote<'_>,
+) -> Result<(), Failure> {
+    let found = plan.obstacles(cluster, 1).await?;
+    if found.texts.is_empty() {
+        return Ok(());
+    }
+    if found.forbidden_keys > 0 && found.allowed_keys > 0 {
+        session.advise("to leave out the keys that you can't write, add --only-writable.");
+    }
+    let text = format!("revert changed nothing: {}", found.texts.join(" "));
+    Err(Failure::error(text))
+}
+
+/// Prints every key that the undo writes. The result lists all keys that have a remark.
+async fn list_keys(plan: &mut Plan, cluster: &Remote<'_>) -> Result<Preview, Failure> {
+    let (mut preview, mut text) = (Preview::default(), String::new());
+    let mut rows = plan.rows(cluster);
+    while let Some(row) = rows.try_next().await? {
+        preview.add(&row, 0, usize::MAX);
+        if row.is_reverted {
+            // A revert is the diff in reverse: keys that were added get deleted.
+            let mark = match row.kind {
+                Kind::Deleted => '+',
+                Kind::Changed => '~',
+                Kind::Created => '-',
+            };
+            text.push_str(&format!("{mark} {}\n", shown(&row.key)));
+        }
+        if text.len() >= PIECE_BYTES {
+            write_out(std::mem::take(&mut text).as_bytes())?;
+        }
+    }
+    drop(rows);
+    write_out(text.as_bytes())?;
+    plan.listed_locks = preview.lock_rows.iter().map(|it| it.key.clone()).collect();
+    Ok(preview)
+}
+
+/// Tells a person how to take back what has been written, even if the undo stopped early.
+async fn advise_take_back(session: &Session, options: &Revert, plan: &Plan, written: &Written) {
+    // etcd has no record of the keys that a revision wrote.
+    let is_etcd = async || match session.client().await {
+        Ok(client) => client.times().await.is_err_and(|it| is_unimplemented(&it)),
+        Err(_) => false,
+    };
+    if written.revisions.is_empty() || !terminal::is_stderr() || is_etcd().await {
+        return;
+    }
+    let revisions = Revisions::from_iter(written.revisions.iter().copied()).to_string();
+    let seen = plan.seen.to_string();
+    let mut words = vec!["revert", "--to", &seen, "--take-back", &revisions];
+    words.extend(options.range.prefix.then_some("--prefix"));
+    let how = match options.range.arguments.as_slice() {
+        [key] => session.global.command_for_key(&words, key.as_bytes()),
+        _ => format!("{}, with the same range", words.join(" ")),
+    };
+    let keys = counted(written.keys - written.found_in_place, "key");
+    session.advise(format!("to take back the changes to {keys}, run: {how}"));
 }
 
 /// Rejects an older state unless it is known to be from the cluster's own past.
@@ -108,9 +201,10 @@ async fn carry_out(
     preview: &Preview,
 ) -> Result<Done, Failure> {
     let (announced, meter) = (preview.reverted.total(), Meter::start());
-    let show = |keys| meter.show(format_args!("reverted {keys} of {announced} keys"));
+    let show = |it: &Written| meter.show(format_args!("reverted {} of {announced} keys", it.keys));
     let mut written = Written::default();
     let outcome = plan.write(cluster, &mut written, &show).await;
+    advise_take_back(session, options, plan, &written).await;
     // Print these first, because an error or a second run would not mention them again.
     write_out(to_check_text(&written.to_check).as_bytes())?;
     let progress = format!("{} of {}", written.keys, counted(announced, "key"));
@@ -122,9 +216,14 @@ async fn carry_out(
         .as_ref()
         .is_err_and(|it| it.reason() == Reason::OverQuota)
     {
-        session.advise("raise the quota, and run this command again for the remaining keys.");
+        session.advise("other writes have taken the room that this revert needed. Raise the quota, and run this command again for the remaining keys.");
     }
-    outcome.map_err(|error| failed(error.into(), format!("revert stopped after {progress}")))?;
+    let stopped = match (written.keys, written.is_in_doubt) {
+        (0, false) => "revert changed nothing".to_owned(),
+        (_, false) => format!("revert stopped after {progress}"),
+        (_, true) => format!("revert stopped after {progress}, and may have written a few more"),
+    };
+    outcome.map_err(|error| failed(error.into(), stopped))?;
     let mut done = Done::text(written_text(&written, plan.seen));
     match plan.check(cluster).await {
         Ok(checked) => {
@@ -211,25 +310,20 @@ fn are(keys: u64) -> String {
     format!("{} {verb}", counted(keys, "key"))
 }
 
-/// One line for each of `rows`, which are the first of `total` keys.
-fn listed(rows: &[Row], total: u64, mark: impl Fn(Kind) -> char) -> String {
-    let line = |row: &Row| format!("{} {}\n", mark(row.kind), shown(&row.key));
-    let mut text: String = rows.iter().map(line).collect();
-    if total > rows.len() as u64 {
-        let more = counted(total - rows.len() as u64, "more key");
-        text.push_str(&format!("and {more}\n"));
-    }
-    text
+fn flagged(rows: &[Row]) -> String {
+    String::from_iter(rows.iter().map(|row| format!("! {}\n", shown(&row.key))))
 }
 
+/// What follows the list of keys.
 fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
-    let reverted = preview.reverted;
-    // A revert is the diff in reverse: keys that were added get deleted.
-    let mut text = listed(&preview.rows, reverted.total(), |kind| match kind {
-        Kind::Deleted => '+',
-        Kind::Changed => '~',
-        Kind::Created => '-',
-    });
+    let (reverted, mut text) = (preview.reverted, String::new());
+    if preview.overtaken > 0 {
+        let keys = counted(preview.overtaken, "key");
+        text.push_str(&format!(
+            "{keys} changed after that revert, and will be skipped:\n"
+        ));
+        text.push_str(&flagged(&preview.overtaken_rows));
+    }
     if preview.lease_gone > 0 {
         let keys = counted(preview.lease_gone, "key");
         text.push_str(&match plan.without_lease {
@@ -238,11 +332,7 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
                 "{keys} whose lease is gone won't come back (--without-lease restores such keys permanently):\n"
             ),
         });
-        text.push_str(&listed(
-            &preview.lease_gone_rows,
-            preview.lease_gone,
-            |_| '!',
-        ));
+        text.push_str(&flagged(&preview.lease_gone_rows));
     }
     if preview.locks > 0 {
         let keys = counted(preview.locks, "key");
@@ -252,7 +342,15 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
                 "{keys} may belong to a lock or an election, and will be skipped (--include-locks reverts such keys):\n"
             ),
         });
-        text.push_str(&listed(&preview.lock_rows, preview.locks, |_| '!'));
+        text.push_str(&flagged(&preview.lock_rows));
+    }
+    if let Some(deletion) = plan.deletion.as_ref().filter(|it| it.requests > 1) {
+        text.push_str(&format!(
+            "this joins {}, from revision {} to {}\n",
+            counted(deletion.requests, "separate delete request"),
+            plan.target + 1,
+            deletion.last_revision
+        ));
     }
     if preview.to_check > 0 {
         let keys = counted(preview.to_check, "key");
@@ -272,11 +370,13 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
         .collect();
     text + &if !actions.is_empty() {
         format!("reverting to {target} will {}\n", actions.join(", "))
-    } else if preview.lease_gone + preview.locks > 0 {
+    } else if plan.skipped(preview) > 0 {
         format!(
             "nothing was changed; {}\n",
-            remaining(plan, preview.lease_gone + preview.locks)
+            remaining(plan, plan.skipped(preview))
         )
+    } else if plan.only.is_some() {
+        "nothing to take back: those revisions have no effect on these keys now\n".to_owned()
     } else if plan.deletion.is_some() {
         "nothing to restore: that deletion has been undone\n".to_owned()
     } else if plan.missing_only {
@@ -340,11 +440,10 @@ fn earlier_text(session: &Session, options: &Revert, checked: &Checked) -> Strin
     let (Some(earlier), Some(prefix)) = (checked.earlier, options.range.arguments.first()) else {
         return String::new();
     };
+    let (target, last) = (earlier.target, earlier.last_revision);
     let how = match options.range.prefix {
-        true => session
-            .global
-            .restore_command(prefix.as_bytes(), earlier.target),
-        false => format!("revert this range with --missing --to {}", earlier.target),
+        true => (session.global).restore_command(prefix.as_bytes(), target, last),
+        false => format!("revert this range with --to {target} --deletion {last}"),
     };
     format!(
         "{} still missing because of an earlier mass deletion. To undo: {how}\n",
