@@ -24,7 +24,7 @@ test("undoing a mass deletion restores only its own keys, and its dialog can lis
   await store.fill("inv/", 300);
   await store.fill("big/", 500);
   for (const key of ["users/fired/token", "users/left/token", "inv/bobs"]) await store.put(key, "revoked");
-  // A burst in two parts. The deletes between and after them are on purpose.
+  // An accident in two requests. The deletes between and after them are on purpose.
   await store.removeAll("inv/000");
   await (await store.as("bob")).remove("inv/bobs");
   await store.remove("users/left/token");
@@ -32,19 +32,24 @@ test("undoing a mass deletion restores only its own keys, and its dialog can lis
   await store.remove("users/fired/token");
   await store.removeAll("big/");
   await look(store.url, "#history", async (page) => {
-    await click(page, "300 keys under inv/ deleted by root");
-    await page.getByRole("button", { name: "Restore 300 keys…" }).waitFor();
+    const join = async () => {
+      await click(page, "200 keys under inv/ deleted by root");
+      await click(page, "Review with 1 nearby request");
+    };
+    await join();
+    await page.getByRole("button", { name: "Join 2 requests and restore 300 keys…" }).waitFor();
     await shot(page, "one-deletion");
-    await click(page, "Restore 300 keys…");
+    await click(page, "Join 2 requests and restore 300 keys…");
     await page.getByRole("checkbox", { name: "inv/00001" }).uncheck();
-    await click(page, "and 100 more");
     await page.getByRole("checkbox", { name: "inv/00299" }).uncheck();
     await shot(page, "undo-dialog");
     await click(page, "Undo changes");
     await page.getByText("298 keys reverted").waitFor();
-    await click(page, "300 keys under inv/ deleted by root");
-    await restore(page, 2);
-    await page.locator(".mass li", { hasText: /inv\/ deleted.*written again/ }).waitFor();
+    await says(page, "This is the current state");
+    await join();
+    await click(page, "Join 2 requests and restore 2 keys…");
+    await click(page, "Undo changes");
+    await page.locator(".mass li", { hasText: /200 keys under inv\/ deleted.*written again/ }).waitFor();
     await shot(page, "undone");
   });
   await store.count();
@@ -133,6 +138,7 @@ test("an undo after a compaction says so in plain words", async (t) => {
   await store.removeAll("late/");
   await look(store.url, "#history/late/", async (page) => {
     await click(page, "Restore 100 keys…");
+    await page.getByRole("dialog").waitFor();
     await store.put("other", "x");
     await store.call("kv/compaction", { revision: store.revision });
     await click(page, "Undo changes");

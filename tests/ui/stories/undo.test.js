@@ -32,7 +32,7 @@ test("20,000 deleted keys all come back, including one that was written again", 
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page.locator(".notice.good", { hasText: "20,000 keys reverted" }).waitFor();
     await page.getByRole("button", { name: "Undo this…" }).click();
-    await page.getByRole("heading", { name: /: 1 changed, 19,999 created$/ }).waitFor();
+    await page.getByRole("heading", { name: /^Revert 20,000 keys/ }).waitFor();
   });
   const restored = await contents("shop");
   assert.equal(restored.size, 20_000);
@@ -122,9 +122,9 @@ for (const [count, atOnce] of [
     }
     const all = keys.length.toLocaleString("en");
     await look(url, `#keys/${folder}/`, async (page) => {
-      await page.getByText(`${all} keys were deleted here`).waitFor();
-      await page.getByRole("link", { name: "Review and undo" }).click();
-      await page.getByRole("button", { name: `Restore ${all} keys…` }).click();
+      await page.getByText(`${atOnce} keys were deleted here`).waitFor();
+      await page.getByRole("link", { name: "Review them together" }).click();
+      await page.getByRole("button", { name: `Join ${keys.length / atOnce} requests and restore ${all} keys…` }).click();
       await page.getByRole("button", { name: "Undo changes" }).click();
       await page.locator(".notice.good", { hasText: "The deletion is undone" }).waitFor();
     });
@@ -242,13 +242,14 @@ test("an interrupted undo reports how far it got and offers the rest", async () 
   await store.call("kv/deleterange", below("half"));
   await look(url, "#history/half/", async (page) => {
     await page.getByRole("button", { name: "Restore 300 keys…" }).click();
+    await page.getByRole("dialog").waitFor();
     // The response ends after a progress report, as if the member had stopped there.
     await fill("half", 100);
     await page.route("**/api/undo?*", (route) => route.fulfill({ body: '{"written":100}\n' }), { times: 1 });
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page.getByText("Undo stopped after 100 of 300 keys").waitFor();
     await page.getByRole("button", { name: "Show what is left" }).click();
-    await page.getByRole("button", { name: "Restore 200 keys…" }).waitFor();
+    await says(page, /^Revert 200 keys/);
   });
 });
 
@@ -270,8 +271,10 @@ test("a mass deletion is on a phone's first screen, and a few key presses undo i
       await page.getByRole("checkbox", { name: "phone/00000" }).waitFor();
       for (const list of [".steps:not(.mass) button", ".differences summary"])
         assert.equal(await page.locator(`${list}:not([tabindex="-1"])`).count(), 1, list);
-      // Leave out the second key, then go past the link to the other keys, and Cancel.
-      for (const key of ["ArrowDown", "Space", "Tab", "Tab", "Tab"]) await page.keyboard.press(key);
+      // Leave out the second key, and then go past Cancel.
+      for (const key of ["ArrowDown", "Space"]) await page.keyboard.press(key);
+      await page.getByRole("button", { name: "Undo changes", disabled: false }).waitFor();
+      for (const key of ["Tab", "Tab"]) await page.keyboard.press(key);
       assert.equal(await page.locator(":focus").textContent(), "Undo changes");
       await page.keyboard.press("Enter");
       await page.getByText("299 keys reverted").waitFor();

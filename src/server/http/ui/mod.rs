@@ -135,7 +135,7 @@ impl Inner {
                 "this page is read-only: start the member with --ui=write, or use quorate revert";
             return refusal(StatusCode::FORBIDDEN, text);
         }
-        if question == "logout" {
+        if matches!(question, "logout" | "plan" | "obstacles") {
             if !is_post {
                 return refusal(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed");
             }
@@ -163,6 +163,8 @@ impl Inner {
             "diff" => asked().diff().await.map(|value| json(&value)),
             "undo" if is_undo => undo::run(asked(), body).await,
             "undo" => undo::preview(asked()).await.map(|value| json(&value)),
+            "plan" => undo::list(asked(), body).await,
+            "obstacles" => (undo::obstacles(asked(), body).await).map(|value| json(&value)),
             "missing" => undo::missing(asked()).await.map(|value| json(&value)),
             "past" => asked().past().await.map(|value| json(&value)),
             "leases" => asked().leases().await.map(|value| json(&value)),

@@ -11,8 +11,8 @@ function historyView(box, address) {
   let [then, until, missingOnly, withoutLease, includeLocks] = [0, 0, false, false, false];
   /** The last revision of the deletion that the handle is at, or 0, and whether the undo is limited to its keys. */
   let [deletion, deletionOnly] = [0, true];
-  /** @type {Deletion[]} */
-  let deletions = [];
+  /** The mass deletions, and the smaller deletion that the view opened at. @type {Deletion[][]} */
+  let [deletions, smaller] = [[], []];
   const line = timeline(past, choose);
   const [begin, list, what] = [el("span"), el("ol", { class: "steps" }), el("section", { "aria-label": "Differences" })];
   const [notices, part] = [el("div"), el("div")];
@@ -38,7 +38,7 @@ function historyView(box, address) {
       el(
         "li",
         { class: one.undone && "over" },
-        button(deletionText(one), () => choose(past.placeAt(one.revision - 1, one), Infinity, one)),
+        button(deletionText(one), () => chooseDeletion(one)),
         el("small", moment(one.revision)),
         one.undone && el("small", UNDONE),
       );
@@ -72,6 +72,7 @@ function historyView(box, address) {
     const lost = linked
       ? deletions.find((one) => one.revision === Number(linked) + 1)
       : (deletions.find((one) => isRecent(one) && !one.undone) ?? (await past.smallDeletion(search.signal)));
+    smaller = lost ? [lost] : [];
     [deletion, deletionOnly] = [Number(linkedLast ?? lost?.last ?? 0), true];
     const revision = linked ? Number(linked) : lost && lost.revision - 1;
     const isCompacted = linked !== undefined && Number(linked) < past.oldest;
@@ -87,16 +88,37 @@ function historyView(box, address) {
    * Moves the handles at the user's request, and keeps the address in step so that it can be shared.
    * @param {number} from
    * @param {number} to
-   * @param {Deletion} [chosen] the deletion to undo
+   * @param {number} [last] the last revision of the deletion to undo
    */
-  function choose(from, to, chosen) {
-    [deletion, deletionOnly] = [chosen?.last ?? 0, true];
+  function choose(from, to, last = 0) {
+    [deletion, deletionOnly] = [last, true];
     move(from, to);
     const next = past.steps[then];
     const address = next ? addressAt(next.revision - 1) : `#history/${scope.address}`;
     // Browsers limit how often a page may change its address.
     clearTimeout(linking);
-    linking = setTimeout(() => history.replaceState(null, "", address), 200);
+    linking = setTimeout(() => setAddress(address), 200);
+  }
+  /** @param {Deletion} one */
+  function chooseDeletion(one) {
+    choose(past.placeAt(one.revision - 1, one), Infinity, one.last);
+    reveal();
+  }
+  /** On a narrow screen, the lists are below the differences. */
+  function reveal() {
+    if (what.offsetTop < notices.offsetTop) what.scrollIntoView();
+  }
+  /**
+   * The smallest group of requests that has the chosen deletion and others.
+   * @param {Step} step the deletion's first
+   */
+  function joinable({ revision, by }) {
+    const groups = [...deletions, ...smaller].flatMap((one) => (one.burst ? [one, one.burst] : [one]));
+    const wider = groups.filter(
+      (one) =>
+        one.by === by && one.revision <= revision && deletion <= one.last && one.last - one.revision > deletion - revision,
+    );
+    return wider.sort((a, b) => a.requests - b.requests).at(0);
   }
   const addressAt = (/** @type {number} */ from) =>
     momentAddress(scope, from) + (deletion && deletionOnly ? `..${deletion}` : "");
@@ -142,7 +164,10 @@ function historyView(box, address) {
       },
       button(
         count ? `${deleted === count ? "Deleted" : deleted ? "Changed" : "Wrote"} ${name}` : "More changes (not listed)",
-        () => choose(i, until, until < past.steps.length ? undefined : deletions.find((one) => one.revision === revision)),
+        () => {
+          choose(i, until, until === past.steps.length && count > 0 && deleted === count ? revision : 0);
+          reveal();
+        },
       ),
       el("small", moment(revision) + (by ? `, by ${by}` : "")),
     );
@@ -164,20 +189,21 @@ function historyView(box, address) {
     const revisions = { from: next.revision - 1, to: until < past.steps.length ? past.steps[until].revision - 1 : newest };
     // The button that is drawn below must do what it says, even after a checkbox has changed.
     const only = deletionOnly ? deletion : 0;
-    const plan = {
+    const since = line.nameOfPlace(then).split(", ")[0];
+    const plan = planOf(scope, {
       ...revisions,
+      since,
       deletion: only,
       missing: missingOnly || only > 0,
       without_lease: withoutLease,
       include_locks: includeLocks,
-    };
-    const preview = await previewOf(scope, plan, search.signal);
+    });
+    const preview = await previewOf(plan, search.signal);
     if (turn !== asked) return;
     revisions.to = plan.to = preview.to;
     const { rows, differing: counts } = preview;
     const all = totalOf(counts);
     if (!all && !only) return put(what, el("h3", "No differences"), hint);
-    const since = line.nameOfPlace(then).split(", ")[0];
     const span =
       until < past.steps.length ? `Between ${since} and ${line.nameOfPlace(until).split(", ")[0]}` : `Since ${since}`;
     const kinds = Object.entries(KINDS).flatMap(([kind, { name }]) =>
@@ -187,8 +213,11 @@ function historyView(box, address) {
     const stillMissing = total + (plan.without_lease ? 0 : preview.lease_gone) + (plan.include_locks ? 0 : preview.locks);
     const state = stillMissing
       ? `: ${counted(stillMissing, "key is", "keys are")} missing`
-      : ": all of its keys have been written again";
-    const title = only ? `The deletion at ${moment(next.revision)}${state}` : `${span}: ${kinds.join(", ")}`;
+      : `: all of ${preview.requests > 1 ? "their" : "its"} keys have been written again`;
+    const requests = preview.requests > 1 ? `${grouped(preview.requests)} requests` : "";
+    const subject = requests ? `${requests}, starting at` : "The deletion at";
+    const title = only ? `${subject} ${moment(next.revision)}${state}` : `${span}: ${kinds.join(", ")}`;
+    const wider = only ? joinable(next) : undefined;
     const effects = Object.keys(KINDS).filter((kind) => preview.reverted[kind]);
     const actions = listed(effects.map((kind) => `${KINDS[kind].verb} ${counted(preview.reverted[kind], "key", "keys")}`));
     /**
@@ -203,6 +232,8 @@ function historyView(box, address) {
       };
       return el("label", el("input", { type: "checkbox", checked, onchange }), ` ${label}`);
     };
+    const wrong = el("div", { role: "alert" });
+    const review = () => attempt(() => reviewUndo(plan, { preview }), wrong);
     const link = new URL(addressAt(revisions.from), location.href).href;
     put(
       what,
@@ -215,9 +246,11 @@ function historyView(box, address) {
           : [
               total > 0 &&
                 grantedParts("write", scope).length > 0 &&
-                button(`${capital(actions)}…`, () => attempt(() => back(plan, preview, since)), {
-                  class: "first wraps",
-                }),
+                button(`${requests ? `Join ${requests} and ${actions}` : capital(actions)}…`, review, { class: "first wraps" }),
+              wider &&
+                button(`Review with ${counted(wider.requests - preview.requests, "nearby request", "nearby requests")}`, () =>
+                  chooseDeletion(wider),
+                ),
               deletion > 0 &&
                 (!only || all > stillMissing) &&
                 choice("Only undo this deletion", only > 0, (on) => (deletionOnly = on)),
@@ -233,12 +266,13 @@ function historyView(box, address) {
         el("span", { class: "grow" }),
         button("Copy link", () => copyText(link)),
       ),
+      wrong,
       leaseNotices(plan, preview),
       el(
         "div",
         { class: "differences" },
         rows.map((row, i) => details(row, revisions, i < 2 || rows.length < 4)),
-        andMore(total - rows.length),
+        total > rows.length && el("p", { class: "note" }, `The undo lists all ${grouped(total)} keys before it starts.`),
       ),
     );
     oneTabStop(what, "summary");
@@ -277,60 +311,23 @@ function historyView(box, address) {
     return made;
   }
 
-  // --- The undo, which writes the old values as new revisions.
+  // --- An undo makes the comparison outdated.
 
-  /**
-   * @param {Plan} plan
-   * @param {Preview} preview
-   * @param {string} since
-   */
-  async function back(plan, preview, since) {
-    const except = await confirmUndo(scope, plan, preview, since);
-    if (!except) return;
-    const chosen = totalOf(preview.reverted) - except.length;
-    if (!chosen) return;
-    let written = 0;
-    const progress = () => `${grouped(written)} of ${counted(chosen, "key", "keys")}`;
-    const advance = (/** @type {number} */ count) => {
-      written = count;
-      put(what, el("h3", `Reverting: ${progress()}`));
-    };
-    // A comparison that is still loading must not replace the progress.
+  function clearComparison() {
+    // A comparison that is still loading must not bring it back.
     asked++;
-    advance(0);
-    let done;
-    try {
-      done = await undo(scope, plan, { keys: chosen, except }, advance);
-    } catch (error) {
-      if (error instanceof Dropped) throw error;
-      if (past.closed) return told(`Undo stopped after ${progress()}. ${reasonOf(error)}`);
-      const again = button("Show what is left", () => move(then, until));
-      return put(what, el("h3", `Undo stopped after ${progress()}`), failure(error), again);
-    }
-    const undoThis = () => {
-      missingOnly = false;
-      choose(past.placeAt(plan.to), Infinity);
-    };
-    if (past.closed) return told(undoneNotice(scope, plan, done).textContent);
-    await start();
-    move(past.steps.length, past.steps.length);
-    // Discard any pending comparison, so that it can't replace this result.
-    asked++;
-    const { pairs, count } = await firstPairs(scope);
-    const shownNow = pairTable(pairs, scope.all ? scope.key : "", count);
-    put(
-      what,
-      undoneNotice(scope, plan, done),
-      el(
-        "div",
-        { class: "tools apart" },
-        written > 0 && button("Undo this…", () => attempt(undoThis)),
-        (!done.checked.complete || done.checked.differing > 0) && button("Compare again", () => attempt(first)),
-        linkButton(scope.all ? `#keys/${inAddress(scope.key)}` : keyAddress(scope.key), "Open in Keys"),
-      ),
-      shownNow,
-    );
+    put(what);
   }
+  async function showResult() {
+    await start();
+    deletion = 0;
+    move(past.steps.length, past.steps.length);
+    const turn = ++asked;
+    const { pairs, count } = await firstPairs(scope);
+    if (turn === asked) put(what, el("h3", "This is the current state"), pairTable(pairs, scope.all ? scope.key : "", count));
+  }
+  undoBox.addEventListener("started", clearComparison, { signal: search.signal });
+  undoBox.addEventListener("ended", () => attempt(showResult, what), { signal: search.signal });
 
   attempt(first, what);
   addEventListener("resize", line.draw);

@@ -12,10 +12,11 @@
  */
 /** Two revisions to compare. A `to` of 0 means the latest. @typedef {{from: number, to: number}} Revisions */
 /**
- * Many keys deleted at once, in one revision or a burst of them. `t` is 0 if the time is unknown.
+ * Many keys that one request deleted, or several smaller ones in a row. `t` is 0 if the time is unknown.
+ * `burst` also has the same user's neighboring requests, if there are any. The user decides whether to join them.
  * It is `undone` once all its keys have been written again. Until then, `missing` is one that hasn't.
- * @typedef {{revision: number, last: number, keys: number, prefix: Key, by: string, t: number, span: Span, undone?: boolean,
- *   missing?: Key}} Deletion
+ * @typedef {{revision: number, last: number, keys: number, requests: number, prefix: Key, by: string, t: number, span: Span,
+ *   burst: Deletion | null, undone?: boolean, missing?: Key}} Deletion
  */
 /** @typedef {{key: Key, all: boolean, end: Key | undefined, address: string, text: string}} Scope */
 
@@ -65,19 +66,20 @@ async function deletionsOf(prefix, signal, after = 0, min = 0) {
   const parts = grantedParts("read", scopeOfPrefix(prefix)).filter((part) => !isOneKey(part));
   const answers = await Promise.all(parts.map((part) => look("deletions", { ...spanQuery(part), after, min }, signal)));
   if (answers.some(({ deletions }) => deletions.length)) await loadTimes();
+  /** @type {(one: any, part: Span) => Deletion} */
+  const read = (one, part) => {
+    const narrowest = atob(one.prefix).length > prefix.length ? atob(one.prefix) : prefix;
+    return {
+      ...one,
+      last: one.last_revision,
+      prefix: narrowest,
+      span: clipped([part], spanOf(scopeOfPrefix(narrowest)))[0],
+      t: isUntimed(one.revision) ? 0 : (whenOf(one.revision) ?? 0),
+      burst: one.burst ? read(one.burst, part) : null,
+    };
+  };
   /** @type {Deletion[]} */
-  const list = answers.flatMap(({ deletions }, i) =>
-    deletions.map((/** @type {any} */ one) => {
-      const narrowest = atob(one.prefix).length > prefix.length ? atob(one.prefix) : prefix;
-      return {
-        ...one,
-        last: one.last_revision,
-        prefix: narrowest,
-        span: clipped([parts[i]], spanOf(scopeOfPrefix(narrowest)))[0],
-        t: isUntimed(one.revision) ? 0 : (whenOf(one.revision) ?? 0),
-      };
-    }),
-  );
+  const list = answers.flatMap(({ deletions }, i) => deletions.map((/** @type {any} */ one) => read(one, parts[i])));
   const revision = answers.length ? Math.min(...answers.map((answer) => answer.revision)) : after;
   return { list: list.filter((one) => !isRoutine(one.prefix)).sort((a, b) => b.last - a.last), revision };
 }
@@ -120,8 +122,19 @@ async function deletionsIfKnown(prefix, signal) {
 /** @param {Deletion} deletion */
 const isRecent = ({ t }) => !t || now() - t < 8.64e7;
 /** @param {Deletion} deletion */
-const deletionText = ({ keys, prefix, by }) =>
-  prose(counted(keys, "key", "keys"), prefix && `under ${shown(prefix)}`, "deleted", by && `by ${by}`);
+const deletionText = ({ keys, prefix, by, requests }) =>
+  prose(counted(keys, "key", "keys"), prefix && `under ${shown(prefix)}`, "deleted", by && `by ${by}`) + inRequests(requests);
+const inRequests = (/** @type {number} */ count) => (count > 1 ? ` in ${grouped(count)} requests` : "");
+/**
+ * Mentions the neighboring requests, which the undo of this deletion leaves out.
+ * @param {Deletion} deletion
+ */
+function neighborsOf({ burst, keys, requests, undone }) {
+  if (!burst || undone) return null;
+  const others = counted(burst.requests - requests, "separate request", "separate requests");
+  const text = `${others} nearby deleted ${counted(burst.keys - keys, "more key", "more keys")}. `;
+  return el("small", { class: "neighbors" }, text, el("a", { href: undoAddress(burst) }, "Review them together"));
+}
 
 /**
  * A cursor into the changes, newest first. It continues before a revision, or before a part of a very large revision.

@@ -1,58 +1,86 @@
-// An undo: its preview, its question and its result. The member runs it, with the same plan as `quorate revert`.
+// The plan of an undo, and the dialog in which the user reads and edits it. The member makes the same plan as `quorate revert`.
 
-/** The most keys that the question lists, on request. */
-const LISTED_MAX = 10_000;
+/** How many keys the dialog shows at a time. */
+const PLAN_PAGE = 500;
 
 /**
- * `deletion` is the last revision of the one deletion to undo, or 0.
- * `missing` restores only deleted keys. `without_lease` also restores keys whose lease is gone.
- * `include_locks` also reverts keys that may belong to a lock or an election.
- * @typedef {Revisions & {deletion: number, missing: boolean, without_lease: boolean, include_locks: boolean}} Plan
+ * All that decides which keys an undo writes. `keys` names the part of `scope` that the user could read at the preview.
+ * `deletion` is the last revision of the one deletion to undo, or 0. `missing` restores only deleted keys. `without_lease` also
+ * restores keys whose lease is gone. `include_locks` also reverts keys that may belong to a lock or an election.
+ * `rest_of` is the first attempt's `to`, if the plan continues one. `takes_back` has the revisions of the undo to take back.
+ * `except` has the deselected keys, and `locks` those that were listed as possible locks.
+ * @typedef {Revisions & {scope: Scope, keys: Record<string, string>, since: string, deletion: number, missing: boolean,
+ *   without_lease: boolean, include_locks: boolean, rest_of: number, takes_back: number[], except: Set<Key>, locks: Key[]}} Plan
+ */
+/**
+ * A key of a plan. Unless it is `reverted`, the other flags say why it is skipped.
+ * @typedef {Difference & {reverted: boolean, overtaken: boolean, lock: boolean, lease_gone: boolean}} PlanRow
  */
 /**
  * `differing` counts all keys by kind, and `reverted` those that the undo changes. The lists have only the first keys.
- * @typedef {{to: number, differing: Record<string, number>, reverted: Record<string, number>, rows: Difference[],
- *   lease_gone: number, lease_gone_rows: Difference[], locks: number, lock_rows: Difference[]}} Preview
+ * `requests` counts the delete requests that the plan's deletion joins.
+ * @typedef {{to: number, requests: number, differing: Record<string, number>, reverted: Record<string, number>, rows: PlanRow[],
+ *   lease_gone: number, lease_gone_rows: PlanRow[], locks: number, lock_rows: PlanRow[]}} Preview
  */
-/**
- * @typedef {{written: number, revision: number, without_lease: number, overtaken: number, too_large: number, to_check: string[],
- *   checked: {complete: boolean, differing: number, missing: number, lease_gone: number, locks: number, deselected: number,
- *   earlier: {keys: number, from: number} | null}}} Undone
- */
+
 /**
  * @param {Scope} scope
- * @param {Plan} plan
+ * @param {Partial<Plan> & {from: number}} choices
+ * @returns {Plan}
  */
-const undoQuery = (scope, plan) =>
-  Object.fromEntries(Object.entries({ ...keysQuery(scope), ...plan }).map(([name, value]) => [name, String(value)]));
+const planOf = (scope, choices) => ({
+  scope,
+  keys: keysQuery(scope),
+  since: `revision ${grouped(choices.from)}`,
+  to: 0,
+  deletion: 0,
+  missing: false,
+  without_lease: false,
+  include_locks: false,
+  rest_of: 0,
+  takes_back: [],
+  except: new Set(),
+  locks: [],
+  ...choices,
+});
+/** @param {Plan} plan */
+function undoQuery({ keys, from, to, deletion, missing, without_lease, include_locks, rest_of }) {
+  const all = { ...keys, from, to, deletion, missing, without_lease, include_locks, rest_of };
+  return Object.fromEntries(Object.entries(all).map(([name, value]) => [name, String(value)]));
+}
 /**
- * @param {Scope} scope
+ * Sends a plan with all of the user's choices.
+ * @param {string} path
  * @param {Plan} plan
- * @param {AbortSignal} [signal]
- * @param {number} [rows] how many keys to list; 0 is the member's default
+ * @param {number} [keys] how many keys the user has confirmed
+ */
+function postPlan(path, plan, keys = 0) {
+  const [except, locks] = [[...plan.except], plan.locks].map((list) => list.map((key) => btoa(key)));
+  const body = JSON.stringify({ keys, except, locks, takes_back: plan.takes_back });
+  return request(`api/${path}?${new URLSearchParams(undoQuery(plan))}`, { method: "POST", body });
+}
+/**
+ * @param {Plan} plan
+ * @param {AbortSignal} signal
  * @returns {Promise<Preview>}
  */
-async function previewOf(scope, plan, signal, rows = 0) {
-  const preview = await look("undo", { ...undoQuery(scope, plan), rows }, signal);
+async function previewOf(plan, signal) {
+  const preview = await look("undo", undoQuery(plan), signal);
   for (const row of [...preview.rows, ...preview.lease_gone_rows, ...preview.lock_rows]) row.key = atob(row.key);
   return preview;
 }
 /**
- * Asks the member to run an undo and check the result.
- * @param {Scope} scope
+ * Loads all keys of a plan, including the deselected ones.
  * @param {Plan} plan
- * @param {{keys: number, except: Key[]}} confirmed how many keys were announced, and which were deselected
- * @param {(written: number) => void} progress
- * @returns {Promise<Undone>}
+ * @returns {Promise<{rows: PlanRow[], to: number}>}
  */
-async function undo(scope, plan, { keys, except }, progress) {
-  const body = JSON.stringify({ keys, except: except.map((key) => btoa(key)) });
-  const response = await request(`api/undo?${new URLSearchParams(undoQuery(scope, plan))}`, { method: "POST", body });
-  for await (const line of linesOf(response)) {
-    const report = JSON.parse(line);
-    progress(report.written);
-    if (report.error !== undefined) throw new Refused(500, report.error);
-    if (report.checked) return report;
+async function wholePlan(plan) {
+  const rows = [];
+  for await (const line of linesOf(await postPlan("plan", { ...plan, except: new Set(), locks: [] }))) {
+    const piece = JSON.parse(line);
+    if (piece.error !== undefined) throw new Refused(500, piece.error);
+    if (piece.to) return { rows, to: piece.to };
+    for (const row of piece.rows) rows.push({ ...row, key: atob(row.key) });
   }
   throw new Error("the connection to the member was lost");
 }
@@ -75,7 +103,7 @@ const andMore = (/** @type {number} */ count) => count > 0 && el("p", { class: "
  */
 function keysNotice(headline, reason, all, count) {
   if (!count) return null;
-  const rows = all.slice(0, 20);
+  const rows = all.slice(0, 5);
   return el(
     "div",
     { class: "notice" },
@@ -86,13 +114,14 @@ function keysNotice(headline, reason, all, count) {
   );
 }
 /**
- * Lists the keys whose lease is gone and those that may be locks, and says what the undo does with them.
+ * Names the keys whose lease is gone and those that may be locks, and says what the undo does with them.
  * @param {Plan} plan
- * @param {Preview} preview
+ * @param {Pick<Preview, "lease_gone" | "lease_gone_rows" | "locks" | "lock_rows">} preview
  */
 function leaseNotices(plan, preview) {
   const gone = `${counted(preview.lease_gone, "key", "keys")} whose lease is gone`;
   const locks = `${counted(preview.locks, "key", "keys")} that may belong to a lock or an election`;
+  const fate = plan.takes_back.length ? "reverted only if selected" : plan.include_locks ? "reverted" : "skipped";
   return [
     keysNotice(
       plan.without_lease ? `${gone} will never expire.` : `${gone} won't come back.`,
@@ -101,7 +130,7 @@ function leaseNotices(plan, preview) {
       preview.lease_gone,
     ),
     keysNotice(
-      `${locks} will be ${plan.include_locks ? "reverted" : "skipped"}.`,
+      `${locks} will be ${fate}.`,
       "Reverting a lock can give it two holders, or return it to a client that has released it.",
       preview.lock_rows,
       preview.locks,
@@ -109,101 +138,133 @@ function leaseNotices(plan, preview) {
   ];
 }
 /**
- * The result of an undo. It is green only if all announced keys were written, and no key differs unexpectedly.
- * @param {Scope} scope
  * @param {Plan} plan
- * @param {Undone} done
+ * @param {PlanRow[]} rows the whole plan
  */
-function undoneNotice(scope, plan, { written, checked, ...done }) {
-  const { earlier } = checked;
-  const keys = (/** @type {number} */ count) => counted(count, "key", "keys");
-  const missing = `${counted(checked.missing, "key is", "keys are")} still missing.`;
-  const differing = `${counted(checked.differing, "key still differs", "keys still differ")} from revision ${grouped(plan.from)}.`;
-  const leased = done.to_check.slice(0, 20).map((key) => shown(key));
-  const check = `Restored ${keys(done.to_check.length)} with a lease, such as ${leased.join(", ")}. Delete any that is a released lock.`;
-  return el(
-    "div",
-    { class: checked.complete && checked.differing === checked.deselected && !earlier ? "notice good" : "notice" },
-    el("b", written ? `${keys(written)} reverted to revision ${grouped(plan.from)}.` : "Nothing was written."),
-    " ",
-    prose(
-      written > 0 && `The last write was revision ${grouped(done.revision)}.`,
-      done.overtaken > 0 && `Skipped ${keys(done.overtaken)} that changed in the meantime.`,
-      done.too_large > 0 && `Skipped ${keys(done.too_large)} that would exceed the request size limit.`,
-      checked.lease_gone > 0 && `Skipped ${keys(checked.lease_gone)} whose lease is gone.`,
-      checked.locks > 0 && `Skipped ${keys(checked.locks)} that may belong to a lock or an election.`,
-      done.without_lease > 0 && `Restored ${keys(done.without_lease)} without a lease.`,
-      leased.length > 0 && check,
-      checked.differing > checked.missing && differing,
-      checked.missing > 0 && missing,
-      !checked.differing &&
-        !earlier &&
-        (plan.deletion
-          ? "The deletion is undone."
-          : plan.missing
-            ? "No keys are missing now."
-            : "All keys match that revision now."),
-    ),
-    earlier && [
-      ` ${counted(earlier.keys, "key is", "keys are")} still missing because of an earlier mass deletion. `,
-      el("a", { href: momentAddress(scope, earlier.from) }, "Review and undo"),
-    ],
-  );
+function planNotices(plan, rows) {
+  const overtaken = rows.filter((row) => row.overtaken);
+  const [lease_gone_rows, lock_rows] = [rows.filter((row) => row.lease_gone), rows.filter((row) => row.lock)];
+  const headline = `${counted(overtaken.length, "key has", "keys have")} changed since, and will be left alone.`;
+  return [
+    keysNotice(headline, "", overtaken, overtaken.length),
+    leaseNotices(plan, { lease_gone: lease_gone_rows.length, lease_gone_rows, locks: lock_rows.length, lock_rows }),
+  ];
 }
 
 /**
- * Asks before an undo. Resolves to the keys that the user has deselected, or to null if the undo shouldn't run.
- * @param {Scope} scope
  * @param {Plan} plan
- * @param {Preview} preview
- * @param {string} since
+ * @param {PlanRow} row
  */
-async function confirmUndo(scope, plan, preview, since) {
-  const total = totalOf(preview.reverted);
-  /** @type {Set<Key>} */
-  const except = new Set();
-  const [body, rest] = [el("tbody"), el("div")];
-  /** @param {Difference[]} rows */
-  function list(rows) {
-    const line = (/** @type {Difference} */ { key, kind }, /** @type {number} */ i) => {
-      const effect = () => (except.has(key) ? "will be skipped" : KINDS[kind].effect);
-      const cell = el("td", { class: "end" }, effect());
-      const check = el("input", {
-        type: "checkbox",
-        checked: !except.has(key),
-        hidden: !writes(),
-        autofocus: i === 0 && writes(),
-        onchange: () => {
-          if (!except.delete(key)) except.add(key);
-          say(cell, effect());
-        },
-      });
-      return el("tr", el("td", el("label", check, " ", el("code", shown(key)))), cell);
-    };
-    put(body, rows.map(line));
-    oneTabStop(body, "input");
-    const listMore = async () => list((await previewOf(scope, plan, undefined, LISTED_MAX)).rows);
-    const more = button(`and ${grouped(total - rows.length)} more`, () => attempt(listMore, rest), { class: "link note" });
-    put(rest, total > rows.length && rows.length < LISTED_MAX ? more : andMore(total - rows.length));
+function effectOf(plan, row) {
+  if (row.reverted) return plan.except.has(row.key) ? "will be skipped" : KINDS[row.kind].effect;
+  return `skipped: ${row.overtaken ? "changed since" : row.lock ? "may be a lock" : "lease is gone"}`;
+}
+/**
+ * Lists all keys of a plan, a page at a time. The checkboxes edit `plan.except`.
+ * @param {Plan} plan
+ * @param {PlanRow[]} rows
+ * @param {() => void} changed
+ */
+function planList(plan, rows, changed) {
+  const [body, place] = [el("tbody"), el("span", { class: "grow", role: "status" })];
+  let [matches, first] = [rows, 0];
+  /** @type {string[] | undefined} */
+  let names;
+  /**
+   * @param {PlanRow[]} some
+   * @param {boolean} isSelected
+   */
+  function select(some, isSelected) {
+    for (const { key, reverted } of some) if (reverted) plan.except[isSelected ? "delete" : "add"](key);
+    changed();
   }
-  list(preview.rows);
-  const how =
-    "The old values are written as new revisions, so you can undo this too. Keys that change in the meantime are skipped.";
-  const question = el(
-    "div",
-    el("p", { class: "lead" }, how),
-    el("div", { class: "scroll plan", tabindex: writes() ? null : 0, role: "group", "aria-label": "Keys" }, el("table", body)),
-    rest,
-    leaseNotices(plan, preview),
-  );
+  /** @param {PlanRow} row */
+  function line(row) {
+    const cell = el("td", { class: "end" }, effectOf(plan, row));
+    const onchange = () => {
+      select([row], check.checked);
+      say(cell, effectOf(plan, row));
+    };
+    const checked = row.reverted && !plan.except.has(row.key);
+    const check = el("input", { type: "checkbox", checked, disabled: !row.reverted, hidden: !writes(), onchange });
+    return el("tr", el("td", el("label", check, " ", el("code", shown(row.key)))), cell);
+  }
+  /** @param {number} at */
+  function draw(at) {
+    first = at;
+    const page = matches.slice(first, first + PLAN_PAGE);
+    put(body, page.map(line));
+    oneTabStop(body, "input:enabled");
+    const part = page.length < matches.length ? `${grouped(first + 1)} to ${grouped(first + page.length)} of ` : "";
+    say(place, part + (matches === rows ? counted(rows.length, "key", "keys") : counted(matches.length, "match", "matches")));
+    previous.hidden = next.hidden = !part;
+    [previous.disabled, next.disabled] = [first === 0, first + PLAN_PAGE >= matches.length];
+    list.scrollTop = 0;
+  }
+  const oninput = () => {
+    const wanted = field.value.replace(/\*$/, "").toLowerCase();
+    const all = (names ??= rows.map((row) => shown(row.key).toLowerCase()));
+    matches = wanted ? rows.filter((_, i) => all[i].includes(wanted)) : rows;
+    say(selectAll, wanted ? "Select matches" : "Select all");
+    say(selectNone, wanted ? "Deselect matches" : "Deselect all");
+    draw(0);
+  };
+  const selectMatches = (/** @type {boolean} */ isSelected) => () => {
+    select(matches, isSelected);
+    draw(first);
+  };
+  const label = "Search these keys";
+  const field = el("input", { type: "search", class: "mono grow", placeholder: label, "aria-label": label, oninput });
+  const [selectAll, selectNone] = [button("Select all", selectMatches(true)), button("Deselect all", selectMatches(false))];
+  const [previous, next] = [button("Previous", () => draw(first - PLAN_PAGE)), button("Next", () => draw(first + PLAN_PAGE))];
+  const keys = { class: "scroll plan", tabindex: writes() ? null : 0, role: "group", "aria-label": "Keys" };
+  const list = el("div", keys, el("table", body));
+  draw(0);
+  if (writes()) body.querySelector("input:enabled")?.setAttribute("autofocus", "");
+  return [
+    rows.length > 1 && el("div", { class: "tools apart" }, field, writes() && [selectAll, selectNone]),
+    list,
+    rows.length > 1 && el("div", { class: "tools" }, place, previous, next),
+  ];
+}
+
+/**
+ * Shows the whole plan, and asks. Resolves to the number of keys that the user has confirmed, which is 0 after Cancel.
+ * @param {Plan} plan
+ * @param {PlanRow[]} rows
+ * @param {Obstacles} obstacles
+ */
+async function confirmUndo(plan, rows, obstacles) {
+  const chosen = () => rows.filter((row) => row.reverted && !plan.except.has(row.key)).length;
+  const title = (count = chosen()) =>
+    `Revert ${counted(count, "key", "keys")} to ${count === 1 ? "its" : "their"} state at ${plan.since}?`;
+  const changed = () => {
+    const heading = question.closest("dialog")?.querySelector("h2");
+    if (heading) say(heading, title());
+    notice.check();
+  };
+  const list = el("div");
+  const drawList = () => put(list, rows.length > 0 && planList(plan, rows, changed));
+  const notice = obstacleNotice(plan, obstacles, () => {
+    drawList();
+    changed();
+  });
+  drawList();
+  const how = plan.takes_back.length
+    ? "These are only the keys that the undo wrote."
+    : "The old values are written as new revisions, so you can undo this too.";
+  const question = el("div");
+  fill(question, [notice.box, list, planNotices(plan, rows)]);
+  if (!rows.some((row) => row.reverted)) return ask("Nothing is left to revert", question, null).then(() => 0);
+  question.prepend(el("p", { class: "lead" }, `${how} Keys that change in the meantime are skipped.`));
   const flags = prose(
     plan.deletion ? `--deletion ${plan.deletion}` : plan.missing && "--missing",
     plan.without_lease && "--without-lease",
     plan.include_locks && "--include-locks",
     `--to ${plan.from}`,
   );
-  const title = `Revert ${counted(total, "key", "keys")} to ${total === 1 ? "its" : "their"} state at ${since}?`;
-  return (await confirmChange(title, question, "Undo changes", `${program()} revert ${keysArguments(scope, flags)}`))
-    ? [...except]
-    : null;
+  const line = `${program()} revert ${keysArguments(plan.scope, flags)}`;
+  const answer = confirmChange(title(), question, "Undo changes", line);
+  notice.draw();
+  return (await answer) ? chosen() : 0;
 }
