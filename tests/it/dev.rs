@@ -1,7 +1,7 @@
 //! `quorate dev` from the user's side: its output, its faults and its cleanup.
 
 use crate::harness::process::{BINARY, TIMEOUT, command, signal};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -491,6 +491,48 @@ fn toggle_link_cuts_a_link_and_restores_it() {
 }
 
 #[test]
+fn healing_a_healthy_cluster_adds_no_event() {
+    let dev = Running::idle_with(&["--members", "1"]);
+    let mut next = dev.watch();
+    next(&|frame| frame["of"].is_array());
+    dev.inject(&json!({"fault": "heal-all"}));
+    dev.inject(&json!({"fault": "heal", "member": "n1"}));
+    dev.inject(&json!({"fault": "kill", "member": "n1"}));
+    // On a busy machine, the diagnosis can add events of its own at any time.
+    let event = next(&|event| {
+        let text = event["text"].as_str().unwrap_or_default();
+        (text.contains(" was ") && !text.contains("elected")) || text.contains("connected")
+    });
+    assert_eq!(event["text"], "n1 was killed");
+}
+
+#[test]
+fn member_that_another_program_has_stopped_counts_as_paused() {
+    let dev = Running::idle_with(&["--members", "1"]);
+    let parent = dev.child.id().to_string();
+    let member = std::fs::read_dir("/proc").unwrap().flatten().find(|it| {
+        let line = std::fs::read_to_string(it.path().join("cmdline")).unwrap_or_default();
+        line.contains(&format!("\0dev-member\0{parent}\0"))
+    });
+    let pid = member.unwrap().file_name().to_str().unwrap().parse();
+    let mut next = dev.watch();
+    // The member list is known only once the member has answered a poll.
+    next(&|frame| frame["serves"] == true);
+    kill_process(Pid::from_raw(pid.unwrap()).unwrap(), Signal::STOP).unwrap();
+    next(&|frame| frame["verdict"]["findings"][0]["next"] == "Click Heal everything to resume n1.");
+    dev.inject(&json!({"fault": "heal-all"}));
+    next(&|event| event["text"] == "n1 was resumed");
+    assert_eq!(dev.client("put a 1"), "OK\n");
+}
+
+#[test]
+fn load_flag_runs_the_load_beside_a_command() {
+    let dev = Running::idle_with(&["--members", "1", "--load"]);
+    dev.watch()(&|frame| frame["acknowledged"].as_u64() > Some(0));
+    until(|| (dev.client("get flags/dark-mode --print-value-only") == "on\n").then_some(()));
+}
+
+#[test]
 fn partitioned_leader_is_shown_appending_and_then_dropping_an_entry() {
     let dev = Running::idle();
     let mut next = dev.watch();
@@ -643,7 +685,7 @@ fn key_presses_inject_faults_that_the_status_line_shows() {
             pty.expect("\x1b[m").contains(fault).then_some(())
         });
         pty.press("h");
-        pty.expect("All members are running and connected");
+        pty.expect("The cluster is healthy again");
         pty.expect("Healthy");
     }
     for member in ["n1", "n2"] {

@@ -140,11 +140,11 @@ async fn execute(control: &Control, request: Request<RequestBody>) -> Result<Str
         "/damage" => inject(Fault::Damage, "was started again with a damaged log"),
         "/partition" => {
             let topology = Topology::parse(&argument, cluster.plan.places.count())?;
-            cluster.members.lock().partition(&topology);
+            cluster.live.partition(&topology);
             Ok(format!("cut: {topology}"))
         }
         "/heal" => {
-            cluster.members.lock().partition(&Topology::healed());
+            cluster.live.partition(&Topology::healed());
             Ok("every link is open".to_owned())
         }
         path => bail!("unknown command {path:?}"),

@@ -1,7 +1,5 @@
-//! What `POST /dev/fault` can do to a member or a link, and the event that reports it.
+//! What `POST /dev/fault` can do to a member or a link.
 
-use super::places::name;
-use quorate_diagnosis::events::Event;
 use serde::Deserialize;
 
 /// Stands for the current leader in a request.
@@ -74,55 +72,5 @@ impl Fault {
                 return Err(format!("unknown fault {other:?}: use {known}"));
             }
         })
-    }
-
-    /// The event that reports this fault, without a timestamp. `is_cut` is the new state of a toggled link.
-    pub(super) fn event(self, is_cut: bool) -> Event {
-        let event = |kind, text, detail: &str, mark| Event {
-            t: 0,
-            kind,
-            text,
-            detail: detail.to_owned(),
-            mark,
-        };
-        let fault = |member, what: &str, detail| {
-            let name = name(member);
-            let mark = format!("{name} {what}");
-            event("fault", format!("{name} was {what}"), detail, mark)
-        };
-        let healed = |text, detail| event("healed", text, detail, String::new());
-        let link = |a, b| format!("The link between {} and {}", name(a), name(b));
-        match self {
-            Self::Kill(n) => fault(n, "killed", "SIGKILL, without a clean shutdown."),
-            Self::Restart(n) => healed(format!("{} was restarted", name(n)), "It kept its data."),
-            Self::Pause(n) => fault(
-                n,
-                "paused",
-                "SIGSTOP: its connections stay open, but it doesn't respond.",
-            ),
-            Self::Resume(n) => healed(
-                format!("{} was resumed", name(n)),
-                "SIGCONT: it picks up where it left off.",
-            ),
-            Self::Damage(n) => fault(
-                n,
-                "damaged",
-                "It was killed, a bit of its log was flipped, and it was started again.",
-            ),
-            Self::Cut(n) => fault(
-                n,
-                "cut off",
-                "Clients can still reach it, but the other members can't.",
-            ),
-            Self::Heal(n) => healed(format!("{} was reconnected", name(n)), ""),
-            Self::ToggleLink(a, b) if is_cut => event(
-                "fault",
-                format!("{} was cut", link(a, b)),
-                "Their links to other members are not affected.",
-                format!("{}–{} cut", name(a), name(b)),
-            ),
-            Self::ToggleLink(a, b) => healed(format!("{} was restored", link(a, b)), ""),
-            Self::HealAll => healed("All members are running and connected".to_owned(), ""),
-        }
     }
 }

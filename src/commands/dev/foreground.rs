@@ -45,7 +45,14 @@ pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
     };
     if !options.command.is_empty() {
         say(&format!("started {members}. The page is at {page}"));
-        return command::run(&options.command, (&endpoints, &origin), &mut signals).await;
+        let code = tokio::select! {
+            code = command::run(&options.command, (&endpoints, &origin), &mut signals) => code?,
+            () = Box::pin(run_load(&cluster)), if options.load => 0,
+        };
+        if options.load {
+            say(&summary(&cluster));
+        }
+        return Ok(code);
     }
     let (leader, took) = (name(leader), started.elapsed().as_secs_f32());
     print(&format!(
@@ -58,19 +65,25 @@ pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
     if !options.no_open {
         open_in_browser(&page);
     }
-    let client = cluster.client_of_all();
     tokio::select! {
-        () = cluster.load.run() => {}
-        () = samples::run(&client) => {}
+        () = Box::pin(run_load(&cluster)) => {}
         quit = console::run(&cluster.live, &cluster.load, &cluster.storm) => quit?,
         _ = signals.next() => {}
     }
+    print(&format!("\n{}\n", summary(&cluster)));
+    Ok(0)
+}
+
+/// Runs forever.
+async fn run_load(cluster: &Cluster) {
+    let client = cluster.client_of_all();
+    tokio::join!(cluster.load.run(), samples::run(&client));
+}
+
+fn summary(cluster: &Cluster) -> String {
     let tally = cluster.load.tally();
     let (acknowledged, lost) = (grouped(tally.acknowledged), grouped(tally.lost));
-    print(&format!(
-        "\n{acknowledged} writes acknowledged, {lost} lost.\n"
-    ));
-    Ok(0)
+    format!("{acknowledged} writes acknowledged, {lost} lost.")
 }
 
 /// Returns the cluster and its leader once every member serves.
@@ -79,12 +92,14 @@ async fn start(options: &Options, home: &Home, env: &Env) -> Result<(Cluster, us
     let (places, page) = Places::claim(env, options.members.into(), is_interactive).await?;
     let mut plan = Plan::isolated(places, home.path());
     plan.behind = options.chaos;
-    if is_interactive {
+    if options.has_load() {
         plan.flags.extend(KEEPS_AN_HOUR.map(str::to_owned));
+    }
+    if is_interactive {
         // Our page has its own port, which makes it another origin for the members.
         plan.flags.push(format!("--cors=http://{}", places.page()));
     }
-    let cluster = Cluster::start(plan, is_interactive, env).await?;
+    let cluster = Cluster::start(plan, options.has_load(), env).await?;
     let leader = cluster.wait_until_serving().await?;
     if options.chaos {
         let seed = options

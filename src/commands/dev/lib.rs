@@ -11,6 +11,7 @@
 //! | [`cluster`] | the running cluster that both use |
 //! | [`plan`] [`home`] [`places`] | the members' command lines; their data directory; their addresses |
 //! | [`members`] [`fault`] [`leader`] | the processes and their links; the faults that can be injected; finding the leader |
+//! | [`faults_in_effect`] | the events that say which processes and links have changed |
 //! | [`load`] [`missing`] [`samples`] | a write load that counts lost writes; why a write is missing; sample keys |
 //! | [`storm`] | random faults, then a check of every acknowledged write |
 //! | [`console`] [`terminal`] [`status`] | keys and a status line; terminal modes; a summary of the cluster's state |
@@ -27,6 +28,7 @@ mod command;
 mod console;
 mod daemon;
 mod fault;
+mod faults_in_effect;
 mod foreground;
 mod home;
 mod leader;
@@ -49,7 +51,6 @@ mod upstream;
 
 pub use plan::MEMBER;
 
-use clap::Parser as _;
 use options::Options;
 use quorate_base::env::Env;
 use std::ffi::OsString;
@@ -59,7 +60,7 @@ use terminal::say;
 /// Runs `quorate dev`. `arguments` are the words after `dev`.
 pub fn run(arguments: Vec<OsString>, env: &Env) -> ExitCode {
     let words = std::iter::once("quorate dev".into()).chain(arguments);
-    let options = match Options::try_parse_from(words) {
+    let options = match Options::read(words) {
         Ok(options) => options,
         Err(error) => {
             // A closed stdout or stderr is not an error.

@@ -3,6 +3,7 @@
 //! While anyone is watching, each member is polled twenty times a second, so that an election is visible.
 
 use super::fault::Fault;
+use super::faults_in_effect::FaultsInEffect;
 use super::load::Load;
 use super::members::{Life, Members};
 use super::polling::{Pace, Polled, Polling, TICK};
@@ -12,7 +13,8 @@ use quorate_base::config::{ETCD_VERSION, QUORATE_VERSION};
 use quorate_base::env::Env;
 use quorate_diagnosis::events::{Event, EventDetector};
 use quorate_diagnosis::frame::{Controls, Frame, id_text};
-use quorate_diagnosis::{assess, frames::Frames, outage::Outages};
+use quorate_diagnosis::{assess, frames::Frames, outage::Outages, recovery::Recovery};
+use quorate_fault_injection::links::topology::Topology;
 use quorate_server::http::ui::feed::{Feed, Hello};
 use serde_json::Value;
 use std::sync::Arc;
@@ -87,60 +89,84 @@ impl Live {
         self.events.subscribe()
     }
 
-    /// Injects a fault and reports it as an event.
+    /// Injects a fault, and reports what it has changed.
     pub(super) fn inject(&self, fault: Fault) -> anyhow::Result<()> {
-        let mut members = self.members.lock();
         let leader = self.status.borrow().leader;
-        let cut_leader =
-            leader.filter(|leader| fault == Fault::Cut(*leader) && members.cuts().next().is_none());
-        let event = members.inject(fault)?;
-        members.enforce_cuts(cut_leader);
+        self.change(|members| {
+            let cut_leader = leader
+                .filter(|leader| fault == Fault::Cut(*leader) && members.cuts().next().is_none());
+            members.inject(fault)?;
+            members.enforce_cuts(cut_leader);
+            if cut_leader.is_some() {
+                let members = self.members.clone();
+                drop(tokio::spawn(async move {
+                    sleep(LAST_ACKNOWLEDGEMENTS).await;
+                    members.lock().enforce_cuts(None);
+                }));
+            }
+            Ok(())
+        })
+    }
+
+    /// Replaces the current partitions with `topology`, and reports what that has changed.
+    pub(super) fn partition(&self, topology: &Topology) {
+        self.change(|members| members.partition(topology));
+    }
+
+    /// Publishes an event for each change that `act` makes, even if it fails halfway.
+    fn change<T>(&self, act: impl FnOnce(&mut Members) -> T) -> T {
+        let mut members = self.members.lock();
+        let before = FaultsInEffect::of(&mut members);
+        let result = act(&mut members);
+        let after = FaultsInEffect::of(&mut members);
         drop(members);
-        if cut_leader.is_some() {
-            let members = self.members.clone();
-            drop(tokio::spawn(async move {
-                sleep(LAST_ACKNOWLEDGEMENTS).await;
-                members.lock().enforce_cuts(None);
-            }));
+        for event in after.events_since(&before, self.clock.unix_ms()) {
+            self.publish(event);
         }
-        let t = self.clock.unix_ms();
-        self.publish(Event { t, ..event });
-        Ok(())
+        result
     }
 
     /// Polls the members until the future is dropped. `storm` returns the storm's report for each frame.
     pub(super) async fn run(self, env: Env, storm: impl Fn() -> Option<Value>) {
-        let mut polling = Polling::start(env.network, self.members.clone(), self.pace()).await;
+        let live = self.clone();
+        let pace = Pace::new(move || live.is_watched());
+        let mut polling = Polling::start(&env, self.members.clone(), pace.clone()).await;
         let polled = polling.polled();
         // The page needs a random ID to notice that a new cluster runs at the same address, because the cluster ID
         // would be the same.
         let origin = id_text(env.randomness.next_u64());
-        tokio::join!(polling.run(), self.publish_frames(&polled, storm, origin));
+        tokio::join!(
+            polling.run(),
+            self.publish_frames(&polled, &pace, storm, origin)
+        );
     }
 
     async fn publish_frames(
         &self,
         polled: &Mutex<Polled>,
+        pace: &Pace,
         storm: impl Fn() -> Option<Value>,
         origin: String,
     ) {
         let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
-        let (mut outages, pace) = (Outages::default(), self.pace());
+        let (mut outages, mut recovery) = (Outages::default(), Recovery::default());
         loop {
             let Polled { roster, reports } = polled.lock().clone();
             self.feed.publish_members(&roster);
             frames.set_members(roster);
-            let seen = Vec::from_iter(reports.into_values());
-            let mut frame = frames.next(self.clock.unix_ms(), &seen);
+            let seen = Vec::from_iter(reports.values().map(|(t, seen)| (*t, seen)));
+            let mut frame = frames.next_from_dated(self.clock.unix_ms(), &seen);
             self.complete(&mut frame);
             frame.storm = storm();
             frame.origin = Some(origin.clone());
+            recovery.prepare(&mut frame);
             assess(&mut frame, frames.members());
             let outage = outages.read(&mut frame, frames.members());
             for event in detector
                 .read(&frame, frames.members())
                 .into_iter()
                 .chain(outage)
+                .chain(recovery.read(&frame))
             {
                 self.publish(event);
             }
@@ -152,7 +178,7 @@ impl Live {
             if self.is_watched() {
                 self.write_to_cut_off_leaders(&frame);
             }
-            pace.wait().await;
+            pace.next_round().await;
         }
     }
 
@@ -190,11 +216,6 @@ impl Live {
 
     fn is_watched(&self) -> bool {
         self.feed.has_readers() || self.status.receiver_count() > 0
-    }
-
-    fn pace(&self) -> Pace {
-        let live = self.clone();
-        Pace(Arc::new(move || live.is_watched()))
     }
 
     /// Adds what the members can't report themselves: killed and paused processes, partitions and the load's counts.

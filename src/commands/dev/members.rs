@@ -7,7 +7,6 @@ use super::fault::Fault;
 use super::places::{Places, name};
 use super::plan::Plan;
 use anyhow::{Context, Result, bail, ensure};
-use quorate_diagnosis::events::Event;
 use quorate_fault_injection::damage::flip_record;
 use quorate_fault_injection::links::diallers::Diallers;
 use quorate_fault_injection::links::link_state::{Cut, LinkStates};
@@ -41,6 +40,7 @@ struct MemberProcess {
     process: Process,
     /// The member ID, or 0 until it is known.
     id: u64,
+    damages: u64,
 }
 
 /// The state of a member's process.
@@ -84,7 +84,11 @@ impl Members {
             let mut process = plan.process(member, &dials)?;
             diallers.admit(member, process.identity());
             process.start()?;
-            members.push(MemberProcess { process, id: 0 });
+            members.push(MemberProcess {
+                process,
+                id: 0,
+                damages: 0,
+            });
         }
         Ok(Self {
             places,
@@ -163,11 +167,17 @@ impl Members {
         let Ok(process) = self.process(member) else {
             return Life::Killed;
         };
-        match (process.pid(), process.is_paused()) {
+        match (process.pid(), process.is_paused() || process.is_stopped()) {
             (None, _) => Life::Killed,
             (Some(_), true) => Life::Paused,
             (Some(_), false) => Life::Runs,
         }
+    }
+
+    /// How often the member's log has been damaged.
+    pub(super) fn damages(&self, member: usize) -> u64 {
+        let found = member.checked_sub(1).and_then(|at| self.members.get(at));
+        found.map_or(0, |member| member.damages)
     }
 
     /// The directed links that are cut, as `(from, to)`.
@@ -243,10 +253,10 @@ impl Members {
         self.enforce_cuts(None);
     }
 
-    /// Injects a fault and returns the event that reports it. Changes to links take effect with [`Self::enforce_cuts`].
+    /// Injects a fault. Changes to links take effect with [`Self::enforce_cuts`].
     ///
     /// Fails if the fault doesn't apply to the member's current state.
-    pub(super) fn inject(&mut self, fault: Fault) -> Result<Event> {
+    pub(super) fn inject(&mut self, fault: Fault) -> Result<()> {
         match fault {
             Fault::Kill(member) => {
                 ensure!(
@@ -316,8 +326,7 @@ impl Members {
                 }
             }
         }
-        let is_cut = matches!(fault, Fault::ToggleLink(a, b) if self.is_cut(a, b));
-        Ok(fault.event(is_cut))
+        Ok(())
     }
 
     fn damage(&mut self, member: usize) -> Result<()> {
@@ -331,7 +340,9 @@ impl Members {
         process.kill();
         let damaged = flip_record(&dir, &mut rand::make_rng::<StdRng>());
         process.start()?;
-        damaged.context("cannot damage the log")
+        damaged.context("cannot damage the log")?;
+        self.members[member - 1].damages += 1;
+        Ok(())
     }
 
     fn process(&mut self, member: usize) -> Result<&mut Process> {

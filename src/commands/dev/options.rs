@@ -1,6 +1,7 @@
 //! The command line of `quorate dev`.
 
 use clap::Parser;
+use clap::error::ContextKind;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
@@ -20,6 +21,10 @@ pub(super) struct Options {
     #[arg(long)]
     pub(super) no_open: bool,
 
+    /// Write sample keys and run the write load even with a COMMAND. Without one, that is the default
+    #[arg(long)]
+    pub(super) load: bool,
+
     /// Disrupt some client requests with leader changes, lost leases, compactions and timeouts
     #[arg(long)]
     pub(super) chaos: bool,
@@ -29,7 +34,7 @@ pub(super) struct Options {
     pub(super) seed: Option<u64>,
 
     /// For scripts/cluster: keep the data in DIR, and take commands on DIR/control.sock
-    #[arg(long, hide = true, value_name = "DIR", conflicts_with_all = ["chaos", "command"])]
+    #[arg(long, hide = true, value_name = "DIR", conflicts_with_all = ["chaos", "command", "load"])]
     pub(super) keep: Option<PathBuf>,
 
     /// Run etcd instead of Quorate, so that tests can compare the two
@@ -39,6 +44,20 @@ pub(super) struct Options {
     /// Run this command with ETCDCTL_ENDPOINTS set, then stop the cluster
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<OsString>,
+}
+
+impl Options {
+    pub(super) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        Self::try_parse_from(words).map_err(|mut error| {
+            // Clap suggests putting an unknown flag after `--`, where it would be run as a command.
+            error.remove(ContextKind::Suggested);
+            error
+        })
+    }
+
+    pub(super) fn has_load(&self) -> bool {
+        self.load || self.command.is_empty()
+    }
 }
 
 #[cfg(test)]
@@ -62,6 +81,16 @@ mod tests {
         let options = Options::try_parse_from(words).unwrap();
         assert_eq!((options.chaos, options.seed), (true, Some(7)));
         assert_eq!(options.command, ["go", "test", "--chaos", "--", "x"]);
+    }
+
+    #[test]
+    fn unknown_flag_gets_a_tip_only_if_it_is_a_typo() {
+        let error = |flag| {
+            let words = ["quorate dev", flag].map(OsString::from);
+            Options::read(words).unwrap_err().to_string()
+        };
+        assert!(!error("--fresh").contains("tip:"), "{}", error("--fresh"));
+        assert!(error("--member").contains("'--members'"));
     }
 
     #[test]

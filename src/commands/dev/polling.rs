@@ -5,13 +5,14 @@
 use super::members::{Life, Members};
 use super::observer::ExternalObserver;
 use parking_lot::Mutex;
-use quorate_base::env::Network;
+use quorate_base::env::Env;
 use quorate_base::types::NodeId;
 use quorate_diagnosis::events::BLIP_MS;
 use quorate_node::{Member, Observation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
 
@@ -24,21 +25,30 @@ const ROSTER_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const TICK: Duration = Duration::from_millis(50);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 
-/// Holds a function that says whether anyone is watching.
+/// Starts the rounds of polls, so that each frame is built from fresh reports.
 #[derive(Clone)]
-pub(super) struct Pace(pub(super) Arc<dyn Fn() -> bool + Send + Sync>);
+pub(super) struct Pace {
+    is_watched: Arc<dyn Fn() -> bool + Send + Sync>,
+    rounds: watch::Sender<()>,
+}
 
 impl Pace {
-    /// Waits until the next poll is due. A new viewer ends an idle wait early, so that the first fault that the viewer
-    /// injects is timed accurately too.
-    pub(super) async fn wait(&self) {
-        let idle_until = Instant::now() + IDLE_TICK;
-        loop {
-            sleep(TICK).await;
-            if self.0() || Instant::now() >= idle_until {
-                return;
-            }
+    pub(super) fn new(is_watched: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self {
+            is_watched: Arc::new(is_watched),
+            rounds: watch::Sender::new(()),
         }
+    }
+
+    /// Starts the next round when it is due, and gives the members a moment to respond. A new viewer ends an idle wait
+    /// early, so that the first fault that the viewer injects is timed accurately too.
+    pub(super) async fn next_round(&self) {
+        let idle_since = Instant::now();
+        while !(self.is_watched)() && idle_since.elapsed() + TICK < IDLE_TICK {
+            sleep(TICK).await;
+        }
+        self.rounds.send_replace(());
+        sleep(TICK).await;
     }
 }
 
@@ -47,13 +57,13 @@ impl Pace {
 pub(super) struct Polled {
     /// Sorted by name.
     pub(super) roster: Vec<Member>,
-    /// By peer address.
-    pub(super) reports: BTreeMap<String, Observation>,
+    /// By peer address. Each has the time of its arrival, in Unix milliseconds.
+    pub(super) reports: BTreeMap<String, (u64, Observation)>,
 }
 
 /// Dropping it ends the polls.
 pub(super) struct Polling {
-    network: Arc<dyn Network>,
+    env: Env,
     members: Arc<Mutex<Members>>,
     pace: Pace,
     polled: Arc<Mutex<Polled>>,
@@ -64,13 +74,9 @@ pub(super) struct Polling {
 
 impl Polling {
     /// Returns after the first poll of each member. Otherwise the first frame would show an outage.
-    pub(super) async fn start(
-        network: Arc<dyn Network>,
-        members: Arc<Mutex<Members>>,
-        pace: Pace,
-    ) -> Self {
+    pub(super) async fn start(env: &Env, members: Arc<Mutex<Members>>, pace: Pace) -> Self {
         let mut polling = Self {
-            network,
+            env: env.clone(),
             members,
             pace,
             polled: Arc::default(),
@@ -112,7 +118,7 @@ impl Polling {
             polled
                 .reports
                 .iter()
-                .max_by_key(|(_, seen)| applied(seen))?
+                .max_by_key(|(_, (_, seen))| applied(seen))?
                 .0
                 .clone()
         };
@@ -152,18 +158,20 @@ impl Polling {
 
     /// `number` is set if `quorate dev` has started the member.
     async fn begin(&mut self, address: String, number: Option<usize>) {
-        let mut observer = ExternalObserver::new(&self.network, address.clone());
+        let mut observer = ExternalObserver::new(&self.env.network, address.clone());
         let (polled, key) = (self.polled.clone(), address.clone());
+        let clock = self.env.clock.clone();
         let record = move |seen: Option<Observation>| {
             polled
                 .lock()
                 .reports
-                .extend(seen.map(|it| (key.clone(), it)));
+                .extend(seen.map(|it| (key.clone(), (clock.unix_ms(), it))));
         };
         record(observer.look(LATE_TIMEOUT).await);
-        let (shared, members, pace) = (observer.clone(), self.members.clone(), self.pace.clone());
+        let (shared, members) = (observer.clone(), self.members.clone());
+        let mut rounds = self.pace.rounds.subscribe();
         let task = self.tasks.spawn(async move {
-            loop {
+            while rounds.changed().await.is_ok() {
                 let mut seen = observer.look(POLL_TIMEOUT).await;
                 // If a running member misses a poll, poll it again with a longer timeout. Late responses are common on a
                 // busy machine, and would make the page's headline flicker.
@@ -173,7 +181,6 @@ impl Polling {
                     seen = observer.look(LATE_TIMEOUT).await;
                 }
                 record(seen);
-                pace.wait().await;
             }
         });
         self.polls.insert(address, (shared, task));

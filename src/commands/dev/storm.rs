@@ -169,7 +169,7 @@ impl Storm {
     /// Starts the storm's clock at the first acknowledged write. A cluster that is still recovering from an earlier
     /// fault could otherwise spend a short storm without any write to check.
     async fn inject_faults_for(&self, duration: Duration) {
-        drop(self.heal_all());
+        drop(self.live.inject(Fault::HealAll));
         let first_write = async {
             while self.load.recorded().0.acknowledged == 0 {
                 self.progress.lock().1 = Instant::now();
@@ -202,7 +202,7 @@ impl Storm {
     }
 
     async fn check(&self) -> Result<()> {
-        let healed = self.heal_all();
+        let healed = self.live.inject(Fault::HealAll);
         // Call `check_recording` even if healing failed, because it also resumes the load's cleanup.
         let checked = self.load.check_recording().await;
         healed.context("cannot heal the cluster")?;
@@ -218,13 +218,6 @@ impl Storm {
             "no writes were acknowledged, so there was nothing to check"
         );
         Ok(())
-    }
-
-    fn heal_all(&self) -> Result<()> {
-        match self.is_in_effect(Fault::HealAll) {
-            true => Ok(()),
-            false => self.live.inject(Fault::HealAll),
-        }
     }
 
     fn is_in_effect(&self, fault: Fault) -> bool {

@@ -25,6 +25,8 @@ pub struct Frame {
     pub head: u64,
     pub commit: u64,
     pub revision: i64,
+    /// When a member read `revision`, which can be before `t`. It is 0 if no member has reported one.
+    pub measured: u64,
     pub compacted: i64,
     pub of: Vec<MemberState>,
     /// Reads per second, summed over the members that report them.
@@ -57,6 +59,9 @@ pub struct Frame {
     /// The blocked links, as `ID>ID`. Only `quorate dev` knows them, because it creates the partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cuts: Option<Vec<String>>,
+    /// Whether a fault in `quorate dev` began or ended so recently that the members may still be reacting to it.
+    #[serde(skip)]
+    pub is_recovering: bool,
     /// The number of acknowledged writes, for a test load that reads them back.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acknowledged: Option<u64>,
@@ -142,6 +147,11 @@ pub struct MemberState {
     pub details: Option<Details>,
 }
 
+/// Whether the member responds to the observer, and takes part in consensus.
+pub(crate) fn runs(state: &MemberState) -> bool {
+    !["silent", "starting", "killed", "paused"].contains(&state.role)
+}
+
 /// The facts about a member that only the diagnosis needs.
 #[derive(Clone, Debug, Default)]
 pub struct Evidence {
@@ -151,7 +161,7 @@ pub struct Evidence {
     pub is_empty: bool,
     /// When it last began to respond.
     pub responds_since: u64,
-    /// When it was asked for its latest report, or 0 if it has never sent one.
+    /// The time of its latest report, or 0 if it has never sent one.
     pub reported: u64,
     /// Whether it has recently come closer to the leader.
     pub gains: bool,

@@ -77,12 +77,28 @@ impl Frames {
         &self.members
     }
 
-    /// Builds the frame for time `t`.
+    /// Builds the frame for time `t`, at which the members were polled.
     pub fn next(&mut self, t: u64, seen: &[Observation]) -> Frame {
+        let dated = seen.iter().map(|seen| {
+            // A slow response answers the poll of an earlier frame, so backdate it.
+            let took = seen.round_trip.filter(|took| *took >= REPORT_WAIT);
+            let took = u64::try_from(took.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+            (t.saturating_sub(took), seen)
+        });
+        self.next_from_dated(t, &Vec::from_iter(dated))
+    }
+
+    /// Builds the frame for time `t`. Each observation comes with the time at which it was made.
+    pub fn next_from_dated(&mut self, t: u64, seen: &[(u64, &Observation)]) -> Frame {
         for member in &self.members {
-            let seen = seen.iter().find(|seen| seen.member == member.id);
-            self.known.entry(member.id).or_default().note(t, seen);
+            let seen = seen.iter().find(|(_, seen)| seen.member == member.id);
+            let known = self.known.entry(member.id).or_default();
+            known.note(t, seen.map_or(t, |it| it.0), seen.map(|it| it.1));
         }
+        self.frame(t)
+    }
+
+    fn frame(&mut self, t: u64) -> Frame {
         let (claimed_term, leader) = self.leadership().unwrap_or((0, 0));
         let since = self.leads_since(t, leader, claimed_term);
         let head = self.head(leader, claimed_term);
@@ -130,6 +146,7 @@ impl Frames {
                 .max()
                 .unwrap_or(0),
             revision: state.revision,
+            measured: self.measured(state.revision),
             compacted: state.compact_revision.max(0),
             of: self.member_states(t, &head),
             reads: rates()
@@ -160,6 +177,14 @@ impl Frames {
                 .collect(),
             ..Frame::default()
         }
+    }
+
+    /// When a responding member last reported `revision`, or 0 if none has.
+    fn measured(&self, revision: i64) -> u64 {
+        let reporting = self.known.values().filter(|known| {
+            revision > 0 && known.silent_since == 0 && known.report.revision == revision
+        });
+        reporting.map(|known| known.reported).max().unwrap_or(0)
     }
 
     /// The newest term for which a responding member names a leader, and that leader.
@@ -239,7 +264,8 @@ impl Frames {
 }
 
 impl Tracked {
-    fn note(&mut self, t: u64, seen: Option<&Observation>) {
+    /// `seen` was observed at the time `observed`, and goes into the frame for time `t`.
+    fn note(&mut self, t: u64, observed: u64, seen: Option<&Observation>) {
         self.discarded = 0;
         let answers = seen.is_some_and(|seen| seen.round_trip.is_some());
         let Some(report) = seen
@@ -262,18 +288,13 @@ impl Tracked {
             return;
         }
         self.clock_offset_ms = seen.and_then(|seen| seen.clock_offset_ms);
-        // A slow response answers the poll of an earlier frame, so backdate it.
-        let took = self
-            .round_trip
-            .filter(|took| *took >= REPORT_WAIT)
-            .unwrap_or_default();
-        self.reported = t.saturating_sub(u64::try_from(took.as_millis()).unwrap_or(u64::MAX));
+        self.reported = observed;
         self.report = report.clone();
         self.discarded = self.discards.since_last(report);
         let span = self
             .begun
             .as_ref()
-            .map(|(begun, _)| t.saturating_sub(*begun));
+            .map(|(begun, _)| observed.saturating_sub(*begun));
         match (&self.begun, span) {
             // Rates are valid only if the member hasn't restarted and the previous sample is recent.
             (Some((_, before)), Some(span))
@@ -297,7 +318,7 @@ impl Tracked {
             }
             _ => self.rates = Rates::default(),
         }
-        self.begun = Some((t, report.clone()));
+        self.begun = Some((observed, report.clone()));
     }
 
     /// Handles a member that responds, but wasn't inspected or didn't reply in time. Keeps its last full report if that
@@ -493,6 +514,22 @@ mod tests {
         };
         frames.set_members(ids.iter().map(member).collect());
         frames
+    }
+
+    #[test]
+    fn revision_and_rates_go_by_the_time_of_the_report_and_not_of_the_frame() {
+        let mut frames = frames(&[1]);
+        // The member does 200 writes and 100 reads a second.
+        let mut next = |t, observed: u64| {
+            let mut seen = report(1, "leader", 1, &[at(1, 1)]);
+            let response = seen.response.as_mut().unwrap();
+            (response.revision, response.reads) = ((observed / 5).cast_signed(), observed / 10);
+            let frame = frames.next_from_dated(t, &[(observed, &seen)]);
+            (frame.measured, frame.revision, frame.reads)
+        };
+        assert_eq!(next(2000, 1100), (1100, 220, 0));
+        assert_eq!(next(3000, 2900), (2900, 580, 100));
+        assert_eq!(next(4000, 2900), (2900, 580, 100));
     }
 
     #[test]

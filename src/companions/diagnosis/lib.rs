@@ -19,6 +19,7 @@
 //! | [`advice`] [`proxies`] [`old_authority`] | what the setup lacks, even if the cluster is healthy |
 //! | [`restored`] | the notice after a restore |
 //! | [`events`] [`outage`] | what has happened between two frames; how long writes had to wait |
+//! | [`recovery`] | whether a cluster of `quorate dev` has recovered from its faults, or has had time to |
 //! | [`monitor`] | the loop that runs all of this in a member |
 //! | [`journal`] [`report`] | the log lines; what `quorate doctor` gets |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -39,6 +40,7 @@ pub mod offline;
 mod old_authority;
 pub mod outage;
 mod proxies;
+pub mod recovery;
 pub mod report;
 mod restored;
 mod revocations;

@@ -5,6 +5,7 @@
 
 use super::process_handle::{ProcessHandle, Signal};
 use anyhow::{Context, Result, bail};
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
@@ -133,6 +134,13 @@ impl Process {
 
     pub fn is_paused(&self) -> bool {
         self.identity.is_paused()
+    }
+
+    /// Whether a signal has stopped the process, even one that another program sent.
+    pub fn is_stopped(&self) -> bool {
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+        let pid = self.child.as_ref().map(Pid::from_child);
+        pid.is_some_and(|pid| matches!(waitid(WaitId::Pid(pid), options), Ok(Some(_))))
     }
 
     pub fn log(&self) -> &Path {

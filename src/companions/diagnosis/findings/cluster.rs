@@ -1,5 +1,6 @@
 //! The conclusions that all rules share: which members run, which can reach each other, and how many can be lost.
 
+pub(super) use crate::frame::runs;
 use crate::frame::{Frame, MemberState, id_text};
 use crate::health::STALLED_AFTER_MS;
 use crate::histories::separates_histories;
@@ -47,11 +48,6 @@ impl Trouble {
             Self::FarBehind | Self::Behind => "behind",
         }
     }
-}
-
-/// Whether the member responds to the observer, and takes part in consensus.
-pub(super) fn runs(state: &MemberState) -> bool {
-    !["silent", "starting", "killed", "paused"].contains(&state.role)
 }
 
 pub(super) fn condition(state: &MemberState) -> Option<&Condition> {

@@ -1,17 +1,32 @@
 //! The next step in `quorate dev`, where the user has caused the trouble with a button and can end it with another.
 
 use super::cluster::{Cluster, runs};
+use super::damage::is_repairing;
 use crate::text::listed;
-use crate::verdict::{Finding, Kind};
+use crate::verdict::{Finding, Kind, Severity};
 
-const CAUSED_BY_BUTTONS: [Kind; 3] = [Kind::NoQuorum, Kind::MemberDown, Kind::BrokenLink];
+/// The findings that a fault can cause, or keep from ending.
+const CAUSED_BY_BUTTONS: [Kind; 8] = [
+    Kind::NoQuorum,
+    Kind::NoLeader,
+    Kind::MemberDown,
+    Kind::BrokenLink,
+    Kind::NoEntries,
+    Kind::LargePacketsLost,
+    Kind::Repairing,
+    Kind::StateDamaged,
+];
 
 /// Returns `None` if the finding's own next step applies.
 pub(super) fn next_step(cluster: Cluster<'_>, finding: &Finding) -> Option<String> {
     let cuts = cluster.frame.cuts.as_ref()?;
-    CAUSED_BY_BUTTONS
-        .iter()
+    let kind = CAUSED_BY_BUTTONS
+        .into_iter()
         .find(|it| it.name() == finding.kind)?;
+    // An ordinary election needs no help.
+    if kind == Kind::NoLeader && finding.severity != Severity::Critical {
+        return None;
+    }
     let cure = |(role, verb)| {
         let members = cluster.having(|it| it.role == role);
         (!members.is_empty()).then(|| format!("{verb} {}", cluster.names(&members)))
@@ -24,11 +39,18 @@ pub(super) fn next_step(cluster: Cluster<'_>, finding: &Finding) -> Option<Strin
     if !cures.is_empty() {
         return Some(format!("Click Heal everything to {}.", listed(&cures)));
     }
+    let is_about_absence = matches!(kind, Kind::NoQuorum | Kind::MemberDown);
+    let absent = cluster.having(|it| is_about_absence && !runs(it) && !is_repairing(it));
     // The user has to start an added member.
-    let is_coming = cluster
-        .frame
-        .of
-        .iter()
-        .all(|it| runs(it) || it.controls.is_some());
-    is_coming.then(|| "Wait a few seconds.".to_owned())
+    if absent.iter().any(|it| it.controls.is_none()) {
+        return None;
+    }
+    if cluster.frame.is_recovering {
+        return Some("Wait a few seconds.".to_owned());
+    }
+    absent.first()?;
+    Some(format!(
+        "If {} come back, click Kill and then Restart.",
+        cluster.subject(&absent, "doesn't", "don't")
+    ))
 }

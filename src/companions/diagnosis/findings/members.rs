@@ -35,7 +35,7 @@ pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
     let rejections = errors(cluster, &cluster.having(|it| it.evidence.votes));
     Some(if most < cluster.majority() {
         no_quorum(cluster, most, waited)
-    } else if waited < ELECTION_MS_MAX {
+    } else if waited < ELECTION_MS_MAX || frame.is_recovering {
         Finding {
             headline: "The members are electing a new leader.".to_owned(),
             evidence: "Writes pause until there is one, usually for less than a second.".to_owned(),

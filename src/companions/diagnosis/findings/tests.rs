@@ -1,6 +1,7 @@
 use super::*;
-use crate::frame::{Alarm, Evidence, MemberState};
+use crate::frame::{Alarm, Controls, Evidence, MemberState};
 use crate::frames::Frames;
+use crate::recovery::Recovery;
 use quorate_node::Observation;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
@@ -512,7 +513,10 @@ fn compaction_is_suggested_only_if_it_frees_space() {
             alarms: Vec::from_iter(alarm),
             ..healthy(3)
         };
-        let found = frame.diagnosed().findings.into_iter();
+        let found = frame.diagnosed().findings.into_iter().inspect(|it| {
+            let advises = it.next.to_lowercase().contains("compact");
+            assert_eq!(advises, it.next.contains("deletions permanent"), "{it:?}");
+        });
         assert_eq!(
             String::from_iter(found.map(|it| format!("{}: {}", it.kind, it.commands.join(", ")))),
             expected
@@ -655,6 +659,70 @@ fn members_without_a_quorum_are_cut_off_and_have_nothing_to_spare() {
         let next = &frame.verdict.findings[0].next;
         assert_eq!(next, "Click Heal everything to restore the network.");
     }
+}
+
+/// The next steps in `quorate dev` for the same symptoms: while n3 is cut off, just after it is healed, and a minute later.
+fn next_steps_around_healing(symptoms: impl Fn(&mut Frame)) -> [String; 3] {
+    let mut recovery = Recovery::default();
+    let cut_off = split(&[&[1, 2], &[3]]).cuts.unwrap();
+    [(0, cut_off), (1000, Vec::new()), (61_000, Vec::new())].map(|(ms, cuts)| {
+        let mut frame = healthy(3);
+        (frame.t, frame.cuts) = (NOW + ms, Some(cuts));
+        for state in &mut frame.of {
+            state.controls = Some(Controls { cut: false });
+        }
+        symptoms(&mut frame);
+        recovery.prepare(&mut frame);
+        let findings = frame.diagnosed().findings;
+        findings[0].next.clone()
+    })
+}
+
+#[test]
+fn dev_blames_a_machine_only_after_the_cluster_has_had_time_to_recover() {
+    let [_, healed, later] = next_steps_around_healing(|frame| {
+        (frame.leader, frame.leaderless) = (0, NOW - 60_000);
+    });
+    assert_eq!(healed, "Wait a few seconds.");
+    assert!(later.starts_with("Check the members' disks"), "{later}");
+
+    let wait = "Wait for n3 before you restart another member.";
+    let [_, healed, later] = next_steps_around_healing(|frame| frame.member(3).same = 0);
+    assert_eq!(healed, wait);
+    assert_eq!(later, "Check the disk and network on n3.");
+
+    let [_, healed, later] = next_steps_around_healing(|frame| {
+        frame.member(3).stalled = NOW - 60_000;
+        frame.report(3).set_service(Service::CutOff);
+    });
+    assert_eq!(healed, wait);
+    assert!(later.starts_with("Check the logs on n3"), "{later}");
+}
+
+#[test]
+fn dev_advises_healing_a_damaged_member_that_is_cut_off() {
+    let steps = next_steps_around_healing(|frame| {
+        let state = frame.member(3);
+        state.role = "starting";
+        state.evidence.repairs.repairing = "its log is damaged".to_owned();
+        state.evidence.repairs.obstacle = "no peer answers".to_owned();
+    });
+    let expected = [
+        "Click Heal everything to restore the network.",
+        "Wait a few seconds.",
+        "Remove that obstacle, or replace the member.",
+    ];
+    assert_eq!(steps, expected);
+}
+
+#[test]
+fn dev_stops_advising_to_wait_for_a_member_that_stays_silent() {
+    let [_, healed, later] = next_steps_around_healing(|frame| frame.silence(3));
+    assert_eq!(healed, "Wait a few seconds.");
+    assert_eq!(
+        later,
+        "If n3 doesn't come back, click Kill and then Restart."
+    );
 }
 
 #[test]
