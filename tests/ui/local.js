@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 
 import { BINARY } from "./browser.js";
@@ -13,11 +14,11 @@ const IDLE = ["--", "sh", "-c", 'echo "$QUORATE_PAGE/ui/"; echo "ETCDCTL_ENDPOIN
 
 /**
  * @param {import("node:test").TestContext} test
- * @param {{size?: number, load?: boolean}} [options]
+ * @param {{size?: number, load?: boolean, temp?: string}} [options] `temp` is where it creates its directory
  */
-export async function local(test, { size = 3, load = false } = {}) {
+export async function local(test, { size = 3, load = false, temp = tmpdir() } = {}) {
   const words = ["dev", "--no-open", `--members=${size}`, ...(load ? [] : IDLE)];
-  const child = spawn(BINARY, words, { stdio: ["pipe", "pipe", "ignore"] });
+  const child = spawn(BINARY, words, { stdio: ["pipe", "pipe", "ignore"], env: { ...process.env, TMPDIR: temp } });
   const ended = once(child, "close");
   let output = "";
   const stop = async () => {

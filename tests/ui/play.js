@@ -221,6 +221,7 @@ export class Play {
       head: this.head,
       commit: this.head,
       revision: this.store.revision,
+      measured: this.t,
       compacted: this.compacted,
       of: this.of.map(({ id, role, term, same, own, silent, disk }, i) => ({
         id,

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
@@ -11,7 +11,7 @@ import { test } from "node:test";
 
 import { BINARY, look, says, shot } from "../browser.js";
 import { local } from "../local.js";
-import { freePort } from "../member.js";
+import { freePort, pause } from "../member.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
@@ -220,6 +220,153 @@ test("keys that a client deletes are not lost writes", async (t) => {
     );
   });
   assert.match(await stop(), /writes acknowledged, 0 lost\./);
+});
+
+test("the count of lost writes is on every view, before and after a fault without an outage", async (t) => {
+  const { url } = await local(t, { load: true });
+  await overview(url, async (page) => {
+    const count = page.getByText(/^0 of [\d,]+ writes lost$/);
+    await count.waitFor();
+    const [, name] = await byRole(page);
+    await control(page, name, "Damage").click();
+    await until(page, `feed.events.some(({ text }) => text === "${name} repaired damaged files")`);
+    assert.match(await summary(page), /^0 of [\d,]+ acknowledged writes lost\.$/m);
+    await page.setViewportSize({ width: 360, height: 800 });
+    for (const view of ["Keys", "Members", "Overview"]) {
+      await open(page, view);
+      const box = await count.boundingBox();
+      assert(box && box.x >= 0 && box.x + box.width <= 360 && box.y < 800, JSON.stringify(box));
+    }
+    await shot(page, "no-loss-phone");
+  });
+});
+
+test("writes that vanish with the only member's disk are shown as lost", async (t) => {
+  const temp = await mkdtemp(join(tmpdir(), "quorate-ui-"));
+  const { url, post, stop } = await local(t, { size: 1, load: true, temp });
+  t.after(() => rm(temp, { recursive: true }));
+  const story = async (/** @type {Page} */ page) => {
+    await says(page, "The only member is healthy.");
+    await until(page, "latest().acknowledged >= 50");
+    assert.equal(await page.evaluate("latest().lost"), 0);
+    await post("fault", { fault: "kill", member: "n1" });
+    const [home] = await readdir(temp);
+    await rm(join(temp, home, "n1"), { recursive: true });
+    await post("fault", { fault: "restart", member: "n1" });
+    await until(page, "latest().lost >= 50");
+    await page.locator(".losses.bad", { hasText: /^[1-9][\d,]+ of [\d,]+ writes lost$/ }).waitFor();
+    await page.locator(".told", { hasText: /[1-9][\d,]+ of [\d,]+ acknowledged writes lost\./ }).waitFor();
+    await shot(page, "lost-writes");
+    await page.setViewportSize({ width: 390, height: 800 });
+    await shot(page, "lost-writes-phone");
+  };
+  await look(url, "", story, { expected });
+  assert.match(await stop(), /writes acknowledged, [1-9][\d,]+ lost\./);
+});
+
+test("a click exactly on a link cuts that link, even close to another one", async (t) => {
+  const { url } = await local(t, { size: 5 });
+  await overview(url, async (page) => {
+    /** The point at this part of a link's length. @type {(name: string, part: number) => Promise<[number, number]>} */
+    const along = (name, part) =>
+      page.getByRole("button", { name }).evaluate((element, share) => {
+        const line = /** @type {SVGLineElement} */ (element);
+        const { x, y } = line.getPointAtLength(line.getTotalLength() * share);
+        const point = new DOMPoint(x, y).matrixTransform(line.getScreenCTM() ?? undefined);
+        return /** @type {[number, number]} */ ([point.x, point.y]);
+      }, part);
+    const cuts = (/** @type {string} */ links) =>
+      until(page, `latest().cuts.map((it) => it.split(">").map(nameOf).join(">")).sort().join(" ") === "${links}"`);
+    await page.mouse.click(...(await along("link between n1 and n2", 0.5)));
+    await cuts("n1>n2 n2>n1");
+    // The link between n2 and n5 crosses 6 pixels from here, and is drawn on top.
+    await page.mouse.dblclick(...(await along("link between n1 and n3", 0.34)));
+    await cuts("n1>n2 n1>n3 n2>n1 n3>n1");
+    await page.mouse.click(...(await along("link between n1 and n2", 0.5)));
+    await cuts("n1>n3 n3>n1");
+  });
+});
+
+test("events report only the healing that happened, and all events can be read", async (t) => {
+  const { url, post, store } = await local(t);
+  await overview(url, async (page) => {
+    /** The events that these faults cause, apart from elections and the like. @param {object[]} faults */
+    async function caused(...faults) {
+      const from = Date.now();
+      for (const fault of faults) await post("fault", fault);
+      await until(page, `latest().t > ${Date.now()}`);
+      /** @type {string[]} */
+      const texts = await page.evaluate(`feed.events.filter((it) => it.t >= ${from}).map((it) => it.text).reverse()`);
+      return texts.filter((text) => /cut|connected|restored|healthy|killed|restarted/.test(text));
+    }
+    await caused(...["n1", "n2", "n3"].map((member) => ({ fault: "cut", member })));
+    assert.deepEqual(await caused({ fault: "heal", member: "n1" }), []);
+    assert.deepEqual(await caused({ fault: "heal", member: "n2" }), ["The link between n1 and n2 was restored"]);
+    await click(page, "Heal everything");
+    await until(page, `feed.events.some(({ text }) => text === "n3's links to n1 and n2 were restored")`);
+    await until(page, `feed.events.some(({ text }) => text === "The cluster is healthy again")`);
+    await says(page, HEALTHY);
+
+    // As in etcd, members can be changed only after they have been connected for five seconds.
+    await lasts(page, 6000);
+    await store.call("cluster/member/add", { peerURLs: [`http://127.0.0.1:${await freePort()}`], isLearner: true });
+    await page.getByText("was added, but never joined.").first().waitFor();
+    const restart = await caused({ fault: "kill", member: "n1" }, { fault: "heal-all" }, { fault: "heal-all" });
+    assert.deepEqual(restart, ["n1 was killed", "n1 was restarted"]);
+    const restarted = Date.now();
+    await until(page, "serves(latest()) && latest().margin.healthy === 3");
+    await lasts(page, 2000);
+    assert.equal(await page.evaluate(`feed.events.some((it) => it.t > ${restarted} && /healthy/.test(it.text))`), false);
+
+    const oldest = page.locator(".lately li", { hasText: "n1 was cut off" });
+    assert.equal(await oldest.count(), 0);
+    assert.match(await summary(page), /: n1 was cut off$/m);
+    await page.getByRole("button", { name: /^Show all \d+ events$/ }).click();
+    await oldest.scrollIntoViewIfNeeded();
+    await shot(page, "all-events");
+    await click(page, "Show fewer");
+    await oldest.waitFor({ state: "detached" });
+  });
+});
+
+test("the chart has each write at its own time, even if no page was open then", async (t) => {
+  const { url, members } = await local(t, { size: 1 });
+  /** @type {{sent: number, acknowledged: number}[]} */
+  const writes = [];
+  // Bursts, because a steady load would look the same at the wrong time.
+  for (let burst = 0; burst < 4; burst++) {
+    await pause(1700);
+    for (let i = 0; i < 30; i++) {
+      const sent = Date.now();
+      await members[0].put("k", "v");
+      writes.push({ sent, acknowledged: Date.now() });
+      await pause(10);
+    }
+  }
+  await look(url, "", async (page) => {
+    await says(page, "The only member is healthy.");
+    await lasts(page, 1000);
+    /** @type {[{t: number, writes: number | null}[], number]} */
+    const [samples, slowest] = await page.evaluate("[feed.samples, Math.max(...feed.frames.map((it) => it.of[0].answers))]");
+    // The member reads its revision at some point while it is being polled.
+    const slack = slowest + 100;
+    let plotted = 0;
+    samples.slice(1).forEach(({ t: to, writes: rate }, i) => {
+      if (rate === null) return;
+      const from = samples[i].t;
+      const count = Math.round((rate * (to - from)) / 1000);
+      const least = writes.filter((it) => it.sent > from && it.acknowledged < to - slack).length;
+      const most = writes.filter((it) => it.acknowledged >= from - slack && it.sent <= to).length;
+      assert(least <= count && count <= most, `${count} writes from ${from} to ${to}, instead of ${least} to ${most}`);
+      plotted += count;
+    });
+    assert(plotted >= 30, JSON.stringify(samples));
+
+    const chart = page.getByRole("img", { name: /^Writes and reads/ });
+    await chart.hover({ position: { x: 46, y: 50 } });
+    await chart.getByText(String(await page.evaluate(`clock(${samples[0].t})`))).waitFor();
+    await shot(page, "pointed-chart");
+  });
 });
 
 test("a member that the user adds catches up, and can be promoted", async (t) => {

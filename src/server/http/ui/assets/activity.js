@@ -9,26 +9,28 @@ const deleted = { list: /** @type {Deletion[]} */ ([]), revision: 0 };
 
 /** The latest mass deletion, while it is fresh. On a phone, the list of events is several screens down. */
 function deletionNotice() {
-  const [text, link] = [el("b"), el("a", "Review and undo")];
-  const box = el("p", { class: "deletion", hidden: true }, text, " ", link);
+  const box = el("p", { class: "deletion", hidden: true });
+  let drawn = "";
   function draw() {
     // A deletion that stalled the member has no exact time, but an estimate is enough here.
     const fresh = deleted.list.find(
-      ({ t, revision, undone }) => !undone && now() - (t || (whenOf(revision) ?? 0)) < DELETION_FRESH,
+      (one) => !one.undone && !isHandled(one) && now() - (one.t || (whenOf(one.revision) ?? 0)) < DELETION_FRESH,
     );
     box.hidden = !fresh;
-    if (!fresh) return;
-    say(text, `${prose(deletionText(fresh), fresh.t > 0 && `at ${clock(fresh.t)}`)}.`);
-    set(link, { href: undoAddress(fresh) });
+    if (!fresh || JSON.stringify(fresh) === drawn) return;
+    drawn = JSON.stringify(fresh);
+    const text = `${prose(deletionText(fresh), fresh.t > 0 && `at ${clock(fresh.t)}`)}.`;
+    put(box, el("b", text), " ", el("a", { href: undoAddress(fresh) }, "Review and undo"), neighborsOf(fresh));
   }
   return { box, draw };
 }
 
 /**
  * The member's events, with mass deletions among them. `t` is 0 if the time is unknown.
+ * @param {number} [limit]
  * @returns {{t: number, text: string, detail: string, address?: string}[]}
  */
-function recentEvents() {
+function recentEvents(limit = Infinity) {
   const deletions = deleted.list.filter(isRecent).map((deletion) => ({
     t: deletion.t,
     text: deletionText(deletion),
@@ -38,13 +40,19 @@ function recentEvents() {
   // The latest deletion stays in the list, even after many newer events.
   const pinned = deletions.splice(0, 1);
   const newestFirst = (/** @type {{t: number}} */ a, /** @type {{t: number}} */ b) => b.t - a.t;
-  const others = [...feed.events, ...deletions].sort(newestFirst).slice(0, EVENTS_SHOWN - pinned.length);
+  const others = [...feed.events, ...deletions].sort(newestFirst).slice(0, limit - pinned.length);
   return [...pinned, ...others].sort(newestFirst);
 }
 
 function activity() {
   const [events, writers] = [el("ol", { class: "lately" }), el("div")];
-  const box = el("section", { "aria-label": "Recent events" }, el("h3", "Recent events"), events, writers);
+  let showsAll = false;
+  const toggle = () => {
+    showsAll = !showsAll;
+    draw();
+  };
+  const older = button("", toggle, { class: "older", hidden: true });
+  const box = el("section", { "aria-label": "Recent events" }, el("h3", "Recent events"), events, older, writers);
   const isLive = () => {
     const frame = latest();
     return frame && !gone() && serves(frame) ? frame : null;
@@ -53,8 +61,11 @@ function activity() {
   async function loadDeletions() {
     if ((isLive()?.revision ?? 0) <= deleted.revision) return;
     const { list, revision } = await deletionsOf("", undefined, deleted.revision);
-    // A burst of deletes that is still going on is reported again, with more keys.
-    const older = deleted.list.filter((known) => list.every((one) => one.revision !== known.revision));
+    // A loop of deletes that is still going on is reported again, with more keys.
+    const overlaps = (/** @type {Deletion} */ a, /** @type {Deletion} */ b) =>
+      a.by === b.by && a.revision <= b.last && b.revision <= a.last && a.prefix.startsWith(b.prefix);
+    const older = deleted.list.filter((known) => !list.some((one) => overlaps(known, one) || overlaps(one, known)));
+    for (const known of older) known.burst = list.find(({ burst }) => burst && overlaps(known, burst))?.burst ?? known.burst;
     const newest = [...list, ...older].slice(0, EVENTS_SHOWN);
     await Promise.all(newest.filter(isRecent).map((one) => checkUndone(one)));
     Object.assign(deleted, { list: newest, revision });
@@ -91,7 +102,10 @@ function activity() {
 
   let drawn = "";
   function draw() {
-    const recent = recentEvents();
+    const all = recentEvents();
+    older.hidden = all.length <= EVENTS_SHOWN;
+    say(older, showsAll ? "Show fewer" : `Show all ${all.length} events`);
+    const recent = showsAll ? all : recentEvents(EVENTS_SHOWN);
     if (JSON.stringify(recent) === drawn) return;
     drawn = JSON.stringify(recent);
     const line = (/** @type {typeof recent[number]} */ { t, text, detail, address }) =>

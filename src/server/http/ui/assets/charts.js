@@ -82,6 +82,10 @@ function charts() {
       });
     const cursor = (/** @type {number} */ high) =>
       pointed !== null && sv("line", { class: "cursor", x1: x(at.t), x2: x(at.t), y1: 0, y2: high });
+    const [shift, anchor] = x(at.t) > wide / 2 ? [-6, "end"] : [6, "start"];
+    const time = () =>
+      pointed !== null &&
+      sv("text", { class: "strong pointed", x: x(at.t) + shift, y: 11, "text-anchor": anchor }, clock(at.t));
     const line = (/** @type {string} */ text, /** @type {number} */ y) => [
       sv("line", { class: "grid", x1: LEFT, x2: wide, y1: y, y2: y }),
       sv("text", { x: LEFT - 8, y: y + 4, "text-anchor": "end" }, text),
@@ -110,6 +114,7 @@ function charts() {
         "leader",
       ),
       cursor(100),
+      time(),
     );
 
     // Logarithmic from half a millisecond to two seconds.
@@ -131,6 +136,7 @@ function charts() {
         "leader",
       ),
       cursor(84),
+      time(),
     );
 
     const [high, names] = [11, shortNames()];

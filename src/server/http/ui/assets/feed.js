@@ -20,7 +20,7 @@
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
  *   quota: number, watchers: number, leases: number | null, failed: number, alarms: {id: string, alarm: string}[],
  *   verdict: Verdict, serves: boolean, margin: Margin, origin?: string, archive?: Archive, cuts?: string[],
- *   upgrade?: {level: number, supported_level: number, summary: string},
+ *   measured: number, upgrade?: {level: number, supported_level: number, summary: string},
  *   outage?: {to: number, text: string}, storm?: Storm, acknowledged?: number, lost?: number, changed?: number}} Frame
  */
 /**
@@ -194,13 +194,16 @@ function keep(frame) {
 
 /** The first frame of the sample that is not full yet. @type {Frame | null} */
 let sampled = null;
+/** A frame's reports can be older than the frame itself. @param {Frame} frame */
+const measuredAt = (frame) => frame.measured || frame.t;
 /** @param {Frame} frame */
 function sample(frame) {
   if (!sampled || frame.t < sampled.t) sampled = frame;
-  const took = frame.t - sampled.t;
+  const [from, t] = [measuredAt(sampled), measuredAt(frame)];
+  const took = t - from;
   if (took < 490) return;
   if (took > DEAD) {
-    feed.samples.push({ t: sampled.t + 1, writes: null, reads: null, failed: null, p50: null, p99: null, roles: new Map() });
+    feed.samples.push({ t: from + 1, writes: null, reads: null, failed: null, p50: null, p99: null, roles: new Map() });
     sampled = frame;
     return;
   }
@@ -212,7 +215,7 @@ function sample(frame) {
     within.map(of).filter((value) => value !== null && value > 0);
   const mean = (/** @type {any[]} */ list) => (list.length ? list.reduce((sum, one) => sum + one, 0) / list.length : null);
   feed.samples.push({
-    t: frame.t,
+    t,
     writes: counted ? ((frame.revision - sampled.revision) * 1000) / took : null,
     reads: reported ? (mean(all((one) => one.reads)) ?? 0) : null,
     failed: reported ? within.reduce((sum, one) => sum + one.failed, 0) / within.length : null,
@@ -222,7 +225,7 @@ function sample(frame) {
   });
   const added = feed.samples[feed.samples.length - 1];
   if (added.p99 === -Infinity) added.p99 = null;
-  while (feed.samples[0].t < frame.t - SPAN) feed.samples.shift();
+  while (feed.samples[0].t < t - SPAN) feed.samples.shift();
   sampled = frame;
 }
 

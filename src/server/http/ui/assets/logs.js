@@ -258,39 +258,48 @@ function drawGraph(press) {
     const angle = ((-90 + (360 * i) / n) * Math.PI) / 180;
     return [cx + r * Math.cos(angle), cy + r * Math.sin(angle)];
   });
-  const wires = members.flatMap((a, i) =>
-    members.slice(i + 1).map((b, k) => {
-      const [p, q] = [at[i], at[i + 1 + k]];
-      const ends = { x1: p[0], y1: p[1], x2: q[0], y2: q[1] };
-      const toggle = () => {
-        press?.({ fault: "toggle-link", member: a.id, other: b.id });
-        untip();
-      };
-      const onkeydown = (/** @type {KeyboardEvent} */ event) => {
-        if (event.key !== "Enter" && event.key !== " ") return;
-        event.preventDefault();
-        toggle();
-      };
-      const words = `Cut or restore the link between ${a.name} and ${b.name}`;
-      return {
-        a,
-        b,
-        line: sv("line", { ...ends, class: "wire" }),
-        grip:
-          press &&
-          sv("line", {
-            ...ends,
-            class: "grip",
-            tabindex: 0,
-            role: "button",
-            "aria-label": words,
-            onclick: toggle,
-            onkeydown,
-            ...hover(words),
-          }),
-      };
-    }),
-  );
+  /**
+   * Links overlap near the members and where they cross, so the pointer aims at the nearest link and not at the topmost.
+   * @param {MouseEvent} event
+   */
+  function aim(event) {
+    const matrix = /** @type {SVGLineElement} */ (event.currentTarget).getScreenCTM();
+    const { x, y } = new DOMPoint(event.clientX, event.clientY).matrixTransform(matrix?.inverse());
+    const away = (/** @type {typeof wires[number]} */ { ends: { x1, y1, x2, y2 } }) =>
+      Math.abs((x2 - x1) * (y - y1) - (y2 - y1) * (x - x1)) / Math.hypot(x2 - x1, y2 - y1);
+    return wires.reduce((best, one) => (away(one) < away(best) ? one : best));
+  }
+  const pairs = members.flatMap((a, i) => members.slice(i + 1).map((b, k) => ({ a, b, p: at[i], q: at[i + 1 + k] })));
+  const wires = pairs.map(({ a, b, p, q }) => {
+    const ends = { x1: p[0], y1: p[1], x2: q[0], y2: q[1] };
+    const words = `Cut or restore the link between ${a.name} and ${b.name}`;
+    const toggle = () => {
+      press?.({ fault: "toggle-link", member: a.id, other: b.id });
+      untip();
+    };
+    const grip = press && sv("line", { ...ends, class: "grip", tabindex: 0, role: "button", "aria-label": words });
+    return { a, b, ends, words, toggle, grip, line: sv("line", { ...ends, class: "wire" }) };
+  });
+  const highlight = (/** @type {typeof wires[number] | null} */ aimed) =>
+    wires.forEach((one) => one.grip?.classList.toggle("aimed", one === aimed));
+  for (const wire of wires) {
+    // A click that comes from a script has no position.
+    wire.grip?.addEventListener("click", (event) => (event.detail ? aim(event) : wire).toggle());
+    wire.grip?.addEventListener("keydown", (event) => {
+      if (event.key !== "Enter" && event.key !== " ") return;
+      event.preventDefault();
+      if (!event.repeat) wire.toggle();
+    });
+    wire.grip?.addEventListener("pointermove", (event) => {
+      const aimed = aim(event);
+      highlight(aimed);
+      tip(event, aimed.words);
+    });
+    wire.grip?.addEventListener("pointerleave", () => {
+      highlight(null);
+      untip();
+    });
+  }
   const dots = Array.from({ length: n * 3 }, () => sv("circle", { class: "dot", visibility: "hidden" }));
   const names = shortNames();
   const nodes = at.map(([x, y], i) => ({

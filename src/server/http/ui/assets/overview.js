@@ -123,14 +123,9 @@ function overview(box) {
     const most = `${needed} of ${counted(voters, "member", "members")}`;
     if (gone()) return `This is how things stood at ${clock(frame.t)}.`;
     if (isOn(frame.storm)) return stormProgress(frame.storm);
-    if (!serves(frame)) return "Writes wait or fail until there is a leader again. Acknowledged writes are safe.";
-    if (frame.outage)
-      return prose(
-        unbroken(frame.outage.text),
-        // With a command, `quorate dev` runs no load of its own.
-        frame.acknowledged ? `${grouped(frame.lost ?? 0)} of ${grouped(frame.acknowledged)} acknowledged writes lost.` : false,
-        frame.changed ? `A client has deleted or overwritten ${grouped(frame.changed)}.` : false,
-      );
+    if (!serves(frame))
+      return prose("Writes wait or fail until there is a leader again.", !frame.lost && "Acknowledged writes are safe.");
+    if (frame.outage || frame.lost) return prose(unbroken(frame.outage?.text ?? ""), lossReport(frame));
     if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only reads, deletes and compactions are accepted.";
     const safe = voters === 1 ? "A write is safe once it is on disk." : `A write is safe once ${most} have it on disk.`;
     if (!dev) return safe;

@@ -1,4 +1,26 @@
-// The storm of `quorate dev`: a minute of random faults, and a card with the result.
+// What `quorate dev` proves: the count of lost writes, and the storm, a minute of random faults that ends with a card.
+
+/** What the write load has found, in full. @param {Frame} frame */
+const lossReport = ({ acknowledged, lost = 0, changed }) =>
+  acknowledged
+    ? prose(
+        `${grouped(lost)} of ${grouped(acknowledged)} acknowledged writes lost.`,
+        Boolean(changed) && `A client has deleted or overwritten ${grouped(changed ?? 0)}.`,
+      )
+    : "";
+/** The count in the top bar, where it is visible on every view. */
+const losses = el("span", {
+  class: "losses",
+  ...hover(() => {
+    const frame = latest();
+    return (frame && lossReport(frame)) || "The write load hasn't run yet. A storm runs it.";
+  }),
+});
+function drawLosses() {
+  const { acknowledged, lost = 0 } = latest() ?? {};
+  say(losses, acknowledged ? `${grouped(lost)} of ${grouped(acknowledged)} writes lost` : "0 writes lost (no load yet)");
+  losses.classList.toggle("bad", lost > 0);
+}
 
 /**
  * @typedef {{state: "idle" | "running" | "checking" | "done" | "failed", seconds: number, elapsed_ms: number, faults: number,

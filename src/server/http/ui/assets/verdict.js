@@ -51,7 +51,7 @@ function presented(frame, reported) {
     word: frame.verdict.status,
     headline,
     detail: evidence,
-    next,
+    next: prose(next, advisesCompaction(reported.kind) && atStakeText(deletionsAtStake(frame))),
     steps: steps.length ? steps : undefined,
     tools: toolsFor(frame, reported),
   };
@@ -70,6 +70,7 @@ function toolsFor(frame, { kind, commands }) {
         frame,
         commands.some((words) => words.startsWith("compaction")),
       );
+  if (kind === "prefix-quota-low") return () => [undoLinks(deletionsAtStake(frame)), lines(program())];
   if (kind === "stale-alarm" && writes()) return clearAlarmButton;
   // A login needs a quorum, but the admin socket doesn't.
   const socket = "quorate --endpoints unix://DATA_DIR/member/admin.sock";
@@ -150,6 +151,7 @@ function incidentSummary() {
   return [
     `${feed.hello?.cluster}: ${found[0].word} (${time(frame.t)})`,
     ...found.map(({ headline, detail = "", next = "" }) => prose(headline, detail, next && `Next: ${next}`)),
+    ...(frame.acknowledged ? [lossReport(frame)] : []),
     "",
     gone() ? "Members at the last update:" : "Members:",
     ...frame.of.map(member).sort(),
