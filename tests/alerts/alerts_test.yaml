@@ -233,6 +233,20 @@ tests:
           - exp_labels: {job: db, severity: critical}
             exp_annotations: {summary: "The archive of db is damaged. Save a snapshot now, then run `quorate archive verify` for details."}
 
+  - name: the archive is only behind after two of its intervals
+    interval: 1m
+    input_series:
+      - {series: 'quorate_archive_behind_seconds{job="slow",instance="n1"}', values: 310x9 660x9}
+      - {series: 'quorate_archive_interval_seconds{job="slow",instance="n1"}', values: 300x19}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QuorateArchiveBehind}
+      - eval_time: 15m
+        alertname: QuorateArchiveBehind
+        exp_alerts:
+          - exp_labels: {job: slow, severity: critical}
+            exp_annotations:
+              summary: "The archive of slow is 11m 0s behind. Check the leader's log, and that every member has --archive."
+
   - name: no restore has been proven for two days
     interval: 5m
     input_series:

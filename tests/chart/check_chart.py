@@ -271,7 +271,7 @@ def faults_of_auto_restore(helm: str, chart: str) -> Iterator[str]:
 
 def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
     """The alerts use the members' metrics, and follow this release's pods and settings."""
-    objects, _ = render(helm, chart, "--values", f"{chart}/ci/archive-values.yaml", "--set", "archive.interval=2m")
+    objects, _ = render(helm, chart, "--values", f"{chart}/ci/archive-values.yaml")
     rules = " ".join(rule["expr"] for rule in only(objects, "PrometheusRule")["spec"]["groups"][1]["rules"])
     source = pathlib.Path(__file__).parents[2] / "src/server/http/metrics/archive.rs"
     pods_of_release = '{namespace="default",pod=~"my-etcd-[0-9]+"}'
@@ -281,8 +281,8 @@ def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
     exported = {name + pods_of_release for name in names}
     if different := exported ^ set(re.findall(r"quorate_\w+(?:{.*?})?", rules)):
         yield f"the alerts and the metrics differ in {sorted(different)}"
-    if "> 240" not in rules or f"< {168 * 3600}" not in rules:
-        yield "the alerts ignore archive.interval or archive.keep"
+    if f"< {168 * 3600}" not in rules:
+        yield "the alerts ignore archive.keep"
     general = [rule["expr"] for rule in only(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]]
     if sorted(expr[-1] for expr in general if "quorate_finding" + pods_of_release[:-1] in expr) != ["1", "2", "3"]:
         yield "not every severity of a finding has an alert"

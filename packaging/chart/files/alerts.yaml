@@ -72,9 +72,12 @@ groups:
   # A cluster without an archive (docs/backup.md) has none of these metrics.
   - name: quorate-archive
     rules:
-      # A healthy, busy cluster is up to about 11 s behind. Raise the limit if --archive-interval is longer than 30s.
+      # A healthy, busy cluster is up to ten seconds and one --archive-interval behind. `quorate doctor` has the same limit.
       - alert: QuorateArchiveBehind
-        expr: max by (namespace, job) (quorate_archive_behind_seconds) > 60
+        expr: >-
+          max by (namespace, job) (quorate_archive_behind_seconds) > 60
+          unless max by (namespace, job) (quorate_archive_behind_seconds)
+          <= 2 * max by (namespace, job) (quorate_archive_interval_seconds)
         for: 5m
         labels: {severity: critical}
         annotations:

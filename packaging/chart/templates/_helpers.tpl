@@ -382,8 +382,7 @@ of which a member needs up to 25 s.
 {{- range .rules -}}
 {{- $expr := .expr | replace `job=~"quorate(:.+)?"` $pods | replace "quorate_finding{" (printf "quorate_finding{%s," $pods) -}}
 {{- if eq $group "quorate-archive" -}}
-{{- $behind := max 60 (mul 2 (include "etcd.seconds" $root.Values.archive.interval)) -}}
-{{- $expr = $expr | replace "2592000" (include "etcd.seconds" $root.Values.archive.keep) | replace "> 60" (printf "> %d" $behind) -}}
+{{- $expr = $expr | replace "2592000" (include "etcd.seconds" $root.Values.archive.keep) -}}
 {{- $expr = regexReplaceAll "quorate_archive_[a-z_]+" $expr (printf "${0}{%s}" $pods) -}}
 {{- end -}}
 {{- $_ := set . "expr" $expr -}}

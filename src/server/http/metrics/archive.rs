@@ -20,6 +20,11 @@ pub(super) fn write(page: &mut Page, node: &Node) {
     if !status.is_configured {
         return;
     }
+    page.gauge(
+        "quorate_archive_interval_seconds",
+        "This member's `--archive-interval`.",
+        status.interval.as_secs_f64(),
+    );
     let seconds = |unix_ms: Option<u64>| unix_ms.unwrap_or(0) / 1000;
     page.gauge(
         "quorate_archive_proven_timestamp_seconds",
