@@ -565,9 +565,47 @@ async fn make_mirror_deletes_or_keeps_extra_keys_only_if_told_to() {
 }
 
 #[tokio::test]
+async fn make_mirror_rejects_a_loop_and_a_revision_in_the_future() {
+    // Both clusters have the same ID and the same data.
+    let place = crate::harness::process::Place::new();
+    let twin = || {
+        let url = format!("--initial-advertise-peer-urls={}", place.peer_url);
+        let server = Server::started(&[&url]);
+        out(&server, "put a/1 v");
+        server
+    };
+    let (source, copy) = (twin(), twin());
+    let mirror = |to: &Server, flags: &str| format!("make-mirror {flags} {}", to.place.endpoint);
+    for flags in [
+        "--keep-extra",
+        "--prefix a/ --rev 2",
+        "--prefix b/ --dest-prefix b/c/",
+    ] {
+        has(&err(&source, &mirror(&source, flags), 1), "its own writes");
+    }
+    has(
+        &err(&source, &mirror(&copy, "--rev 4"), 1),
+        "only at revision 2",
+    );
+    assert_eq!(out(&source, "lease list"), "found 0 leases\n");
+    let _mirrors = [
+        (&copy, "--prefix a/ --rev 3"),
+        (&source, "--prefix a/ --dest-prefix b/"),
+    ]
+    .map(|(to, flags)| Terminal::run(&source, &format!("exec $Q {}", mirror(to, flags))));
+    out(&source, "put a/2 w");
+    for (server, key) in [(&copy, "a/2"), (&source, "b/2")] {
+        let has_it =
+            async || (out(server, &format!("get {key}")) == format!("{key}\nw\n")).then_some(());
+        eventually(key, has_it).await;
+    }
+}
+
+#[tokio::test]
 async fn make_mirror_keeps_a_leased_key_only_while_it_runs() {
     let (source, copy) = (Server::started(&[]), Server::started(&[]));
-    let granted = out(&source, "lease grant 3");
+    // Long enough for a busy machine to start the process that renews it.
+    let granted = out(&source, "lease grant 8");
     let lease = granted.split(' ').nth(1).unwrap();
     let _holder = Terminal::run(&source, &format!("exec $Q lease keep-alive {lease}"));
     out(&source, &format!("put leader a --lease {lease}"));

@@ -8,7 +8,7 @@ use crate::print::counted;
 use crate::terminal::word;
 use bytes::Bytes;
 use quorate_base::types::Revision;
-use quorate_client::{Client, ClientError};
+use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use quorate_proto::mvccpb::KeyValue;
 
@@ -78,12 +78,6 @@ pub(super) async fn describe(
 
 /// Deletes those keys, and returns their number.
 pub(super) async fn prune(sides: &Sides, revision: Revision) -> Result<u64, Failure> {
-    if contains_source(sides).await? {
-        return Err(Failure::error(
-            "--prune would delete the source's own keys, because the destination is the same cluster: choose a \
-             --dest-prefix that doesn't overlap with --prefix",
-        ));
-    }
     let (mut extra, mut count) = (Extra::new(sides, revision), 0);
     while let Some(key) = extra.next().await? {
         let request = DeleteRangeRequest {
@@ -94,29 +88,4 @@ pub(super) async fn prune(sides: &Sides, revision: Revision) -> Result<u64, Fail
         count += 1;
     }
     Ok(count)
-}
-
-/// Whether one prefix contains the other, and both are in one cluster. All clusters with default flags have the same ID, so
-/// this also compares a key in the overlap.
-async fn contains_source(sides: &Sides) -> Result<bool, ClientError> {
-    let mut prefixes = [&sides.prefix, &sides.new_prefix];
-    prefixes.sort();
-    let [outer, inner] = prefixes;
-    if outer == inner || !inner.starts_with(outer) {
-        return Ok(false);
-    }
-    let first = async |client: &Client| {
-        let request = RangeRequest {
-            limit: 1,
-            ..under(inner, 0)
-        };
-        let answer = client.range(request).await?;
-        let key = answer
-            .kvs
-            .first()
-            .map(|it| (it.key.clone(), it.create_revision));
-        Ok::<_, ClientError>(key.map(|key| (answer.header.map(|it| it.cluster_id), key)))
-    };
-    let there = first(&sides.destination).await?;
-    Ok(there.is_some() && there == first(&sides.source).await?)
 }

@@ -83,14 +83,17 @@ pub(super) async fn run(session: &Session, options: &MakeMirror) -> Result<Done,
         last_write: Cell::default(),
     };
     let mirroring = Box::pin(async {
+        let sides = &mirror.sides;
+        sides.check_apart(options.prune, &session.env).await?;
+        let revision = mirror.source_revision().await?;
         let start = if options.rev > 1 {
+            check_start(options.rev, revision, is_etcdctl)?;
             if mirror.keeps_leases {
                 // The leases of an earlier run are no longer renewed.
                 mirror.copy(0, |lease| lease != 0).await?;
             }
             options.rev
         } else {
-            let revision = mirror.source_revision().await?;
             mirror
                 .settle_extra_keys(revision, options, is_etcdctl)
                 .await?;
@@ -104,6 +107,22 @@ pub(super) async fn run(session: &Session, options: &MakeMirror) -> Result<Done,
         outcome = mirror.report() => outcome,
         failure = mirror.leases.keep_alive() => Err(failure),
     }
+}
+
+/// Fails if the mirror would skip the changes between the source's `revision` and `start`.
+fn check_start(start: Revision, revision: Revision, is_etcdctl: bool) -> Result<(), Failure> {
+    if start - 1 <= revision {
+        return Ok(());
+    }
+    let problem = format!(
+        "--rev {start} is in the future, because the source is only at revision {revision}, so changes before it would be \
+         skipped. If the source was restored or replaced, leave out --rev to copy everything"
+    );
+    if !is_etcdctl {
+        return Err(Failure::error(problem));
+    }
+    complain(&format!("Warning: {problem}"));
+    Ok(())
 }
 
 /// The destination gets none of the source's credentials or TLS settings.
