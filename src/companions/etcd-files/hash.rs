@@ -54,6 +54,21 @@ pub struct HashKv {
 /// Hashes a file at `revision`, or at the latest if it is 0. A compacted or future revision fails with etcd's message.
 pub fn hash_kv(database: &Database<'_>, revision: Revision) -> Result<HashKv, EtcdError> {
     let compacted = Contents::read(database)?.compacted;
+    let (hash, revision) = hash_at(database, revision, compacted)?;
+    Ok(HashKv {
+        hash: hash.of_etcd,
+        revision,
+        compacted,
+    })
+}
+
+/// Hashes a file as if it were compacted to `compacted`, and returns the hashed revision too. The file must have every
+/// change after `compacted`.
+pub fn hash_at(
+    database: &Database<'_>,
+    revision: Revision,
+    compacted: Revision,
+) -> Result<(FileHash, Revision), EtcdError> {
     let upto = match revision {
         0 => Revision::MAX,
         revision => revision,
@@ -96,11 +111,8 @@ pub fn hash_kv(database: &Database<'_>, revision: Revision) -> Result<HashKv, Et
         return Err(EtcdError::History { revision, what });
     }
     let any_live = !live.is_empty();
-    Ok(HashKv {
-        hash: hash(database, compacted, ended, any_live, &later)?.of_etcd,
-        revision: latest.min(upto),
-        compacted,
-    })
+    let hash = hash(database, compacted, ended, any_live, &later)?;
+    Ok((hash, latest.min(upto)))
 }
 
 /// The running checksum of a sequence of rows.

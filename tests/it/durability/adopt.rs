@@ -520,6 +520,48 @@ fn resumed_adopt_never_clears_the_alarm_of_a_partly_filled_cluster() {
     assert!(refusal.contains("another cluster's data"), "{refusal}");
 }
 
+#[test]
+fn resumed_adopt_adds_nothing_from_another_cluster_that_is_further_ahead() {
+    let ((old, _), mut new) = (too_large_to_copy(), Server::started(&[]));
+    assert!(!adopt(&old, &new, &[]).output().unwrap().status.success());
+    let other = Server::started(&[]);
+    for key in ["a", "b", "c"] {
+        other.text(&["put", key, "staging"]);
+    }
+    other.text(&["user", "add", "eve:secret"]);
+    let refusal = String::from_utf8(adopt(&other, &new, &[]).output().unwrap().stderr).unwrap();
+    assert!(refusal.contains("another cluster's data"), "{refusal}");
+    assert!(new.text(&["alarm", "list"]).contains("CORRUPT"));
+    assert_eq!(new.text(&["user", "list"]), "");
+    new.restart_with(serve(), &[LARGE_REQUESTS]);
+    new.becomes_ready();
+    assert_succeeds(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
+}
+
+/// Until the compacted revision has arrived, all copies have the same revision, whatever keys they hold.
+#[test]
+#[ignore = "slow"]
+fn resumed_adopt_compares_the_keys_from_before_a_compaction() {
+    let compact = |server: &Server| {
+        server.text(&["put", "last", "v"]);
+        server.text(&["compaction", "4", "--physical"]);
+    };
+    let ((old, _), other) = (too_large_to_copy(), Server::started(&[]));
+    other.text(&["put", "a", "staging"]);
+    other.text(&["put", "b", "staging"]);
+    compact(&old);
+    compact(&other);
+    for (source, is_right) in [(&other, false), (&old, true)] {
+        let mut new = Server::started(&[]);
+        assert!(!adopt(&old, &new, &[]).output().unwrap().status.success());
+        new.restart_with(serve(), &[LARGE_REQUESTS]);
+        new.becomes_ready();
+        let resumed = adopt(source, &new, &["--cut-over"]).output().unwrap();
+        assert_eq!(resumed.status.success(), is_right, "{resumed:?}");
+        assert_eq!(new.text(&["alarm", "list"]).is_empty(), is_right);
+    }
+}
+
 fn set_quota(server: &Server, prefix: &str, size: &str) {
     let output = server
         .client()

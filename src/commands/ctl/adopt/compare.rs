@@ -44,7 +44,7 @@ pub(super) async fn check_keys(old: &Side, new: &Side) -> Result<Revision, Failu
     if here > there {
         let difference = format!(
             "the new cluster is at revision {here}, but the old one is only at {there}: they do \
-             not share the same history"
+             not share the same history. If you restored a Quorate backup there, restore it again with --keep-revisions"
         );
         return Err(diagnose(old, new, here, difference).await);
     }
@@ -133,10 +133,18 @@ async fn first_keys(side: &Side, revision: Revision) -> Result<Vec<KeyValue>, Fa
 /// Compares the hashes of both clusters at a revision that both have. Hashes are comparable only at the same compaction
 /// revision, so this first compacts the new cluster as far as the old one.
 pub(super) async fn hash(old: &Side, new: &Side, at: Revision) -> Result<u32, Failure> {
+    let mut asked = at;
     loop {
-        let there = hash_kv(&old.scanner, at).await?;
-        let here = hash_kv(&new.scanner, at).await?;
+        let there = hash_kv(&old.scanner, asked).await?;
+        let here = hash_kv(&new.scanner, asked).await?;
         let (compacted, ours) = (there.compact_revision, here.compact_revision);
+        // For the compacted revision itself, a member returns the hash from before that compaction. If both clusters are
+        // still at that revision, revision 0 gets a fresh hash.
+        let is_latest = [&there, &here].map(|it| it.header.map(|it| it.revision)) == [Some(at); 2];
+        if (asked == 0 && !is_latest) || (asked != 0 && is_latest && ours > compacted) {
+            asked = if is_latest { 0 } else { at };
+            continue;
+        }
         if ours > compacted {
             return Err(Failure::error(format!(
                 "the new cluster has compacted up to revision {ours}, the old one up to \

@@ -9,8 +9,9 @@ use crate::snapshot::{self, Consistency, Wanted};
 use bytes::Bytes;
 use quorate_base::env::{DiskFile, Env};
 use quorate_etcd_files::bbolt::{self, Rows};
+use quorate_etcd_files::hash::hash_at;
 use quorate_etcd_files::{EtcdError, open, sum};
-use quorate_proto::adoption::Row;
+use quorate_proto::adoption::{Hash, Row};
 use std::io;
 use std::sync::Arc;
 
@@ -40,17 +41,36 @@ impl Fetched {
         Ok(Self(file.map_err(|error| failed(&error))?.into()))
     }
 
-    /// Verifies the file's checksum. That is slow, so it runs on another thread. Otherwise it would block the renewals,
-    /// and the leases and the lock would expire.
+    /// Verifies the file's checksum.
     pub(super) async fn verify(&self, env: &Env) -> Result<(), Failure> {
+        self.scan(env, |file| sum(file, &open(file)?, true).map(drop))
+            .await
+    }
+
+    /// Whether a cluster with this hash holds the beginning of the file's history. `None` if the file is older than that
+    /// cluster.
+    pub(super) async fn begins_with(&self, copy: Hash, env: &Env) -> Result<Option<bool>, Failure> {
+        let compare =
+            move |file: &dyn DiskFile| match hash_at(&open(file)?, copy.revision, copy.compacted) {
+                Ok((hash, _)) => Ok(Some(hash.hash == copy.hash)),
+                Err(EtcdError::History { .. }) => Ok(None),
+                Err(error) => Err(error),
+            };
+        self.scan(env, compare).await
+    }
+
+    /// Reads the whole file. That is slow, so it runs on another thread. Otherwise it would block the renewals, and the
+    /// leases and the lock would expire.
+    async fn scan<T: Send + 'static>(
+        &self,
+        env: &Env,
+        read: impl FnOnce(&dyn DiskFile) -> Result<T, EtcdError> + Send + 'static,
+    ) -> Result<T, Failure> {
         let file = Arc::clone(&self.0);
-        let verify = move || -> Result<(), Failure> {
-            sum(file.as_ref(), &open(file.as_ref())?, true)?;
-            Ok(())
-        };
         let worker = env.threads.worker("checksum");
         let worker = worker.map_err(|error| failed(&error))?;
-        worker.run(verify).await.map_err(|error| failed(&error))?
+        let done = worker.run(move || read(file.as_ref())).await;
+        Ok(done.map_err(|error| failed(&error))??)
     }
 
     pub(super) fn file(&self) -> &dyn DiskFile {

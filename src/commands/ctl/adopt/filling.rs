@@ -6,6 +6,9 @@
 //! The alarm also rejects new leases. So the keys get their leases after the last batch, and an import that was interrupted
 //! is finished before the lock is taken. That is safe even if two processes do it at once: the cluster skips the rows that
 //! it already has, and only the holder of the lock raises the alarm.
+//!
+//! Skipping rows is only right if they came from the same cluster. So an import compares hashes before it adds to an earlier
+//! one, or else before its last batch.
 
 use super::compare::revision;
 use super::context::Clusters;
@@ -20,9 +23,9 @@ use quorate_etcd_files::bbolt::{self, Database, Rows};
 use quorate_etcd_files::contents::Contents;
 use quorate_etcd_files::open;
 use quorate_etcd_files::row::{BUCKET, place};
-use quorate_proto::adoption::{FillRequest, Last, Row};
+use quorate_proto::adoption::{FillRequest, FillResponse, Hash, Last, Row};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, HashKvRequest};
 use quorate_store::state_machine::command::FILLED;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -33,6 +36,10 @@ const STEP_BYTES: usize = 1 << 20;
 /// The longest pause between two attempts to get the lock. The pause is random, so two processes don't keep colliding.
 const LOCK_PAUSE_MAX_MS: u64 = 400;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+const OTHER_DATA: &str = "the new cluster holds part of another cluster's data: check --from, or start over with an empty cluster";
+const COMPACTED_SINCE: &str = "the new cluster holds part of an older snapshot, and the old cluster has compacted since then, \
+                               unless --from names the wrong cluster: stop all new members, remove their data \
+                               directories, restart them, and run this again";
 
 /// Waits until the lock is free, and takes it. If an import was interrupted, this finishes it first.
 pub(super) async fn acquire_lock(clusters: Clusters<'_>) -> Result<Lock<'_>, Failure> {
@@ -46,9 +53,7 @@ pub(super) async fn acquire_lock(clusters: Clusters<'_>) -> Result<Lock<'_>, Fai
             follower_lock::ask_for(&new.client).await?;
         } else if is_filling(&new.client).await? {
             if revision(&clusters.old.client).await? < revision(&new.client).await? {
-                return Err(Failure::error(
-                    "the new cluster holds part of another cluster's data: check --from, or start over with an empty cluster",
-                ));
+                return Err(Failure::error(OTHER_DATA));
             }
             Box::pin(import(clusters, "resuming the first copy")).await?;
         } else if let Some(lock) = Box::pin(Lock::try_acquire(new, env)).await? {
@@ -93,6 +98,19 @@ async fn import(clusters: Clusters<'_>, why: &str) -> Result<Option<users::State
     fetched.verify(&clusters.from.env).await?;
     let database = open(fetched.file())?;
     let contents = Contents::read(&database)?;
+    let compare = async |has_all| {
+        Box::pin(compare_copy(
+            clusters,
+            &fetched,
+            contents.compacted,
+            has_all,
+        ))
+        .await
+    };
+    let before = compare(false).await?;
+    if before == Copied::ByAnother {
+        return Ok(None);
+    }
     // Users that the new cluster already has stay until the cutover, unless the data would be unprotected.
     let state = match users::has_no_users_or_roles(new).await? {
         true => Some(users::copy(clusters, &database, users::State::default()).await?),
@@ -109,13 +127,74 @@ async fn import(clusters: Clusters<'_>, why: &str) -> Result<Option<users::State
             complain(&format!("{}% copied", steps.progress() / 10));
         }
     }
+    if before == Copied::Unknown {
+        match compare(true).await? {
+            Copied::Same => {}
+            Copied::Unknown => return Err(Failure::error(COMPACTED_SINCE)),
+            Copied::ByAnother => return Ok(None),
+        }
+    }
     let last = FillRequest {
         compacted: contents.compacted,
-        rows: Vec::new(),
         last: Some(Last::default()),
+        ..FillRequest::default()
     };
     send(new, last).await?;
     Ok(state)
+}
+
+/// How the rows that the new cluster has so far relate to a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Copied {
+    Same,
+    /// The hashes aren't comparable until more rows have arrived.
+    Unknown,
+    /// Another `adopt` has finished the import, or has a newer snapshot.
+    ByAnother,
+}
+
+/// Fails if the new cluster's rows aren't the snapshot's. `compacted` is the snapshot's compacted revision. `has_all` means
+/// that all of its rows have been sent.
+async fn compare_copy(
+    clusters: Clusters<'_>,
+    fetched: &Fetched,
+    compacted: i64,
+    has_all: bool,
+) -> Result<Copied, Failure> {
+    let new = &clusters.new.scanner;
+    let request = FillRequest {
+        compacted: -1,
+        with_hash: true,
+        ..FillRequest::default()
+    };
+    let copy = match retry(|| new.fill(request.clone())).await {
+        Ok(FillResponse {
+            hash: Some(hash), ..
+        }) => hash,
+        Ok(_) => {
+            let answer = retry(|| new.hash_kv(HashKvRequest { revision: 0 })).await?;
+            Hash {
+                hash: answer.hash,
+                revision: answer.hash_revision,
+                compacted: answer.compact_revision,
+            }
+        }
+        Err(error) if error.reason() == Reason::OtherHistory => return Ok(Copied::ByAnother),
+        Err(error) => return Err(error.into()),
+    };
+    if copy.revision == 1 {
+        return Ok(Copied::Same);
+    }
+    // The revision stands still while the keys from before the compaction arrive, so it doesn't show how many have.
+    let is_settling = copy.revision == compacted - 1 && !has_all;
+    if is_settling || copy.compacted.max(1) < compacted - 1 {
+        return Ok(Copied::Unknown);
+    }
+    match fetched.begins_with(copy, &clusters.from.env).await? {
+        Some(true) => Ok(Copied::Same),
+        Some(false) => Err(Failure::error(OTHER_DATA)),
+        None => Ok(Copied::ByAnother),
+    }
 }
 
 /// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe. Returns false if the
@@ -126,11 +205,7 @@ async fn send(new: &Client, step: FillRequest) -> Result<bool, Failure> {
     };
     Err(match error.reason() {
         Reason::OtherHistory if !is_filling(new).await? => return Ok(false),
-        Reason::OtherHistory => Failure::error(
-            "the new cluster holds part of an older snapshot, and the old cluster has compacted \
-             since then: stop all new members, remove their data directories, restart them, and \
-             run this again",
-        ),
+        Reason::OtherHistory => Failure::error(COMPACTED_SINCE),
         Reason::RequestTooLarge => Failure::error(
             "a revision in the old cluster exceeds the new cluster's request size limit: restart \
              the new cluster with a higher --max-request-bytes",
@@ -201,7 +276,7 @@ impl<'d> Steps<'d> {
         Ok((!rows.is_empty()).then_some(FillRequest {
             compacted: self.compacted,
             rows,
-            last: None,
+            ..FillRequest::default()
         }))
     }
 

@@ -1,10 +1,10 @@
 //! `quorate.adoption.v1.Adoption`: fills an empty cluster with another cluster's data.
 
 use crate::api::calls::Call;
-use crate::api::messages::written;
+use crate::api::messages::{status, written};
 use crate::api::services::kv;
 use quorate_etcd_files::auth::{AuthRows, Taken};
-use quorate_proto::adoption::{FillRequest, FillResponse, Last, Row};
+use quorate_proto::adoption::{FillRequest, FillResponse, Hash, Last, Row};
 use quorate_store::auth::AuthStore;
 use quorate_store::mvcc::hash::etcd_record::EtcdRecord;
 use quorate_store::state_machine::command::Fill;
@@ -23,10 +23,27 @@ pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<Fil
         rows,
         last: last.map(Box::new),
     };
-    match kv::propose(&call, Command::Fill(step)).await? {
-        (revision, Outcome::Filled) => Ok(FillResponse { revision }),
-        (_, other) => Err(written::wrong_outcome(&other)),
-    }
+    let revision = match kv::propose(&call, Command::Fill(step)).await? {
+        (revision, Outcome::Filled) => revision,
+        (_, other) => return Err(written::wrong_outcome(&other)),
+    };
+    let hash = match request.with_hash {
+        true => Some(hash(&call).await?),
+        false => None,
+    };
+    Ok(FillResponse { revision, hash })
+}
+
+async fn hash(call: &Call) -> Result<Hash, Status> {
+    let (node, deadline) = (call.node(), call.next_deadline());
+    let failed = |error| status::failed(error, deadline);
+    node.reads.barrier(deadline.at).await.map_err(failed)?;
+    let hash = node.hashes.hash_kv(0).await.map_err(failed)?;
+    Ok(Hash {
+        hash: hash.hash,
+        revision: hash.revision,
+        compacted: hash.compacted,
+    })
 }
 
 fn malformed(what: &'static str) -> Status {
