@@ -46,7 +46,8 @@ impl Lists {
     pub(crate) fn find(dir: &Path, authorities: &Authorities) -> Result<Self> {
         let mut found = Self::default();
         found.search(dir, authorities, DEPTH_MAX)?;
-        // 0.2.0 signed each list anew with every command. Always choosing the newest keeps the files as they are.
+        // A folder can hold several lists with the same entries and different signatures. A fixed order makes every command
+        // choose the same one, so that it doesn't rewrite the files.
         (found.0).sort_by_key(|it| {
             let time = it.list.tbs_cert_list.this_update.to_unix_duration();
             (time, it.list.signature.raw_bytes().to_vec())
