@@ -12,7 +12,7 @@ use quorate_diagnosis::runs::record_failure;
 use quorate_init as init;
 use quorate_kubectl as kubectl;
 use quorate_server as server;
-use quorate_server::start::has_member;
+use quorate_server::start::{Recovery, has_member};
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::Path;
@@ -85,19 +85,22 @@ fn name(program: &OsStr) -> &str {
 fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
     let word = |place: usize| arguments.get(place).and_then(|word| word.to_str());
     match (program, word(0)) {
-        ("etcd", _) => serve(arguments),
+        ("etcd", _) => serve_as(true, arguments),
         ("entrypoint.sh", Some(_)) => pass_on(&arguments),
         ("etcdutl", _) => ctl::run_etcdutl(&arguments, &Env::real()),
         ("kubectl-past", _) => kubectl::run("kubectl past", &arguments, &Env::real()),
         (_, Some("past")) => kubectl::run("quorate past", &arguments[1..], &Env::real()),
         (_, Some("archive")) => ctl::run_archive(&arguments[1..], &Env::real()),
-        (_, Some("data")) => ctl::run_data(&arguments[1..], &Env::real()),
+        (_, Some("data")) => ctl::run_data(program, &arguments[1..], &Env::real()),
         _ if let Some(words) = ctl::as_data_arguments(&arguments) => {
-            ctl::run_data(&words, &Env::real())
+            ctl::run_data(program, &words, &Env::real())
         }
         _ if let Some(words) = ctl::with_command_first(&arguments) => start(program, words),
         ("etcdctl", _) => ctl::run(&arguments, &[kubectl::described], &Env::real()),
         (_, Some(name)) if ctl::LOCK_HELPERS.contains(&name) => ctl::run_lock_helper(name),
+        (_, Some(ctl::RAISE)) if let Some(Ok(number)) = word(1).map(str::parse) => {
+            ctl::raise(number)
+        }
         (_, Some("serve")) => serve(arguments.split_off(1)),
         (_, Some("init")) => init::main(&arguments[1..]),
         (_, Some("dev")) => dev::run(arguments.split_off(1), &Env::real()),
@@ -178,7 +181,22 @@ fn reject_settings(
     fail(error, code)
 }
 
+/// Removes `QUORATE_KEEP_REVISIONS` from the environment, and returns its value.
+fn take_keep_revisions(environment: &mut Vec<(String, String)>) -> Result<Option<bool>, String> {
+    const NAME: &str = "QUORATE_KEEP_REVISIONS";
+    let found = environment.extract_if(.., |it| it.0 == NAME).last();
+    let value = found.map(|it| it.1).filter(|it| !it.is_empty());
+    let parse = |value: String| {
+        (value.parse()).map_err(|_| format!("{NAME} must be true or false, not {value:?}"))
+    };
+    value.map(parse).transpose()
+}
+
 fn serve(arguments: Vec<OsString>) -> ExitCode {
+    serve_as(false, arguments)
+}
+
+fn serve_as(is_etcd: bool, arguments: Vec<OsString>) -> ExitCode {
     server::survive_signals();
     let arguments = arguments.into_iter().map(OsString::into_string);
     let arguments: Vec<String> = match arguments.collect() {
@@ -186,6 +204,10 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         Err(word) => return fail(&format!("argument {word:?} is not valid UTF-8"), 2),
     };
     let mut environment = environment();
+    let keeps_revisions = match take_keep_revisions(&mut environment) {
+        Ok(chosen) => chosen.unwrap_or(is_etcd),
+        Err(error) => return reject_settings(&arguments, &environment, &error, 1),
+    };
     let mut member = match MemberSettings::read(&arguments, &environment, &Env::real()) {
         Ok(member) => member,
         Err(error) => return reject_settings(&arguments, &environment, &error, 1),
@@ -236,7 +258,11 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         tracing::warn!("{warning}");
     }
     let snapshot = member.and_then(|member| member.snapshot);
-    let outcome = server::run_with_snapshot(config, snapshot.as_deref(), env);
+    let recovery = Recovery {
+        snapshot: snapshot.as_deref(),
+        keeps_revisions,
+    };
+    let outcome = server::run_with(config, recovery, env);
     // Flush the log first, so that the error is the last line.
     drop(log);
     match outcome {

@@ -291,7 +291,8 @@ archive:
     podLabels: {}
     podAnnotations: {}
 
-# Restores a snapshot on members that have no data yet. Turn it off once the cluster is running.
+# Restores a snapshot on members that have no data yet. Turn it off once the cluster is running. After a Quorate backup, it
+# continues at a much higher revision, unless extraEnvVars has QUORATE_KEEP_REVISIONS=true.
 startFromSnapshot:
   enabled: false
   existingClaim: ""

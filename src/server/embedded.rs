@@ -2,7 +2,7 @@
 
 use super::report::Vitals;
 use super::serve;
-use crate::start::has_member;
+use crate::start::{Recovery, has_member};
 use anyhow::{Context, anyhow, bail};
 use quorate_base::config::{self, Config, Start};
 use quorate_base::env::Env;
@@ -75,7 +75,14 @@ pub fn start(config: Config, env: Env) -> anyhow::Result<Member> {
             leadership: set_leadership,
         };
         spawn(news.follow(vitals.node.subscribe()));
-        let served = Box::pin(serve::member(config, None, env, vitals, stopping)).await;
+        let served = Box::pin(serve::member(
+            config,
+            Recovery::EMBEDDED,
+            env,
+            vitals,
+            stopping,
+        ))
+        .await;
         set_outcome.send_replace(Some(served.map_err(|error| format!("{error:#}"))));
     };
     let started = fuse.cover(|| threads.runtime("quorate", Box::pin(main)));

@@ -51,6 +51,6 @@ mod signals;
 
 pub use next_step::with_next_step;
 pub use run::run;
-pub use run::run_with_snapshot;
+pub use run::run_with;
 pub use serve::{serve, serve_with_snapshot};
 pub use signals::survive_signals;

@@ -3,23 +3,23 @@
 use super::recording::Recording;
 use super::report::{self, Vitals};
 use super::{open_files, serve, signals};
+use crate::start::Recovery;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::spawn;
 use quorate_base::env::{Env, Supervisor, process};
 use quorate_diagnosis::runs::Recorder;
-use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 
 /// Runs a member on this thread until SIGTERM, SIGINT or a fatal error. It supports systemd's `Type=notify`.
 pub fn run(config: Config, env: Env) -> anyhow::Result<()> {
     signals::survive_signals();
-    run_with_snapshot(config, None, env)
+    run_with(config, Recovery::EMBEDDED, env)
 }
 
-/// Like [`run`], but restores the `snapshot` file if the member has no data.
-pub fn run_with_snapshot(config: Config, snapshot: Option<&Path>, env: Env) -> anyhow::Result<()> {
+/// Like [`run`], with the settings that have no flag.
+pub fn run_with(config: Config, recovery: Recovery<'_>, env: Env) -> anyhow::Result<()> {
     if let Err(error) = process::raise_open_files_max() {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
@@ -48,7 +48,7 @@ pub fn run_with_snapshot(config: Config, snapshot: Option<&Path>, env: Env) -> a
         let recording = Recording::start(recorder, worker, vitals.clone());
         let manager = supervisor.clone();
         let reports = manager.map(|manager| spawn(report::run(manager, vitals.clone())));
-        let served = serve::member(config, snapshot, env, vitals, stopping).await;
+        let served = serve::member(config, recovery, env, vitals, stopping).await;
         recording.end(&served).await;
         if let Some(reports) = reports {
             reports.abort();

@@ -379,7 +379,7 @@ fn only_an_intact_backup_of_one_member_restores_to_three_members() {
         let data_dir = place.data_dir.to_str().unwrap();
         let peer_url = &place.peer_url;
         let mut arguments = vec!["restore", backup, "--name", name, "--data-dir", data_dir];
-        arguments.extend(["--initial-cluster", &cluster]);
+        arguments.extend(["--initial-cluster", &cluster, "--keep-revisions"]);
         arguments.extend(["--initial-advertise-peer-urls", peer_url]);
         data(&arguments)
     };

@@ -131,6 +131,7 @@ async fn liveness_check_fails_while_the_disk_hangs() {
         env.clone(),
         node::Startup {
             upgraded_ms: None,
+            keeps_revisions: false,
             mode: StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
             archive: None,
             bucket_env: env.clone(),

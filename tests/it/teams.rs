@@ -42,7 +42,7 @@ fn full_prefix_rejects_only_its_own_puts_and_raises_no_alarm() {
     server.text(&["quota", "set", "a/", "4500"]);
     assert_eq!(usage(&server), [4500, 1000, 3000]);
     let (error, _) = server.fails(&["put", "a/2", &value]);
-    let expected = "\"a/\" has a limit of 4500 bytes, and uses 1000 for live keys and 3000 for old";
+    let expected = "\"a/\" has a limit of 4.5 kB, and uses 1.0 kB for live keys and 3.0 kB for old";
     assert!(
         error.contains(expected) && error.contains("quota set"),
         "{error}"
@@ -162,7 +162,7 @@ fn quotas_survive_a_restore_in_either_format() {
         let (server, file) = backed_up(format);
         assert_eq!(usage(&server), [150, 48, 49]);
         let bump = ["--bump-revision=1000", "--mark-compacted"];
-        for (flags, old) in [(&[][..], 49), (&bump[..], 0)] {
+        for (flags, old) in [(&["--keep-revisions"][..], 49), (&bump[..], 0)] {
             let restored = Server::spawn(serve(), restore(Path::new(BINARY), &file, flags), &[]);
             restored.becomes_ready();
             assert_eq!(usage(&restored), [150, 48, old], "{format}");

@@ -27,7 +27,7 @@ use quorate_etcd_files::{EtcdError, HashKv, Imported};
 use quorate_node::data_dir::is_etcds;
 use quorate_server::start::from_etcd::EtcdDataDir;
 use quorate_server::start::restore::{
-    Made, Restore, hash_kv, inspect, make, restore, restore_with_bump,
+    Made, Restore, hash_kv, inspect, is_written_by_etcd, make, restore, restore_with_bump,
 };
 use quorate_store::backup::Report;
 use quorate_store::backup::Summary;
@@ -104,10 +104,11 @@ struct RestoreOptions {
     /// Ignore the SHA-256 at the end of the backup. Damage to a backup in etcd's format can then go unnoticed.
     #[arg(long)]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after restore. An archive needs no such flag: the restore then
-    /// continues far above every revision that the archive knows of, and marks the earlier ones as compacted.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 40))]
-    bump_revision: i64,
+    /// How much to increase the latest revision after restore. Without it, a Quorate backup or archive continues far above
+    /// its last revision, and the earlier ones count as compacted. Files that etcd wrote keep their revisions, and so
+    /// does any snapshot under the names etcdutl and etcdctl.
+    #[arg(long, value_parser = clap::value_parser!(i64).range(0..1 << 40))]
+    bump_revision: Option<i64>,
     /// Mark all earlier revisions as compacted (required if --bump-revision > 0, disallowed
     /// otherwise).
     #[arg(long)]
@@ -116,7 +117,8 @@ struct RestoreOptions {
     /// prints it for the other members.
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..REVISION_MAX))]
     continue_at: Option<i64>,
-    /// Keep the archive's revisions and history, for a copy to look at. Never let the old cluster's clients use it.
+    /// Keep the backup's revisions and history. That is only safe for a copy to look at, or if the old cluster had no
+    /// writes after the backup.
     #[arg(long, conflicts_with_all = ["bump_revision", "continue_at", "archive_url"])]
     keep_revisions: bool,
     /// For a snapshot file: the cluster's archive, which knows the revisions that clients have seen [default:
@@ -217,11 +219,16 @@ fn is_switch(flag: &str, command: &clap::Command) -> bool {
             .any(|below| is_switch(flag, below))
 }
 
-/// Runs `quorate data …`. `arguments` are the words after `data`.
-pub fn run_data(arguments: &[OsString], env: &Env) -> ExitCode {
+/// Runs `quorate data …`. `arguments` are the words after `data`, and `program` is the name that the program was invoked as.
+pub fn run_data(program: &str, arguments: &[OsString], env: &Env) -> ExitCode {
     let words = [OsString::from("quorate snapshot")];
     match parse::<DataOptions>(words.iter().chain(arguments)) {
-        Ok(options) => answer(execute(options.command, &options.global.write_out, env)),
+        Ok(DataOptions { global, command }) => answer(execute(
+            command,
+            program == "etcdctl",
+            &global.write_out,
+            env,
+        )),
         Err(error) => usage::report(&error),
     }
 }
@@ -236,8 +243,8 @@ pub fn run_etcdutl(arguments: &[OsString], env: &Env) -> ExitCode {
     };
     let format = &options.write_out;
     answer(match options.command {
-        EtcdutlCommand::Snapshot { command } => execute(command, format, env),
-        EtcdutlCommand::Hashkv(options) => execute(DataCommand::Hashkv(options), format, env),
+        EtcdutlCommand::Snapshot { command } => execute(command, true, format, env),
+        EtcdutlCommand::Hashkv(options) => execute(DataCommand::Hashkv(options), true, format, env),
         EtcdutlCommand::Version => Ok(Done::text(format!(
             "etcdutl version: {ETCD_VERSION}\nAPI version: {ETCD_API_VERSION}\n\
              quorate version: {QUORATE_VERSION}\n"
@@ -265,11 +272,12 @@ fn answer(done: Result<Done, Failure>) -> ExitCode {
     done.unwrap_or_else(Done::failed).finish()
 }
 
-fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failure> {
+/// `as_etcd` means that the program stands in for one of etcd's, and has its defaults.
+fn execute(command: DataCommand, as_etcd: bool, format: &str, env: &Env) -> Result<Done, Failure> {
     private::restrict_umask();
     let format = Format::parse(format)?;
     match command {
-        DataCommand::Restore(options) => run_restore(*options, env),
+        DataCommand::Restore(options) => run_restore(*options, as_etcd, env),
         DataCommand::Rescue(options) => options.run(env),
         DataCommand::Status(options) => {
             let summary = inspect(&options.file, &env.disk);
@@ -284,7 +292,7 @@ fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failur
     }
 }
 
-fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
+fn run_restore(mut options: RestoreOptions, as_etcd: bool, env: &Env) -> Result<Done, Failure> {
     let is_etcd_directory = is_etcds(env.disk.as_ref(), &options.file);
     if !is_etcd_directory && env.disk.list(&options.file).is_ok() {
         return Err(Failure::error(format!(
@@ -297,7 +305,8 @@ fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> 
             "--wal-dir is not supported here: Quorate always stores its log in the data directory",
         ));
     }
-    if (options.bump_revision > 0) != options.mark_compacted {
+    let bump = options.bump_revision.unwrap_or(0);
+    if (bump > 0) != options.mark_compacted {
         return Err(Failure::bad_arguments(
             "--mark-compacted required if --bump-revision > 0, disallowed otherwise",
         ));
@@ -317,8 +326,7 @@ fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> 
             "--archive applies only to a snapshot file",
         ));
     }
-    let is_chosen =
-        options.bump_revision > 0 || options.continue_at.is_some() || options.keep_revisions;
+    let is_chosen = bump > 0 || options.continue_at.is_some() || options.keep_revisions;
     if !is_chosen && options.archive_url.is_none() {
         // Fall back on the archive that the member is configured with, because it records which revisions clients have
         // seen.
@@ -326,7 +334,7 @@ fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> 
         options.archive_url = configured.and_then(|url| url.parse().ok());
     }
     let asked = Asked {
-        bump: options.bump_revision,
+        bump,
         continue_at: options.continue_at,
         keeps_revisions: options.keep_revisions,
     };
@@ -342,7 +350,7 @@ fn run_restore(mut options: RestoreOptions, env: &Env) -> Result<Done, Failure> 
         restore_etcd_directory(&options, &config, env, &mut report)
             .map(|made| (made, String::new()))
     } else {
-        restore_file(options, &config, asked, env, &mut report)
+        restore_file(options, &config, asked, as_etcd, env, &mut report)
     };
     progress.end();
     let (restored, stderr) = restored.map_err(|error| Failure::error(format!("{error:#}")))?;
@@ -365,6 +373,7 @@ fn restore_file(
     options: RestoreOptions,
     config: &Config,
     asked: Asked,
+    as_etcd: bool,
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<(Made<String>, String)> {
@@ -384,8 +393,18 @@ fn restore_file(
         restore_with_bump(&plan, bump, env, report)?
     } else if asked.continue_at.is_some() {
         restore_with_bump(&plan, |revision| asked.literal(revision), env, report)?
-    } else {
+    } else if as_etcd
+        || asked.keeps_revisions
+        || options.bump_revision.is_some()
+        || is_written_by_etcd(env.disk.as_ref(), &plan.backup)
+    {
         restore(&plan, env, report)?
+    } else {
+        let bump = |revision| {
+            chosen = Chosen::without_archive(revision, config, env)?;
+            anyhow::Ok(chosen.bump)
+        };
+        restore_with_bump(&plan, bump, env, report)?
     };
     let mut made = made.map(|imported| imported.as_ref().map_or_else(String::new, from_etcd));
     if !chosen.flag.is_empty() {
@@ -412,7 +431,7 @@ fn restore_etcd_directory(
         wal_dir,
         options.leave_v2_keys,
     )?;
-    let made = make(config, options.bump_revision, env, |state| {
+    let made = make(config, options.bump_revision.unwrap_or(0), env, |state| {
         etcd_dir.fill(state, report)
     })?;
     Ok(made.map(|moved| {
@@ -615,7 +634,9 @@ mod tests {
         let failure = member(&options(&["--name=n1"])).unwrap_err();
         assert!(failure.text.contains("n1"), "{}", failure.text);
         let without_mark = options(&["--bump-revision=5"]);
-        let failure = run_restore(without_mark, &Env::real()).err().unwrap();
+        let failure = run_restore(without_mark, false, &Env::real())
+            .err()
+            .unwrap();
         assert!(failure.text.contains("--mark-compacted"));
     }
 }

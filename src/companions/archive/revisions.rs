@@ -6,6 +6,7 @@
 use super::bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use quorate_base::types::{NodeId, Revision};
+use std::ops::Range;
 
 /// How far a restored cluster's first revision lies above the highest revision that the archive knows of.
 pub const ADVISED_BUMP: Revision = 1_000_000_000_000;
@@ -18,7 +19,20 @@ pub const REVISION_MAX: Revision = 1 << 62;
 const REVISIONS_PER_MS: u64 = 1000;
 /// The limit on a state's age, about 15 years. It keeps a wrong clock from using up the revisions.
 const AGE_MS_MAX: u64 = 500_000_000_000;
+/// A clock is taken to be wrong unless its microseconds are in this range, from 2001 to 2255. The end is also the limit for
+/// exact integers in JavaScript and `jq`.
+const PLAUSIBLE_CLOCK: Range<Revision> = 1_000_000_000_000_000..1 << 53;
 const DIRECTORY: &str = "revisions";
+
+/// The revision at which a cluster continues if it may have lost writes after the revision `known`, and can't reserve one.
+///
+/// The clock's microseconds rise faster than any cluster's revision, so they also stay above an earlier recovery from the
+/// same data. Members that choose separately can't use their clocks, and pass `None`.
+pub fn first_unused(known: Revision, now_ms: Option<u64>) -> Revision {
+    let clock = now_ms.and_then(|it| Revision::try_from(it).ok()?.checked_mul(1000));
+    let clock = clock.filter(|it| PLAUSIBLE_CLOCK.contains(it) && *it > known);
+    clock.unwrap_or(known.saturating_add(ADVISED_BUMP))
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restorer {
@@ -136,6 +150,16 @@ impl Bucket {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn first_unused_revision_follows_a_plausible_clock_that_is_ahead() {
+        let (now_ms, now) = (1_800_000_000_000, 1_800_000_000_000_000);
+        assert_eq!(first_unused(9, Some(now_ms)), now);
+        assert_eq!(first_unused(now, Some(now_ms)), now + ADVISED_BUMP);
+        for clock in [None, Some(60_000), Some(10 * now_ms), Some(u64::MAX)] {
+            assert_eq!(first_unused(9, clock), 9 + ADVISED_BUMP);
+        }
+    }
 
     #[test]
     fn sample_reservation_is_shared_only_with_the_other_members_of_its_group() {

@@ -16,8 +16,9 @@ use super::start_mode::PodCheck;
 use crate::Deployment;
 use anyhow::Context;
 use futures_util::future::join_all;
+use quorate_archive::revisions::first_unused;
 use quorate_base::config::Config;
-use quorate_base::env::Disk;
+use quorate_base::env::Env;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use quorate_raft::log::SegmentedLog;
@@ -115,9 +116,13 @@ fn wait(config: &Config) -> Duration {
 
 /// Removes all other members. If the process crashes before it records that the flag was applied, the next start
 /// repeats this. That is harmless, because no member can have joined yet.
+///
+/// Clients may have seen the revisions of writes that only the other members had. So unless the member `keeps_revisions`,
+/// it continues above them, as after a restore.
 pub(super) async fn apply(
     config: &Config,
-    disk: &dyn Disk,
+    env: &Env,
+    keeps_revisions: bool,
     data_dir: &mut DataDir,
     log: &SegmentedLog,
     machine: &StateMachine,
@@ -128,7 +133,9 @@ pub(super) async fn apply(
         votes: true,
     };
     let node = data_dir.identity.node;
-    let removal = make_single_member(log, machine, node, unlisted)
+    let (disk, now_ms) = (env.disk.as_ref(), env.clock.unix_ms());
+    let first = (!keeps_revisions).then_some(move |known| first_unused(known, Some(now_ms)));
+    let removal = make_single_member(log, machine, node, unlisted, first)
         .await
         .context("cannot force a new cluster")?;
     // Mark the removal as committed. Otherwise a former leader that is still running could overwrite the entry before

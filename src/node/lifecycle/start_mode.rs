@@ -31,6 +31,8 @@ pub struct Startup {
     pub likely_peers: Vec<String>,
     /// When this release last took the directory over from an older one, if that is known.
     pub upgraded_ms: Option<u64>,
+    /// Whether `--force-new-cluster` continues at this member's revision, as in etcd.
+    pub keeps_revisions: bool,
     /// Becomes true when the whole member must stop. It differs from the `stop` argument of `run`, which also becomes
     /// true after consensus fails.
     pub stop: tokio::sync::watch::Receiver<bool>,

@@ -1,16 +1,17 @@
 //! Recovers from a lost quorum by letting one survivor continue alone.
 
 use crate::log::{LogEntry, SegmentedLog, Vote};
-use crate::type_config::{MemberNode, Membership};
+use crate::type_config::{Batch, MemberNode, Membership};
 use crate::wire::{decode_payload, encode_payload, stored_membership};
 use openraft::EntryPayload;
-use quorate_base::types::{NodeId, Position};
-use quorate_store::state_machine::StateMachine;
+use quorate_base::types::{NodeId, Position, Revision};
+use quorate_store::state_machine::jump::Jump;
+use quorate_store::state_machine::{Entry, EntryBody, StateMachine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use tokio::sync::oneshot;
 
-/// How much of the log to read at a time when searching for memberships.
+/// How much of the log to read at a time.
 const READ_BYTES: usize = 8 << 20;
 
 /// Makes `me` the only member of its cluster, by appending the membership entry that a leader would write in the next
@@ -22,12 +23,14 @@ const READ_BYTES: usize = 8 << 20;
 ///
 /// Call this before consensus starts, and only if the other members will never return with their old data: a majority
 /// of them would still form a cluster. `unlisted` describes this member if the stored membership doesn't list it yet.
-/// Returns the position of the entry that removes the others.
+/// If there is a `first_unused`, a [`Jump`] to the revision that it picks comes first. Returns the position of the entry
+/// that removes the others.
 pub async fn make_single_member(
     log: &SegmentedLog,
     machine: &StateMachine,
     me: NodeId,
     unlisted: MemberNode,
+    first_unused: Option<impl FnOnce(Revision) -> Revision>,
 ) -> io::Result<Position> {
     let applied = machine.applied();
     if let Some(applied) = applied {
@@ -48,14 +51,22 @@ pub async fn make_single_member(
     ];
     let term = terms.into_iter().flatten().max().unwrap_or(0) + 1;
     let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, node)]));
-    let position = Position {
+    let mut position = Position {
         term,
         index: state.last.map_or(0, |last| last.index + 1),
     };
-    let entry = LogEntry {
+    let mut entries = Vec::new();
+    if let Some(choose) = first_unused
+        && let Some(batch) = jump(log, machine)?.batch(choose)
+    {
+        let payload = encode_payload(&EntryPayload::Normal(Batch(batch)));
+        entries.push(LogEntry { position, payload });
+        position.index += 1;
+    }
+    entries.push(LogEntry {
         position,
         payload: encode_payload(&EntryPayload::Membership(alone.map_err(io::Error::other)?)),
-    };
+    });
     let vote = Vote {
         term,
         node: me,
@@ -68,7 +79,7 @@ pub async fn make_single_member(
         // The receiver is gone if startup was canceled.
         durable.send(result).ok();
     });
-    log.append(vec![entry], done)?;
+    log.append(entries, done)?;
     waiting.await.map_err(io::Error::other)??;
     Ok(position)
 }
@@ -82,17 +93,39 @@ pub fn last_membership(log: &SegmentedLog, machine: &StateMachine) -> io::Result
     let mut found = stored_membership(machine.membership().as_ref())?
         .membership()
         .clone();
+    each_unapplied(log, machine, |entry| {
+        if let EntryPayload::Membership(later) = decode_payload(entry.payload)? {
+            found = later;
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+fn jump(log: &SegmentedLog, machine: &StateMachine) -> io::Result<Jump> {
+    let mut jump = Jump::after(&machine.store());
+    each_unapplied(log, machine, |LogEntry { position, payload }| {
+        if let EntryPayload::Normal(Batch(batch)) = decode_payload(payload)? {
+            let body = EntryBody::Commands(batch);
+            (jump.note(&Entry { position, body })).map_err(io::Error::other)?;
+        }
+        Ok(())
+    })?;
+    Ok(jump)
+}
+
+fn each_unapplied(
+    log: &SegmentedLog,
+    machine: &StateMachine,
+    mut visit: impl FnMut(LogEntry) -> io::Result<()>,
+) -> io::Result<()> {
     let mut from = machine.applied().map_or(0, |applied| applied.index + 1);
     loop {
         let entries = log.read(from, u64::MAX, READ_BYTES)?;
         let Some(last) = entries.last() else {
-            return Ok(found);
+            return Ok(());
         };
         from = last.position.index + 1;
-        for entry in entries {
-            if let EntryPayload::Membership(later) = decode_payload(entry.payload)? {
-                found = later;
-            }
-        }
+        entries.into_iter().try_for_each(&mut visit)?;
     }
 }

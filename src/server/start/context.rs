@@ -10,11 +10,31 @@ use std::path::Path;
 use tokio::sync::watch;
 use tonic::transport::Channel;
 
+/// How a member recovers its cluster. These settings have no flag.
+#[derive(Clone, Copy)]
+pub struct Recovery<'a> {
+    /// See [`Start::snapshot`].
+    pub snapshot: Option<&'a Path>,
+    /// Whether that snapshot and `--force-new-cluster` continue at the data's own revision, although clients may have seen
+    /// higher ones.
+    pub keeps_revisions: bool,
+}
+
+impl Recovery<'_> {
+    /// For a member inside another program, which behaves like an embedded etcd.
+    pub(crate) const EMBEDDED: Self = Self {
+        snapshot: None,
+        keeps_revisions: true,
+    };
+}
+
 pub struct Start<'a> {
     pub config: &'a Config,
     /// The snapshot file to restore if the member has no data and no cluster is running. It comes from the Helm chart's
     /// `startFromSnapshot`.
     pub snapshot: Option<&'a Path>,
+    /// See [`Recovery::keeps_revisions`].
+    pub keeps_revisions: bool,
     pub env: &'a Env,
     /// For calls to other members, which use the peer certificates.
     pub peer_env: &'a Env,

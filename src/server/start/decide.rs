@@ -191,11 +191,15 @@ async fn without_data(
         let mode = join_or_bootstrap(start, &initial, state, running).await?;
         if let StartMode::Bootstrap(new) = &mode {
             let next = empty_start::wait(start, &initial, new.cluster, can_restore, peers);
-            if running.is_none() && Box::pin(next).await? == Next::DecideAgain {
+            let (next, archived) = match running {
+                None => Box::pin(next).await?,
+                Some(_) => (Next::Bootstrap, 0),
+            };
+            if next == Next::DecideAgain {
                 continue;
             }
             if let Some(snapshot) = start.snapshot {
-                restore::at_start(start, snapshot, new).await?;
+                restore::at_start(start, snapshot, new, archived).await?;
             }
         }
         return Ok(mode);

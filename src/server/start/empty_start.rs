@@ -17,7 +17,7 @@ use quorate_archive::{ArchiveLine, Bucket, Goal, Keys};
 use quorate_base::config::{Archive, ArchiveSettings, Config};
 use quorate_base::env::{Env, Listener, disk};
 use quorate_base::shell::{self, Target};
-use quorate_base::types::{ClusterId, HexId};
+use quorate_base::types::{ClusterId, HexId, Revision};
 use quorate_node::data_dir::Contents;
 use quorate_node::{Deployment, InitialCluster};
 use quorate_proto::peer::InspectRequest;
@@ -36,7 +36,7 @@ const JOIN_RETRY: Duration = Duration::from_secs(2);
 /// How long a pod waits here before it decides again, because the StatefulSet's members may have changed.
 const POD_REFRESH: Duration = Duration::from_secs(30);
 /// How long a member with an override tries to read the archive, to see whether that override was left set. After that
-/// it goes on, because the override is also the way to start while the archive is down.
+/// it starts anyway, because operators also use the override to start a cluster while its archive is down.
 const UNREADABLE_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +55,10 @@ struct Seen {
     /// The code for `--keep-own-data` that gives up the archive's present timelines.
     code: Option<String>,
     found: Option<Found>,
+    /// The highest revision that the archive knows of. It is only read before a snapshot is restored.
+    highest: Revision,
+    /// All members must restore above the same revision, so none of them can start without that answer.
+    awaits_highest: bool,
 }
 
 /// What the operator has allowed.
@@ -80,7 +84,8 @@ pub(super) fn setting(config: &Config) -> &'static str {
     )
 }
 
-/// Returns once this member can go on to bootstrap `cluster`, or should decide again.
+/// Returns once this member can go on to bootstrap `cluster`, or should decide again. It also returns the highest revision
+/// in the archive, for a member that is about to restore a snapshot.
 ///
 /// `can_restore` means that automatic restore is on, but found the archive empty. If data appears there after all, the
 /// member decides again, so that it can restore the data.
@@ -90,11 +95,11 @@ pub(super) async fn wait(
     cluster: ClusterId,
     can_restore: bool,
     peers: &mut [Box<dyn Listener>],
-) -> anyhow::Result<Next> {
+) -> anyhow::Result<(Next, Revision)> {
     let config = start.config;
     let archive = match &config.archive {
         Archive::To(archive) if !config.founds_unchecked => archive,
-        _ => return Ok(Next::Bootstrap),
+        _ => return Ok((Next::Bootstrap, 0)),
     };
     let allowed = Allowed {
         by_override: match start.snapshot {
@@ -149,7 +154,8 @@ pub(super) async fn wait(
         "data directory {} was filled while this member was waiting: start the member again",
         config.data_dir.display()
     );
-    Ok(next)
+    let highest = found.borrow().highest;
+    Ok((next, highest))
 }
 
 /// Returns `None` while the member must wait.
@@ -160,6 +166,7 @@ fn next_after(seen: &Seen, allowed: Allowed<'_>, waited: Duration) -> Option<Nex
             .map_or(waited >= UNREADABLE_WAIT, |is_left_set| !is_left_set);
     let has_code = (seen.code.as_ref()).is_some_and(|code| allowed.codes.contains(code));
     match seen.found {
+        _ if seen.awaits_highest => None,
         Some(Found::Nothing) => Some(Next::Bootstrap),
         Some(Found::Data(_)) if allowed.can_restore => Some(Next::DecideAgain),
         // The archive responds, and a restore takes precedence.
@@ -264,9 +271,14 @@ fn watch_archive(
                     if is_left_set || !lines.is_empty() {
                         let lines = String::from_iter(lines.iter().map(ToString::to_string));
                         let code = format!("timelines-{:x}", xxh3_64(lines.as_bytes()));
+                        let restores = setting == Override::StartFromSnapshot;
                         sender.send_modify(|seen| {
                             (seen.is_left_set, seen.code) = (Some(is_left_set), Some(code));
+                            seen.awaits_highest = restores;
                         });
+                        if restores {
+                            note_highest(&bucket, &sender).await;
+                        }
                     }
                 }
                 look(&bucket, random, &env).await
@@ -285,6 +297,18 @@ fn watch_archive(
     let started = start.env.threads.runtime("archive-check", Box::pin(work));
     started.context("cannot start the check of the archive")?;
     Ok(receiver)
+}
+
+/// An error doesn't stop the start, because the snapshot may be replacing a damaged archive.
+async fn note_highest(bucket: &Bucket, seen: &watch::Sender<Seen>) {
+    let used = Box::pin(bucket.used_revisions()).await;
+    if let Err(error) = &used {
+        tracing::warn!(%error, "cannot find the archive's highest revision");
+    }
+    seen.send_modify(|seen| {
+        seen.highest = used.map_or(seen.highest, |it| it.highest());
+        seen.awaits_highest = false;
+    });
 }
 
 async fn look(bucket: &Bucket, random: u64, env: &Env) -> anyhow::Result<Found> {
@@ -352,6 +376,7 @@ mod tests {
                 is_left_set,
                 code: is_left_set.map(|_| "present".to_owned()),
                 found: found.clone(),
+                ..Seen::default()
             };
             let allowed = Allowed {
                 by_override: Some(Override::StartEmpty),

@@ -5,6 +5,7 @@ use super::Start;
 use super::staging::Staging;
 pub use super::staging::{Filled, Made};
 use anyhow::{Context, ensure};
+use quorate_archive::revisions::first_unused;
 use quorate_base::config::Config;
 use quorate_base::env::private::Handover;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
@@ -89,18 +90,42 @@ pub fn restore_with_bump(
     let revision: Cell<Revision> = Cell::new(0);
     let read = |state: &Path| {
         let filled = fill(disk, &plan.backup, !plan.skip_hash_check, state, report)?;
-        let writer = Writer::open(state, &StateOptions::default())?;
-        revision.set(writer.head().revision);
+        revision.set(revision_of(state)?);
         anyhow::Ok(filled)
     };
     make_with_bump(&plan.config, |_| bump(revision.get()), env, read)
 }
 
-/// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`.
+fn revision_of(state: &Path) -> anyhow::Result<Revision> {
+    let writer = Writer::open(state, &StateOptions::default())?;
+    Ok(writer.head().revision)
+}
+
+/// Whether etcd itself wrote this snapshot. Restoring it is a migration, in which watchers expect to resume, so it keeps
+/// its revisions. The restore itself reports a file that can't be read.
+pub fn is_written_by_etcd(disk: &dyn Disk, backup: &Path) -> bool {
+    let read = || -> Result<_, EtcdError> {
+        let file = disk.open_to_read(backup).map_err(etcd::bbolt::Error::Io)?;
+        etcd::contents::Contents::read(&etcd::open(file.as_ref())?)
+    };
+    // Quorate's files have no position in etcd's log.
+    read().is_ok_and(|it| it.applied > 0)
+}
+
+/// The revision at which `cluster` starts if nothing chooses one. Clients are known to have seen the revision `known`. Only
+/// a sole member uses its clock, because all members must get the same result.
+pub fn first_revision(known: Revision, cluster: &NewCluster, env: &Env) -> Revision {
+    let now_ms = (cluster.members.len() == 1).then(|| env.clock.unix_ms());
+    first_unused(known, now_ms)
+}
+
+/// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`. `archived` is the highest revision that
+/// the archive knows of.
 pub(super) async fn at_start(
     start: &Start<'_>,
     backup: &Path,
     new_cluster: &NewCluster,
+    archived: Revision,
 ) -> anyhow::Result<()> {
     let (disk, data_dir) = (start.env.disk.clone(), &start.config.data_dir);
     let member_dir = data_dir.join("member");
@@ -112,10 +137,25 @@ pub(super) async fn at_start(
     let staging = Staging::open(data_dir, start.env)?;
     let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
     let mut report = start.reporter("restoring the snapshot");
+    let (env, keeps_revisions) = (start.env.clone(), start.keeps_revisions);
     let restore = move || {
         check_auth(disk.as_ref(), &file, "repeat the rescue")?;
-        let fill = |state: &Path| fill(disk.as_ref(), &file, true, state, &mut report);
-        let made = staging.build(&new_cluster, |_| Ok(0), None, fill)?;
+        let is_migration = archived == 0 && is_written_by_etcd(disk.as_ref(), &file);
+        let revision: Cell<Revision> = Cell::new(0);
+        let read = |state: &Path| {
+            let filled = fill(disk.as_ref(), &file, true, state, &mut report)?;
+            revision.set(revision_of(state)?);
+            anyhow::Ok(filled)
+        };
+        let bump = |_: &Option<Imported>| {
+            let first = first_revision(archived.max(revision.get()), &new_cluster, &env);
+            anyhow::Ok(if keeps_revisions || is_migration {
+                0
+            } else {
+                first - revision.get()
+            })
+        };
+        let made = staging.build(&new_cluster, bump, None, read)?;
         staging.install()?;
         anyhow::Ok(made.revision)
     };

@@ -28,6 +28,7 @@ pub mod command;
 mod compares;
 mod emptied;
 pub mod footprint;
+pub mod jump;
 mod long_reads;
 pub mod outcome;
 pub mod prefix_quota;

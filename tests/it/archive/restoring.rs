@@ -519,11 +519,9 @@ async fn archives_of_every_format_replay_to_the_same_state() {
     // member must be able to read both formats.
     let place = Place::new();
     std::fs::rename(data_dir, &place.data_dir).unwrap();
-    let member = Server::spawn(
-        archive.member(),
-        place,
-        &[QUICK, "--name=n1", "--force-new-cluster"],
-    );
+    let mut program = archive.member();
+    program.env("QUORATE_KEEP_REVISIONS", "true");
+    let member = Server::spawn(program, place, &[QUICK, "--name=n1", "--force-new-cluster"]);
     member.becomes_ready();
     let hash = member.text(&["endpoint", "hashkv"]);
     assert!(hash.contains(between(&proof, " is ", "\n")), "{hash}");

@@ -20,5 +20,6 @@ mod released;
 mod repair;
 mod rescue_holes;
 mod restarts;
+mod revisions;
 mod snapshots;
 mod undo;

@@ -8,6 +8,7 @@ use crate::mvcc::{Error, Head, Refusal, RequestError, WriteTxn, feature_level, o
 use crate::state_machine::apply::{Entry, EntryBody, apply_command, commands};
 use crate::state_machine::codec::Wanted;
 use crate::state_machine::command::{Caller, Command, Compare, CompareTarget, Operation, Put, Txn};
+use crate::state_machine::jump::is_jump;
 use crate::state_machine::outcome::{OperationResult, Outcome, TxnOutcome};
 use crate::state_machine::{self, verdict};
 use crate::storage::keys;
@@ -163,6 +164,9 @@ impl Replay<'_> {
             | Command::SetQuota(_)
             | Command::RemoveQuota { .. }
             | Command::LeaseCheckpoint { .. } => {
+                apply_command(&mut self.txn, Some(wanted), None).map(drop)
+            }
+            Command::Fill(step) if is_jump(step) => {
                 apply_command(&mut self.txn, Some(wanted), None).map(drop)
             }
             Command::Fill(_) => Err(Error::Corrupt {
