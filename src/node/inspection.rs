@@ -15,7 +15,7 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
     BundlePartRequest, CertificateUse, ClientUseRequest, ClientUseResponse, Condition,
-    DroppedHistory, HistoryConflict, InspectRequest, InspectResponse,
+    DroppedHistory, HistoryConflict, InspectRequest, InspectResponse, RevocationRecord,
 };
 use quorate_raft::{Client, DiskSpace, InspectSource, Links, RepairStatus, position_to_proto};
 use quorate_store::watch::Hub;
@@ -38,6 +38,8 @@ pub trait Reporter: Send + Sync {
     fn bundle_part(&self) -> String;
     /// The certificates that this member's clients have presented.
     fn certificate_uses(&self) -> Vec<CertificateUse>;
+    /// The revocations that this member's ports keep.
+    fn revocation_records(&self) -> Vec<RevocationRecord>;
 }
 
 /// The unanswered calls of [`Inspector::ask_others`], at most one per member.
@@ -103,6 +105,10 @@ impl InspectSource for Inspector {
 
     fn bundle_part(&self) -> Option<String> {
         Some(self.reporter()?.bundle_part())
+    }
+
+    fn revocation_records(&self) -> Option<Vec<RevocationRecord>> {
+        Some(self.reporter()?.revocation_records())
     }
 
     fn client_uses(&self) -> Option<ClientUseResponse> {

@@ -7,7 +7,9 @@ use super::raft_side::RaftSide;
 use super::report::Vitals;
 use crate::loops::raft_loop::RaftLoop;
 use crate::start::from_archive::repair;
-use crate::start::{DirectoryId, Start, decide, prepare_to_join, stateful_set};
+use crate::start::{
+    DirectoryId, Recovery, Start, decide, prepare_to_join, revocations, stateful_set,
+};
 use quorate_archive::{Bucket, Keys};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
@@ -15,7 +17,7 @@ use quorate_base::env::tasks::TaskSet;
 use quorate_diagnosis::runs;
 use quorate_node::Deployment;
 use quorate_node::{self as node, ClusterExists, Ended, Running, StartMode, Startup};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -25,17 +27,21 @@ const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs a member on the current runtime until `stop` turns true or something fatal happens.
 pub async fn serve(config: Config, env: Env, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-    member(config, None, env, Vitals::default(), stop).await
+    member(config, Recovery::EMBEDDED, env, Vitals::default(), stop).await
 }
 
-/// Like [`serve()`], but restores the `snapshot` file if the member has no data.
+/// Like [`serve()`], but as a pod: it restores the `snapshot` file if it has no data, and keeps revisions rising.
 pub async fn serve_with_snapshot(
     config: Config,
     snapshot: Option<PathBuf>,
     env: Env,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    member(config, snapshot.as_deref(), env, Vitals::default(), stop).await
+    let recovery = Recovery {
+        snapshot: snapshot.as_deref(),
+        keeps_revisions: false,
+    };
+    member(config, recovery, env, Vitals::default(), stop).await
 }
 
 enum Phase {
@@ -55,7 +61,7 @@ enum Phase {
 /// Like [`serve()`], but also reports the member's state to `vitals`.
 pub(super) async fn member(
     config: Config,
-    snapshot: Option<&Path>,
+    recovery: Recovery<'_>,
     env: Env,
     vitals: Vitals,
     stop: watch::Receiver<bool>,
@@ -75,7 +81,8 @@ pub(super) async fn member(
     let mut member = Member {
         start: Start {
             config: &config,
-            snapshot,
+            snapshot: recovery.snapshot,
+            keeps_revisions: recovery.keeps_revisions,
             env: &env,
             peer_env: &ports.peer_env,
             progress: &vitals.progress,
@@ -89,6 +96,7 @@ pub(super) async fn member(
         front: Some(front),
         progress_log: TaskSet::new(),
         alone: None,
+        founders: Vec::new(),
         failure: None,
     };
     let mut phase = Phase::Inspect;
@@ -127,6 +135,8 @@ struct Member<'a> {
     /// If the directory vanishes, the member waits for it to return. Starting again would bootstrap an empty cluster,
     /// because there is no peer to reject that.
     alone: Option<DirectoryId>,
+    /// The peer URLs of the other initial members, until this one has asked them for their revocations.
+    founders: Vec<Vec<String>>,
     /// Why the API's side has ended, if that wasn't asked for.
     failure: Option<anyhow::Error>,
 }
@@ -154,8 +164,15 @@ impl Member<'_> {
         let peers = self.peer_ports().await?;
         let mut listeners = self.peers.insert(peers).listeners();
         let decided = Box::pin(decide(&self.start, &mut listeners));
-        let mode = unless_stopped(&self.start, decided).await?;
-        Ok(mode.map_or(Phase::Stopped, Phase::Start))
+        let Some(mode) = unless_stopped(&self.start, decided).await? else {
+            return Ok(Phase::Stopped);
+        };
+        let inherited = revocations::inherit(&self.start, &mode, &self.ports.certificates);
+        let Some(founders) = unless_stopped(&self.start, Box::pin(inherited)).await? else {
+            return Ok(Phase::Stopped);
+        };
+        self.founders = founders;
+        Ok(Phase::Start(mode))
     }
 
     async fn start_consensus(&mut self, mode: StartMode) -> anyhow::Result<Phase> {
@@ -167,6 +184,7 @@ impl Member<'_> {
             bucket_env: start.env.clone(),
             likely_peers: stateful_set::likely_peers(start.config),
             upgraded_ms: runs::upgraded_ms(&self.vitals.process.runs),
+            keeps_revisions: start.keeps_revisions,
             stop: start.stop.clone(),
         };
         let progress = start.progress.clone();
@@ -198,7 +216,11 @@ impl Member<'_> {
             self.vitals,
             self.raft_loop,
         )?;
-        if let Some(front) = self.front.take() {
+        let (founders, tls) = (std::mem::take(&mut self.founders), &self.ports.certificates);
+        self.failure = Box::pin(revocations::ask_once(&self.start, &founders, tls))
+            .await
+            .err();
+        if let Some(front) = self.front.take().filter(|_| self.failure.is_none()) {
             let (progress_log, stop) = (
                 std::mem::take(&mut self.progress_log),
                 self.start.stop.clone(),

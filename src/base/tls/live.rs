@@ -134,6 +134,26 @@ impl<T> Live<T> {
         })
     }
 
+    /// Builds the value again from the same files, because something else that it depends on has changed.
+    pub(super) fn rebuild(&self) -> anyhow::Result<()> {
+        if let Some(followed) = self.files.lock().as_ref() {
+            self.publish((self.make)(&followed.files)?);
+        }
+        Ok(())
+    }
+
+    fn publish(&self, value: T) -> Arc<T> {
+        let value = Arc::new(value);
+        self.made.store(Some(value.clone()));
+        self.version.fetch_add(1, Ordering::Release);
+        self.listeners
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .for_each(|it| it.wake());
+        value
+    }
+
     fn renewed(&self, followed: &mut Followed, made: Arc<T>) -> Arc<T> {
         let what = &self.what;
         let renewed = match followed.files.reload() {
@@ -149,15 +169,7 @@ impl<T> Live<T> {
                 );
                 followed.logged_error = None;
                 followed.expiries = followed.files.expiries.take();
-                let renewed = Arc::new(renewed);
-                self.made.store(Some(renewed.clone()));
-                self.version.fetch_add(1, Ordering::Release);
-                self.listeners
-                    .lock()
-                    .iter()
-                    .filter_map(Weak::upgrade)
-                    .for_each(|it| it.wake());
-                renewed
+                self.publish(renewed)
             }
             Err(error) => {
                 let error = format!("{error:#}");

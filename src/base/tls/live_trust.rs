@@ -128,6 +128,18 @@ impl LiveTrust {
         .await;
     }
 
+    /// Also rejects the entries in another [record's text](RevocationRecord::text), and keeps them. This can read the disk.
+    pub fn learn(&self, text: &[u8]) -> anyhow::Result<()> {
+        match self.record.merge(text) {
+            Some(true) => return self.live.rebuild(),
+            Some(false) => {}
+            None => {
+                tracing::warn!("ignoring another data directory's damaged record of revocations")
+            }
+        }
+        Ok(())
+    }
+
     pub fn record(&self) -> &Arc<RevocationRecord> {
         &self.record
     }

@@ -77,6 +77,17 @@ impl RevocationRecord {
         entries.clone()
     }
 
+    /// The entries in the file's format, for [`LiveTrust::learn`](super::LiveTrust::learn).
+    pub fn text(&self) -> String {
+        text(&self.state.lock().entries)
+    }
+
+    /// Adds the entries of another record, and returns whether any was new. `None` if its text is damaged.
+    pub(super) fn merge(&self, text: &[u8]) -> Option<bool> {
+        let before = count(&self.state.lock().entries);
+        Some(count(&self.add(&parse(text)?)) > before)
+    }
+
     /// Makes the next [`save`](Self::save) write the file, because its directory may have been replaced.
     pub fn mark_unsaved(&self) {
         self.state.lock().saved = 0;

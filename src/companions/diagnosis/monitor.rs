@@ -21,7 +21,7 @@ use quorate_base::env::Env;
 use quorate_base::telemetry::metrics::{Kind, Page};
 use quorate_base::telemetry::time_text;
 use quorate_node::{Member, Node, PendingInspections};
-use quorate_proto::peer::{CertificateUse, Condition};
+use quorate_proto::peer::{CertificateUse, Condition, RevocationRecord};
 use quorate_store::mvcc::Quota;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -215,6 +215,14 @@ impl Monitor {
 
     pub fn certificate_uses(&self) -> Vec<CertificateUse> {
         old_authority::uses(&self.own.tls, &self.node.replica.identity.name)
+    }
+
+    pub fn revocation_records(&self) -> Vec<RevocationRecord> {
+        let records = self.own.tls.trusts().map(|(port, trust)| RevocationRecord {
+            port: port.to_owned(),
+            text: trust.record().text().into(),
+        });
+        records.collect()
     }
 
     async fn old_authority(&self, peers: &[Member], is_root: bool) -> Option<Advice> {

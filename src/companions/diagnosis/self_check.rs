@@ -74,7 +74,7 @@ impl Certificates {
     }
 
     /// The trust of the `client` and of the `peer` port, if that asks for certificates.
-    pub(super) fn trusts(&self) -> impl Iterator<Item = (&'static str, &LiveTrust)> {
+    pub fn trusts(&self) -> impl Iterator<Item = (&'static str, &LiveTrust)> {
         let ports = [
             ("client", self.for_clients.as_ref()),
             ("peer", self.for_peers.as_ref().map(|it| &it.0)),
@@ -137,9 +137,10 @@ impl SelfCheck {
         let start_files = Arc::new(StartFiles::new(config, env));
         let worker =
             (has_tls || !start_files.is_empty()).then(|| env.threads.worker("certificates"));
-        let has_lists = tls.trusts().any(|it| it.1.crl_file().is_some());
+        // Even a port without a list can get entries, from the other members.
+        let has_records = tls.trusts().next().is_some();
         Ok(Self {
-            saver: has_lists
+            saver: has_records
                 .then(|| env.threads.worker("revocations"))
                 .transpose()?,
             settings: settings::compared(config),

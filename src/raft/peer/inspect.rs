@@ -17,6 +17,8 @@ pub trait InspectSource: Send + Sync {
     fn bundle_part(&self) -> Option<String>;
     /// `None` while the member starts or stops.
     fn client_uses(&self) -> Option<peer::ClientUseResponse>;
+    /// `None` while the member starts or stops.
+    fn revocation_records(&self) -> Option<Vec<peer::RevocationRecord>>;
 }
 
 /// The peer port outlives the node, and must not keep it alive.
@@ -33,6 +35,10 @@ impl<T: InspectSource> InspectSource for Weak<T> {
 
     fn client_uses(&self) -> Option<peer::ClientUseResponse> {
         self.upgrade()?.client_uses()
+    }
+
+    fn revocation_records(&self) -> Option<Vec<peer::RevocationRecord>> {
+        self.upgrade()?.revocation_records()
     }
 }
 

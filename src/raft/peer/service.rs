@@ -796,6 +796,15 @@ impl Peer for PeerService {
         Ok(Response::new(uses))
     }
 
+    async fn revocation_records(
+        &self,
+        _: Request<peer::RevocationRecordsRequest>,
+    ) -> Result<Response<peer::RevocationRecordsResponse>, Status> {
+        let records = (self.shared.inspect_source.get()).and_then(|it| it.revocation_records());
+        let records = records.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        Ok(Response::new(peer::RevocationRecordsResponse { records }))
+    }
+
     async fn inspect(
         &self,
         request: Request<peer::InspectRequest>,

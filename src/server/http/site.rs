@@ -21,7 +21,7 @@ use quorate_base::env::network::BoxFuture;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_diagnosis::Monitor;
 use quorate_node::{Node, Reporter};
-use quorate_proto::peer::{CertificateUse, Condition};
+use quorate_proto::peer::{CertificateUse, Condition, RevocationRecord};
 use std::sync::Arc;
 
 /// All plain HTTP endpoints of a member. Cheap to clone.
@@ -56,6 +56,10 @@ impl Reporter for Inner {
 
     fn certificate_uses(&self) -> Vec<CertificateUse> {
         self.monitor.certificate_uses()
+    }
+
+    fn revocation_records(&self) -> Vec<RevocationRecord> {
+        self.monitor.revocation_records()
     }
 
     fn bundle_part(&self) -> String {

@@ -13,6 +13,7 @@
 //! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
 //! | [`mod@fetch`] [`peer_http`] | an HTTP request; HTTP between members that have no ID yet |
 //! | [`lost_directory`] | a lone member waits for its data directory to return |
+//! | `revocations` | a new data directory gets the revocations that the cluster keeps |
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 
@@ -32,9 +33,10 @@ pub mod peer_url;
 pub mod rescue;
 mod rescue_losses;
 pub mod restore;
+pub(crate) mod revocations;
 mod staging;
 pub mod stateful_set;
 
-pub use context::Start;
+pub use context::{Recovery, Start};
 pub use decide::{decide, has_member, prepare_to_join};
 pub use lost_directory::DirectoryId;

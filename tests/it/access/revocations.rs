@@ -121,6 +121,53 @@ async fn revocation_is_checked_and_outlasts_an_older_list_until_it_is_taken_back
     site.answers("leaked", "OK").await;
 }
 
+/// Returns a member that keeps the revocation of the client in `leaked`, although its list lacks it.
+async fn with_kept_revocation() -> Site {
+    let site = Site::new(&["n1"]);
+    site.run("quorate init --add-client app; cp -r quorate-cluster/clients/app leaked; cp leaked/env endpoints");
+    site.run("cp machine/client.crl older.crl; quorate init --revoke app");
+    site.run("cp quorate-cluster/members/n1/client.crl machine");
+    site.answers("leaked", "revoked").await;
+    let record = site.dir.path().join("data/member/revoked-client");
+    eventually("the record", async || record.exists().then_some(())).await;
+    site.run("cp older.crl machine/client.crl");
+    site.finds(&["revocations-kept"]).await;
+    site
+}
+
+#[tokio::test]
+async fn member_that_is_restored_in_place_keeps_its_revocations() {
+    let mut site = with_kept_revocation().await;
+    site.run(". quorate-cluster/clients/root/env; quorate snapshot save backup.db");
+    site.stop();
+    site.run("mv data old-1; quorate snapshot restore backup.db --data-dir data");
+    site.restart();
+    site.answers("leaked", "revoked").await;
+    let record = site.dir.path().join("data/member/revoked-client");
+    eventually("the record", async || record.exists().then_some(())).await;
+}
+
+#[tokio::test]
+async fn member_that_joins_with_an_older_list_gets_the_revocations() {
+    let site = with_kept_revocation().await;
+    let (client, peer) = (free_port(), free_port());
+    site.run(&format!(
+        "quorate init --add-member n2=127.0.0.1:{client}:{peer}; cp -r quorate-cluster/members/n2 second
+         cp older.crl second/client.crl; . quorate-cluster/clients/root/env
+         quorate member add n2 --learner --peer-urls https://127.0.0.1:{peer} > added
+         grep ^ETCD_ added >> second/settings
+         echo export ETCDCTL_ENDPOINTS=https://127.0.0.1:{client} > endpoints"
+    ));
+    let mut serve = site.shell(r#"exec sh second/serve.sh --data-dir "$PWD/joined""#);
+    let _second = Site {
+        dir: tempfile::tempdir().unwrap(),
+        member: Some(serve.stderr(Stdio::null()).spawn().unwrap()),
+    };
+    let record = site.dir.path().join("joined/member/revoked-client");
+    eventually("the record", async || record.exists().then_some(())).await;
+    site.answers("leaked", "revoked").await;
+}
+
 #[tokio::test]
 async fn list_of_unknown_origin_is_critical_and_stops_no_member() {
     let mut site = Site::new(&["n1"]);
