@@ -26,8 +26,23 @@ function program(...names) {
   }
   throw new Error(`none of ${names.join(", ")} is on the PATH`);
 }
-export const start = () =>
-  chromium.launch({
-    executablePath: process.env.CHROMIUM ?? program("chromium", "chromium-browser", "google-chrome"),
-    args: QUIET,
+/**
+ * Playwright drives an ordinary Firefox through WebDriver BiDi. That takes an older release, because newer ones send
+ * `emulation.setMediaFeaturesOverride`, which Firefox ESR 153 doesn't know.
+ * @returns {Promise<any>}
+ */
+const startFirefox = async () =>
+  (await import("playwright-for-firefox")).firefox.launch({
+    channel: "moz-firefox",
+    executablePath: program("firefox", "firefox-esr"),
+    // Playwright presents client certificates through a proxy, which Firefox would skip for this machine.
+    firefoxUserPrefs: { "network.proxy.allow_hijacking_localhost": true },
   });
+/** @returns {Promise<import("playwright-core").Browser>} */
+export const start = () =>
+  process.env.QUORATE_BROWSER === "firefox"
+    ? startFirefox()
+    : chromium.launch({
+        executablePath: process.env.CHROMIUM ?? program("chromium", "chromium-browser", "google-chrome"),
+        args: QUIET,
+      });
