@@ -194,14 +194,14 @@ test("a folder shows what takes up its space", async () => {
 test("a new key is created once", () =>
   look(url, "#keys/flags/", async (page) => {
     for (const [value, said] of [
-      ["first", /^Created at revision/],
+      ["first", "^Created at revision"],
       ["second", "the key already exists"],
     ]) {
       await page.getByRole("button", { name: "New key…" }).click();
       await page.getByRole("textbox", { name: "Key", exact: true }).fill("flags/fresh key é");
       await page.getByRole("textbox", { name: "Value" }).fill(value);
       await page.getByRole("button", { name: "Create" }).click();
-      await page.getByText(said).waitFor();
+      await page.getByText(new RegExp(said)).waitFor();
     }
     assert.equal(await store.get("flags/fresh key é"), "first");
   }));
