@@ -61,7 +61,7 @@ pub use error::{Error, Refusal, RequestError};
 pub use leases::feed::{LeaseChange, LeaseFeed};
 pub use leases::pending::Fence;
 pub use prefix_quota::count::Counted;
-pub use prefix_quota::quota::Quota;
+pub use prefix_quota::quota::{Purpose, Quota};
 pub use prefix_quota::table::Quotas;
 pub use read::held_range::{HeldMemory, HeldRange};
 pub use read::held_view::HeldView;

@@ -8,7 +8,7 @@ use super::{Error, admission, footprint, txn, verdict};
 use crate::auth::AuthStore;
 use crate::mvcc::hash::etcd_record::EtcdRecord;
 use crate::mvcc::{
-    self, Committed, KeyCensus, RequestError, Store, StoreOptions, WriteTxn, Writer,
+    self, Committed, KeyCensus, Purpose, RequestError, Store, StoreOptions, WriteTxn, Writer,
 };
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
@@ -304,7 +304,7 @@ fn carry_out(
     }
     Ok(match command {
         Command::Put(put) => {
-            txn::check_quotas(txn, &[&put])?;
+            txn::check_quotas(txn, Purpose::Write, &[&put])?;
             let prev_kv = txn::put_key(txn, put, reply)?;
             Outcome::Put { prev_kv }
         }

@@ -12,6 +12,7 @@ pub use crate::mvcc::{
     Alarm, AlarmKind, Archived, Counted, Cut, DowngradeTarget, FeatureLevel, Fence,
     MemberAttributes, Shortage, TokenId,
 };
+use crate::mvcc::{Purpose, feature_level};
 pub use quorate_base::types::LeaseMark;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,6 +149,21 @@ pub struct Txn {
 }
 
 impl Txn {
+    /// An undo marks its transactions with this `limit` on the first read of the failure branch. That reads a single key,
+    /// so the mark has no effect on etcd or at a lower feature level.
+    pub const UNDO_MARK: i64 = u32::from_be_bytes(*b"undo") as i64;
+
+    pub fn purpose(&self, level: FeatureLevel) -> Purpose {
+        match self.failure.first() {
+            Some(Operation::Range(read))
+                if read.limit == Self::UNDO_MARK && level >= feature_level::UNDO_RESERVE =>
+            {
+                Purpose::Undo
+            }
+            _ => Purpose::Write,
+        }
+    }
+
     /// Visits this transaction, and those nested in either branch. The recursion is bounded, because the API rejects deep
     /// nesting.
     pub fn each_nested<'t>(&'t self, visit: &mut dyn FnMut(&'t Self)) {

@@ -3,7 +3,7 @@
 
 use super::command::{Command, Operation, Put};
 use super::txn::{admit_puts, chosen_operations, puts_among};
-use crate::mvcc::{Error, Quotas, ReadView, Refusal, RequestError};
+use crate::mvcc::{Error, Purpose, Quotas, ReadView, Refusal, RequestError};
 use bytes::Bytes;
 
 /// Whether the command's puts could exceed a quota, counting the puts of all branches. Reads no keys.
@@ -17,7 +17,7 @@ pub fn may_exceed(quotas: &Quotas, command: &Command) -> bool {
             Operation::Range(_) | Operation::DeleteRange(_) => {}
         }
     }
-    let exceeds = |puts: &[&Put]| admit_puts(quotas, puts, |_| Ok(0)).is_err();
+    let exceeds = |puts: &[&Put]| admit_puts(quotas, Purpose::Write, puts, |_| Ok(0)).is_err();
     match command {
         Command::Put(put) => exceeds(&[put]),
         Command::Txn(txn) => {
@@ -31,12 +31,15 @@ pub fn may_exceed(quotas: &Quotas, command: &Command) -> bool {
 
 /// The refusal that the command would get if it were applied to this view.
 pub fn refused(view: &ReadView<'_>, command: &Command) -> Result<Option<Refusal>, Error> {
-    let puts = match command {
-        Command::Put(put) => vec![put],
-        Command::Txn(txn) => puts_among(&chosen_operations(view, txn)?),
-        _ => Vec::new(),
+    let (purpose, puts) = match command {
+        Command::Put(put) => (Purpose::Write, vec![put]),
+        Command::Txn(txn) => (
+            txn.purpose(view.head().level),
+            puts_among(&chosen_operations(view, txn)?),
+        ),
+        _ => return Ok(None),
     };
     let value_bytes = |key: &Bytes| Ok(view.source().get(key)?.map_or(0, |it| it.1.len()));
-    let admitted = admit_puts(view.quotas(), &puts, value_bytes);
+    let admitted = admit_puts(view.quotas(), purpose, &puts, value_bytes);
     admitted.err().map(RequestError::into_refusal).transpose()
 }

@@ -13,7 +13,7 @@ use super::compares::{Compares, Readable};
 use super::emptied::Emptied;
 use super::long_reads::LongReads;
 use super::outcome::{OperationOutcome, OperationResult, Outcome, Refusal, Reply, TxnOutcome};
-use crate::mvcc::prefix_quota::quota::version_bytes;
+use crate::mvcc::prefix_quota::quota::{Purpose, version_bytes};
 use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes};
 use crate::mvcc::{Error, Quotas, ReadView, RequestError, WriteTxn};
 use bytes::Bytes;
@@ -94,16 +94,23 @@ pub(super) fn apply(
 ) -> Result<Outcome, RequestError> {
     let path = choose(txn, command)?;
     check(txn, &path)?;
-    if !txn.quotas().is_empty() {
-        check_quotas(txn, &puts_among(&path.all_operations()))?;
-    }
+    let purpose = command.purpose(txn.level());
+    let puts = match txn.quotas().is_empty() {
+        true => Vec::new(),
+        false => puts_among(&path.all_operations()),
+    };
+    check_quotas(txn, purpose, &puts)?;
     txn.set_savepoint();
     let mut long_reads = LongReads::new(txn, reply.as_deref());
     let result = run(txn, &path, reply, &mut long_reads, &mut Emptied::default());
     if let Err(RequestError::Refused(_)) = result {
         txn.roll_back()?;
     }
-    Ok(long_reads.into_outcome(command, result?))
+    let outcome = long_reads.into_outcome(command, result?);
+    for put in puts.iter().filter(|_| purpose == Purpose::Undo) {
+        txn.reserve_for_undo(&put.key, put.value.len() as u64);
+    }
+    Ok(outcome)
 }
 
 /// The dry run, which checks every operation on the path before anything is written, and returns the first failure. If
@@ -227,6 +234,7 @@ fn as_range(operation: &Operation) -> Option<&RangeQuery> {
 /// put with `ignore_value` keeps.
 pub(super) fn admit_puts(
     quotas: &Quotas,
+    purpose: Purpose,
     puts: &[&Put],
     value_bytes: impl Fn(&Bytes) -> Result<usize, Error>,
 ) -> Result<(), RequestError> {
@@ -241,7 +249,7 @@ pub(super) fn admit_puts(
             version_bytes(&put.key, bytes.unwrap_or(0) as u64),
         )
     });
-    let admitted = quotas.admit(versions);
+    let admitted = quotas.admit(purpose, versions);
     match failure {
         Some(error) => Err(error.into()),
         None => Ok(admitted?),
@@ -249,11 +257,15 @@ pub(super) fn admit_puts(
 }
 
 /// [`admit_puts`] for a command that is being applied.
-pub(super) fn check_quotas(txn: &WriteTxn<'_>, puts: &[&Put]) -> Result<(), RequestError> {
+pub(super) fn check_quotas(
+    txn: &WriteTxn<'_>,
+    purpose: Purpose,
+    puts: &[&Put],
+) -> Result<(), RequestError> {
     if txn.quotas().is_empty() {
         return Ok(());
     }
-    admit_puts(txn.quotas(), puts, |key| {
+    admit_puts(txn.quotas(), purpose, puts, |key| {
         Ok(txn.get(key)?.map_or(0, |it| it.value.len()))
     })
 }

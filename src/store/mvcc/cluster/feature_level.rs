@@ -44,6 +44,9 @@ pub const LOGOUT: FeatureLevel = 15;
 /// Prefixes can have quotas (`Command::SetQuota`).
 pub const QUOTAS: FeatureLevel = 15;
 
+/// An undo can use the reserve of a prefix's quota (`Purpose::Undo`).
+pub const UNDO_RESERVE: FeatureLevel = 16;
+
 /// The highest level that the last release supports.
 pub const PREVIOUS: FeatureLevel = 15;
 

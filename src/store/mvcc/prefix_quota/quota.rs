@@ -14,6 +14,28 @@ use xxhash_rust::xxh3::xxh3_64;
 const SPAN_FRACTION: u64 = 64;
 /// From this usage on, members warn.
 const WARNING_PERCENT: u128 = 80;
+/// The size of the reserve, in multiples of the limit. Undoing the deletion of a full prefix leaves two things behind: the
+/// deleted versions, and the records of their deletion, which are never larger.
+const RESERVE_FACTOR: u64 = 2;
+
+/// Which rule admits a command's puts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Write,
+    Undo,
+}
+
+impl Purpose {
+    /// The smallest limit that admits a write. The sizes are those after the write, except that `live` still includes
+    /// the versions that it replaces.
+    pub fn limit_needed(self, live: u64, old: u64, reserved: u64) -> u64 {
+        let used = live.saturating_add(old);
+        match self {
+            Self::Write => used,
+            Self::Undo => live.max((used.saturating_add(reserved)).div_ceil(1 + RESERVE_FACTOR)),
+        }
+    }
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Quota {
@@ -26,6 +48,8 @@ pub struct Quota {
     /// the quota.
     closed: Arc<[Span]>,
     open: Span,
+    /// What undos have moved out of the spans.
+    reserved: Span,
 }
 
 /// The total size of the versions that ended in a range of consecutive revisions, up to `last`.
@@ -96,12 +120,17 @@ impl Quota {
         self.old
     }
 
+    pub fn reserved_bytes(&self) -> u64 {
+        self.reserved.bytes
+    }
+
     pub fn used_bytes(&self) -> u64 {
         self.live.saturating_add(self.old)
     }
 
-    pub fn has_room(&self, bytes: u64) -> bool {
-        self.used_bytes().saturating_add(bytes) <= self.limit
+    pub fn has_room(&self, purpose: Purpose, bytes: u64) -> bool {
+        let live = self.live.saturating_add(bytes);
+        purpose.limit_needed(live, self.old, self.reserved.bytes) <= self.limit
     }
 
     /// The usage in percent of the limit.
@@ -130,11 +159,30 @@ impl Quota {
         }
     }
 
+    /// Moves up to `bytes` of the newest old versions into the reserve, as far as that has room.
+    pub(in crate::mvcc) fn reserve(&mut self, bytes: u64) {
+        let room = (self.limit.saturating_mul(RESERVE_FACTOR)).saturating_sub(self.reserved.bytes);
+        let (mut left, mut closed) = (bytes.min(room), self.closed.to_vec());
+        for span in closed.iter_mut().chain([&mut self.open]).rev() {
+            let moved = left.min(span.bytes);
+            if moved > 0 {
+                (left, span.bytes) = (left - moved, span.bytes - moved);
+                self.reserved.last = self.reserved.last.max(span.last);
+                self.reserved.bytes += moved;
+            }
+        }
+        closed.retain(|it| it.bytes > 0);
+        self.closed = closed.into();
+        self.old = self.sum_of_spans();
+    }
+
     pub(in crate::mvcc) fn compact(&mut self, revision: Revision) {
         let kept = self.closed.iter().filter(|it| it.last > revision);
         self.closed = kept.copied().collect();
-        if self.open.last <= revision {
-            self.open = Span::default();
+        for span in [&mut self.open, &mut self.reserved] {
+            if span.last <= revision {
+                *span = Span::default();
+            }
         }
         self.old = self.sum_of_spans();
     }
@@ -148,8 +196,14 @@ impl Quota {
         put_bytes(out, &self.prefix);
         put_u64(out, self.limit);
         put_u64(out, self.live);
-        put_u64(out, self.closed.len() as u64);
-        for span in self.closed.iter().chain([&self.open]) {
+        // The reserve is stored as a first span with a negated revision, so that a quota without one keeps the bytes that
+        // it has at level 15.
+        let reserved = (self.reserved.bytes > 0).then_some(Span {
+            last: -self.reserved.last,
+            ..self.reserved
+        });
+        put_u64(out, (reserved.iter().len() + self.closed.len()) as u64);
+        for span in reserved.iter().chain(&*self.closed).chain([&self.open]) {
             put_i64(out, span.last);
             put_u64(out, span.bytes);
         }
@@ -172,7 +226,13 @@ impl Quota {
         quota.live = input.u64()?;
         let mut closed = Vec::new();
         for _ in 0..input.u64()? {
-            closed.push(span(input)?);
+            match span(input)? {
+                Span { last, bytes } if last < 0 => {
+                    let last = last.saturating_neg();
+                    quota.reserved = Span { last, bytes };
+                }
+                span => closed.push(span),
+            }
         }
         (quota.closed, quota.open) = (closed.into(), span(input)?);
         quota.old = quota.sum_of_spans();

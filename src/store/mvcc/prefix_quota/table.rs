@@ -1,7 +1,7 @@
 //! All quotas, by prefix. Copying the table is cheap, and a change copies only the quotas near it.
 
 use super::prefixes::Prefixes;
-use super::quota::{Charge, Quota};
+use super::quota::{Charge, Purpose, Quota};
 use crate::mvcc::Refusal;
 use bytes::Bytes;
 use quorate_base::types::Revision;
@@ -87,6 +87,7 @@ impl Quotas {
     /// Checks that there is room for all of these versions. Each is a key and its [size](super::quota::version_bytes).
     pub fn admit<'k>(
         &self,
+        purpose: Purpose,
         versions: impl IntoIterator<Item = (&'k [u8], u64)>,
     ) -> Result<(), Refusal> {
         let (mut sums, mut versions) = (BTreeMap::new(), versions.into_iter().peekable());
@@ -95,7 +96,7 @@ impl Quotas {
                 continue;
             };
             let (quota, sum) = (&self.quotas[place], bytes + sums.get(&place).unwrap_or(&0));
-            if !quota.has_room(sum) {
+            if !quota.has_room(purpose, sum) {
                 return Err(Refusal::OverQuota { id: quota.id() });
             }
             // A single put needs no allocation.
@@ -138,9 +139,15 @@ impl Quotas {
         }
     }
 
+    pub(in crate::mvcc) fn reserve(&mut self, place: usize, bytes: u64) {
+        if let Some(quota) = self.quotas.get_mut(place) {
+            quota.reserve(bytes);
+        }
+    }
+
     pub(in crate::mvcc) fn compact(&mut self, revision: Revision) {
         for place in 0..self.len() {
-            if self.quotas[place].old_bytes() > 0
+            if (self.quotas[place].old_bytes() > 0 || self.quotas[place].reserved_bytes() > 0)
                 && let Some(quota) = self.quotas.get_mut(place)
             {
                 quota.compact(revision);

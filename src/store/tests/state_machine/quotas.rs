@@ -4,7 +4,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use quorate_base::types::{KeyRange, Position};
+use quorate_base::types::{KeyRange, Position, RangeQuery};
 use quorate_store::mvcc::hash::hash_kv::Abandoned;
 use quorate_store::mvcc::{Counted, Quota, Quotas, feature_level};
 use quorate_store::state_machine::command::{DeleteRange, Operation, Put, Txn};
@@ -13,6 +13,7 @@ use quorate_store::state_machine::{
     prefix_quota,
 };
 use quorate_store::storage::EngineOptions;
+use quorate_store::storage::varint::Input;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
@@ -328,6 +329,112 @@ fn key_that_is_overwritten_forever_fills_its_quota_until_a_compaction() {
     let revision = machine.store().revision();
     run(&mut machine, Command::Compact { revision }).unwrap();
     assert_eq!(quotas(&machine).get(b"a/").unwrap().used_bytes(), 0);
+}
+
+/// Keys with empty values, whose deletion costs as much again as they do.
+const SMALL_KEYS: [&str; 4] = ["a/1", "a/2", "a/3", "a/4"];
+const SMALL_BYTES: u64 = 4 * (3 + OVERHEAD);
+
+fn undo(put: Put) -> Command {
+    let read = RangeQuery {
+        limit: Txn::UNDO_MARK,
+        ..RangeQuery::latest(KeyRange::single(put.key.clone()))
+    };
+    Command::Txn(Txn {
+        compare: Vec::new(),
+        success: vec![Operation::Put(put)],
+        failure: vec![Operation::Range(read)],
+    })
+}
+
+/// Deletes the small keys, and returns how many of them an undo restores.
+fn delete_and_undo(machine: &mut StateMachine) -> usize {
+    run(machine, Command::DeleteRange(delete("a/"))).unwrap();
+    let restored = SMALL_KEYS.iter().take_while(|key| {
+        let command = undo(put(key, 0, 0));
+        let early = prefix_quota::refused(&machine.store().view().unwrap(), &command).unwrap();
+        assert_eq!(run(machine, command).err(), early);
+        early.is_none()
+    });
+    restored.count()
+}
+
+/// A member whose small keys leave `room` in their quota.
+fn filled(dir: &Path, level: u32, room: u64) -> StateMachine {
+    let mut machine = started(dir);
+    run(&mut machine, Command::RaiseLevel { level }).unwrap();
+    let command = set(&machine, "a/", SMALL_BYTES + room);
+    run(&mut machine, command).unwrap();
+    for key in SMALL_KEYS {
+        run(&mut machine, Command::Put(put(key, 0, 0))).unwrap();
+    }
+    machine
+}
+
+fn sizes(machine: &StateMachine) -> [u64; 3] {
+    let quota = quotas(machine).get(b"a/").unwrap().clone();
+    [
+        quota.live_bytes(),
+        quota.old_bytes(),
+        quota.reserved_bytes(),
+    ]
+}
+
+#[test]
+fn full_prefix_can_be_undone_once_for_each_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = filled(dir.path(), feature_level::UNDO_RESERVE, 0);
+    for _ in 0..2 {
+        assert_eq!(delete_and_undo(&mut machine), 4);
+        assert_eq!(sizes(&machine), [SMALL_BYTES, 0, 2 * SMALL_BYTES]);
+        let before = quotas(&machine);
+        machine.store().flush().unwrap();
+        drop(machine);
+        machine = open(dir.path(), 1 << 20);
+        assert_eq!(quotas(&machine), before);
+        let revision = machine.store().revision() - 4;
+        run(&mut machine, Command::Compact { revision }).unwrap();
+        assert_eq!(sizes(&machine), [SMALL_BYTES, 0, 0]);
+    }
+    assert_eq!([(); 2].map(|()| delete_and_undo(&mut machine)), [4, 0]);
+}
+
+#[test]
+fn reserve_gives_no_room_to_other_writes_or_to_live_keys() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = filled(dir.path(), feature_level::UNDO_RESERVE, 50);
+    run(&mut machine, undo(put("a/5", 8, 0))).unwrap_err();
+    assert_eq!(delete_and_undo(&mut machine), 4);
+    run(&mut machine, Command::Put(put("a/5", 8, 0))).unwrap_err();
+    run(&mut machine, Command::Put(put("a/5", 7, 0))).unwrap();
+}
+
+#[test]
+fn marked_overwrites_end_at_three_times_the_limit() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = filled(dir.path(), feature_level::UNDO_RESERVE, SMALL_BYTES);
+    let accepted = (0..100).take_while(|_| run(&mut machine, undo(put("a/1", 0, 0))).is_ok());
+    assert_eq!(accepted.count(), 20);
+    assert_eq!(sizes(&machine).iter().sum::<u64>(), 6 * SMALL_BYTES);
+}
+
+#[test]
+fn mark_of_an_undo_has_no_effect_below_its_level() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = filled(dir.path(), feature_level::PREVIOUS, SMALL_BYTES * 3 / 2);
+    assert_eq!(delete_and_undo(&mut machine), 2);
+    assert_eq!(sizes(&machine), [SMALL_BYTES / 2, 2 * SMALL_BYTES, 0]);
+}
+
+#[test]
+fn quota_with_a_reserve_keeps_its_format() {
+    let sample = include_bytes!("../../../../tests/data/level-16/quota.row");
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = filled(dir.path(), feature_level::UNDO_RESERVE, 0);
+    delete_and_undo(&mut machine);
+    let quota = quotas(&machine).get(b"a/").unwrap().clone();
+    assert_eq!(quota.row(), sample);
+    assert_eq!(Quota::read(&mut Input::new(sample)).unwrap(), quota);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use super::WriteTxn;
 use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::mvcc::prefix_quota::count::{Counted, Follower};
-use crate::mvcc::prefix_quota::quota::{Charge, Quota};
+use crate::mvcc::prefix_quota::quota::{Charge, Quota, version_bytes};
 use crate::mvcc::prefix_quota::table::Quotas;
 use crate::mvcc::{Error, Refusal, RequestError};
 use crate::storage::keys;
@@ -77,6 +77,18 @@ impl WriteTxn<'_> {
     /// Charges a version that a command may have written, although this state doesn't have it.
     pub(crate) fn charge_lost(&mut self, key: &[u8], value_bytes: u64) {
         self.charge(key, || Charge::of(key, None, Some(value_bytes)));
+    }
+
+    /// Moves what the deletion of a restored version had left behind into its quota's reserve. This can't be rolled back,
+    /// so call it only once the command has succeeded.
+    pub(crate) fn reserve_for_undo(&mut self, key: &[u8], value_bytes: u64) {
+        if let Some(place) = self.changes.quotas.place_of(key) {
+            self.post_charges();
+            let bytes = version_bytes(key, value_bytes) + version_bytes(key, 0);
+            self.changes.quotas.reserve(place, bytes);
+            // Events don't show that they belong to an undo, so opening the store couldn't repeat this.
+            self.changes.stores_quotas = true;
+        }
     }
 
     /// Notes what a change adds to its quota's usage. The usage is updated only when the command ends, so that a
