@@ -133,6 +133,8 @@ calls! {
     quota_remove(QuotaRemoveRequest) -> QuotaRemoveResponse, UnlessSent;
     /// The quotas of the prefixes that the caller can read.
     quota_list(QuotaListRequest) -> QuotaListResponse, WhileUnavailable;
+    /// What limits the caller's writes: its permissions, the quotas and the NOSPACE alarm.
+    limits(LimitsRequest) -> LimitsResponse, WhileUnavailable;
 }
 
 calls! {

@@ -16,7 +16,8 @@ use quorate_raft::{
 use quorate_store::auth::AuthStore;
 use quorate_store::history::History;
 use quorate_store::mvcc::{
-    Alarm, Alarms, DowngradeTarget, Quotas, Restoration, Sizes, Store, StoreMeters, feature_level,
+    Alarm, Alarms, DowngradeTarget, Lineage, Quotas, Restoration, Sizes, Store, StoreMeters,
+    feature_level,
 };
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -200,7 +201,11 @@ impl Replica {
 
     /// Identifies this cluster's history since its first start or its restore. `None` until it has been recorded.
     pub fn history_root(&self) -> Option<u64> {
-        History::of(&self.consensus.store().load()).lineage.root
+        self.lineage().root
+    }
+
+    pub fn lineage(&self) -> Arc<Lineage> {
+        History::of(&self.consensus.store().load()).lineage
     }
 
     /// The latest revision, for the headers of responses that read nothing.
@@ -230,6 +235,11 @@ impl Replica {
 
     pub fn store_meters(&self) -> Arc<StoreMeters> {
         self.store().meters().clone()
+    }
+
+    /// The applied state's revisions, sizes and feature level.
+    pub fn head(&self) -> quorate_store::mvcc::Head {
+        self.store().head()
     }
 
     pub fn alarms(&self) -> Alarms {

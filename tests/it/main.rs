@@ -62,5 +62,6 @@ mod scripts;
 mod service;
 mod teams;
 mod ui;
+mod undo_limits;
 mod watch;
 mod watch_members;

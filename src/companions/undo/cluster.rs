@@ -4,11 +4,12 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use quorate_base::types::LeaseId;
 use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use quorate_proto::quorate::{
     ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest, Difference,
-    PastRequest, PastResponse,
+    LimitsResponse, PastRequest, PastResponse,
 };
 use tonic::Status;
 
@@ -24,6 +25,16 @@ pub trait Cluster: Sync {
         &self,
         request: DeletionsRequest,
     ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>>;
+
+    /// What limits the user's writes. Without an answer, the undo begins unchecked.
+    fn limits(&self) -> BoxFuture<'_, Result<Option<LimitsResponse>, ClientError>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// The keys of a lease. It is called only if [`Self::limits`] restricts the user.
+    fn lease_keys(&self, _: LeaseId) -> BoxFuture<'_, Result<Vec<Bytes>, ClientError>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
 
     /// One page of a range's history. If the cluster doesn't implement this call, no deleted key gets its lease back.
     fn changes(&self, _: ChangesRequest) -> BoxFuture<'_, Result<ChangesResponse, ClientError>> {

@@ -149,6 +149,7 @@ rpcs! {
     "/quorate.v1.Teams/QuotaSet"    Unary teams::quota_set    Never  Root  quota   [];
     "/quorate.v1.Teams/QuotaRemove" Unary teams::quota_remove Never  Root  prefix  [];
     "/quorate.v1.Teams/QuotaList"   Unary teams::quota_list   Never  Named nothing [];
+    "/quorate.v1.Teams/Limits"      Unary teams::limits       Never  Named nothing [];
 
     "/quorate.v1.Upgrade/UpgradeStatus"  Unary        upgrade::status    Itself Named     nothing [];
     "/quorate.v1.Upgrade/UpgradeHold"    Unary        upgrade::hold      Never  Root      nothing [];

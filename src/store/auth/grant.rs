@@ -2,6 +2,7 @@
 
 use super::role::RoleKeys;
 use super::{KeySet, Refusal, Role, RoleNames};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_base::types::KeyRange;
 use rpds::RedBlackTreeMapSync;
@@ -92,6 +93,15 @@ impl Grant<'_> {
             Self::Some(allowed) => allowed.covers(|keys| &keys.write, range),
             Self::Nothing => false,
         })
+    }
+
+    /// The keys that the caller can write, in order.
+    pub fn writable(self) -> Vec<KeyRange> {
+        match self {
+            Self::Everything => vec![KeyRange::prefix(Bytes::new())],
+            Self::Some(allowed) => KeySet::union(allowed.roles().map(|it| &it.write)).ranges(),
+            Self::Nothing => Vec::new(),
+        }
     }
 
     pub fn may_read_key(self, key: &[u8]) -> bool {

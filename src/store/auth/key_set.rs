@@ -70,6 +70,20 @@ impl KeySet {
         Self(merged)
     }
 
+    pub(super) fn ranges(self) -> Vec<KeyRange> {
+        let range = |Interval { start, end }| KeyRange {
+            start,
+            end: end.map_or(RangeEnd::Unbounded, RangeEnd::Before),
+        };
+        self.0.into_iter().map(range).collect()
+    }
+
+    /// Whether the set has any key with this prefix.
+    pub fn has_prefix(&self, prefix: &[u8]) -> bool {
+        let first = self.reaching_past(prefix);
+        first.is_some_and(|it| *it.start <= *prefix || it.start.starts_with(prefix))
+    }
+
     pub(super) fn intervals(&self) -> usize {
         self.0.len()
     }

@@ -13,7 +13,7 @@ use crate::mvcc::{AlarmKind, Alarms, Refusal};
 use bytes::Bytes;
 
 /// etcd's estimate of the overhead of a key-value pair.
-const PAIR_BYTES: u64 = 256;
+pub const PAIR_BYTES: u64 = 256;
 /// etcd's estimate of the size of a lease.
 const LEASE_BYTES: u64 = 64;
 

@@ -6,12 +6,13 @@
 //! * [`times`]: which revision was current at a given time.
 //! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: the watch-based fallback for etcd.
 //! * [`json`]: the output of `history` and `diff` for programs.
-//! * [`revert`](mod@revert): writes earlier values back as new revisions; [`remote`]: its calls.
+//! * [`revert`](mod@revert): writes earlier values back as new revisions; [`remote`]: its calls; [`limits`]: what it can write.
 
 mod compared;
 mod difference;
 mod history;
 mod json;
+mod limits;
 mod older;
 mod origin;
 mod remote;
@@ -21,6 +22,7 @@ pub mod watched;
 
 pub(super) use difference::diff;
 pub(super) use history::history;
+pub(super) use remote::Remote;
 pub(super) use revert::revert;
 pub use times::Times;
 

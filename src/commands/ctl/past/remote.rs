@@ -1,21 +1,35 @@
 //! Connects the shared undo code to a cluster over the network. Every call survives a change of leader.
 
 use super::difference::Differences;
+use super::limits;
 use super::older::Older;
 use crate::session::retry::retry;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
+use quorate_base::types::LeaseId;
 use quorate_client::{Client, ClientError};
-use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
+use quorate_proto::etcdserverpb::{LeaseTimeToLiveRequest, TxnRequest, TxnResponse};
 use quorate_proto::quorate::{
     ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest, Difference,
-    PastRequest, PastResponse,
+    LimitsResponse, PastRequest, PastResponse,
 };
 use quorate_undo::Cluster;
 use tonic::Status;
 
-/// The cluster, and the target's state if that comes from elsewhere.
-pub(super) struct Remote<'c>(pub(super) &'c Client, pub(super) Option<&'c Older>);
+/// The cluster, the target's state if that comes from elsewhere, and the user's name if it is known.
+pub(crate) struct Remote<'c>(
+    pub(super) &'c Client,
+    pub(super) Option<&'c Older>,
+    pub(super) &'c str,
+);
+
+impl<'c> Remote<'c> {
+    /// For looking at the cluster's own history.
+    pub(crate) fn of(client: &'c Client) -> Self {
+        Self(client, None, "")
+    }
+}
 
 impl Cluster for Remote<'_> {
     fn differences(&self, request: DiffRequest) -> BoxStream<'_, Result<Difference, ClientError>> {
@@ -42,6 +56,15 @@ impl Cluster for Remote<'_> {
         }
         let client = self.0;
         Box::pin(retry(move || client.deletions(request.clone())))
+    }
+
+    fn limits(&self) -> BoxFuture<'_, Result<Option<LimitsResponse>, ClientError>> {
+        Box::pin(async { limits::of(self.0, self.2).await.map(Some) })
+    }
+
+    fn lease_keys(&self, id: LeaseId) -> BoxFuture<'_, Result<Vec<Bytes>, ClientError>> {
+        let (client, request) = (self.0, LeaseTimeToLiveRequest { id, keys: true });
+        Box::pin(async move { Ok(retry(|| client.lease_time_to_live(request)).await?.keys) })
     }
 
     fn changes(

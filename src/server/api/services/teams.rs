@@ -6,9 +6,10 @@ use quorate_base::types::{HexId, KeyRange, LeaseId};
 use quorate_node::{Member, QuotaError, WINDOW_SECONDS};
 use quorate_proto::peer::ClientUse;
 use quorate_proto::quorate as wire;
-use quorate_store::mvcc::Quota;
+use quorate_store::auth::KeySet;
 use quorate_store::mvcc::prefix_quota::table::{Conflict, PREFIX_BYTES_MAX, QUOTAS_MAX};
-use quorate_store::state_machine::verdict;
+use quorate_store::mvcc::{AlarmKind, Quota};
+use quorate_store::state_machine::{Refusal, verdict};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -105,6 +106,7 @@ fn on_wire(quota: &Quota) -> wire::Quota {
         limit_bytes: quota.limit,
         live_bytes: quota.live_bytes(),
         old_bytes: quota.old_bytes(),
+        reserved_bytes: quota.reserved_bytes(),
     }
 }
 
@@ -182,6 +184,35 @@ pub(in crate::api) async fn quota_list(
     };
     Ok(wire::QuotaListResponse {
         quotas: quotas.iter().filter(is_readable).map(on_wire).collect(),
+    })
+}
+
+pub(in crate::api) async fn limits(
+    call: Call,
+    _request: wire::LimitsRequest,
+) -> Result<wire::LimitsResponse, Status> {
+    let quotas = call.node().quotas.current(call.deadline.at).await;
+    let quotas = quotas.map_err(|error| status::failed(error, call.deadline))?;
+    let replica = &call.node().replica;
+    let (auth, head) = (replica.auth(), replica.head());
+    let grant = auth.of(&call.caller);
+    let grant = grant.map_err(|refusal| status::refused(Refusal::Auth(refusal)))?;
+    let ranges = grant.writable();
+    let writable = KeySet::of(&ranges);
+    // A rejected put would describe these quotas too, so the caller learns nothing new.
+    let quotas = quotas.iter().filter(|it| writable.has_prefix(&it.prefix));
+    let keys = |range: KeyRange| wire::Keys {
+        range_end: range.wire_end(),
+        key: range.start,
+    };
+    Ok(wire::LimitsResponse {
+        writable: ranges.into_iter().map(keys).collect(),
+        quotas: quotas.map(on_wire).collect(),
+        feature_level: head.level,
+        quota_bytes: replica.quota_bytes.unwrap_or(0),
+        size_bytes: head.bytes_in_use(),
+        deferred_bytes: head.deferred_bytes(),
+        no_space: replica.alarms().any(AlarmKind::NoSpace),
     })
 }
 

@@ -29,6 +29,16 @@ impl Head {
         self.uncompacted_bytes() + self.retained_bytes()
     }
 
+    /// The old versions that [`Self::history_since`] leaves out, because too little has been written since. Later writes
+    /// make them count.
+    pub fn deferred_bytes(&self) -> u64 {
+        let ended = self.ended.map_or(0, |it| match self.past {
+            Some(_) => it.total.saturating_sub(it.dropped),
+            None => it.total.saturating_sub(it.compacted),
+        });
+        ended.saturating_sub(self.history_bytes())
+    }
+
     /// The part of [`Self::history_bytes`] that is kept only for undo.
     pub fn retained_bytes(&self) -> u64 {
         self.past.map_or(0, |past| {
