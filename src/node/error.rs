@@ -51,7 +51,8 @@ pub enum NodeError {
     #[error(
         "deleted values stay readable until the next compaction, and this member's disk has room for only {room_mib} MiB \
          of them; nothing was deleted; add disk space, or compact and defragment, then delete smaller ranges and \
-         compact after each"
+         compact after each; a compaction makes all earlier deletions permanent, so first check \
+         `quorate history --deleted --prefix ''` for any that you need to undo"
     )]
     DeleteNeedsSpace { room_mib: u64 },
     /// The state machine rejected the request, for example because the revision is compacted.

@@ -20,7 +20,7 @@ pub(super) fn shortage(status: &StatusResponse) -> Option<String> {
     let quota = status.db_size_quota;
     (quota > 0 && status.db_size > quota - MARGIN_BYTES.min(quota / 4)).then(|| {
         format!(
-            "uses {} bytes of its quota of {}; compact and defragment, or raise the quota",
+            "uses {} bytes of its quota of {}; raise the quota, or compact and defragment, which makes earlier deletions permanent",
             grouped(status.db_size.unsigned_abs()),
             grouped(quota.unsigned_abs())
         )

@@ -63,7 +63,7 @@ fn on_omissions(config: &Config, frame: &Frame, has_users: bool) -> Vec<Advice> 
             // compactions themselves.
             config.auto_compaction == AutoCompaction::Off && frame.compacted == 0,
             "no-compaction",
-            "History has never been compacted, so it keeps growing. Unless a client compacts it, set --auto-compaction-retention=1h.",
+            "History has never been compacted, so it keeps growing. Unless a client compacts it, set --auto-compaction-retention=1h. Deletions then become permanent after an hour.",
         ),
         (
             frame.archive.is_none() && !matches!(config.archive, Archive::To(_)),

@@ -102,7 +102,7 @@ impl End {
             }
             Self::Fatal(reason) if reason.failure == Some(Failure::FullDisk) => {
                 Err(anyhow::Error::new(reason).context(
-                    "the disk is full; start this member again, then add space, or delete keys and compact; \
+                    "the disk is full; start this member again, then add space, or run `quorate doctor`; \
                      consensus had to stop",
                 ))
             }

@@ -2,9 +2,10 @@
 //!
 //! [`sources`] asks them, [`text`] formats the result for people, and [`bundle`] saves a bug report.
 //! [`agreement`] compares their answers, and [`saturation`] and [`largest`] name the busiest clients and the largest prefix.
-//! [`revocations`] compares their lists with the administrator's.
+//! [`revocations`] compares their lists with the administrator's, and [`at_stake`] names the deletions that a compaction would make permanent.
 
 mod agreement;
+mod at_stake;
 mod bundle;
 mod largest;
 mod revocations;
@@ -101,6 +102,7 @@ pub(super) async fn run(
     let shared = as_json(&report, &shared_notes);
     if let Some((source, _)) = best {
         notes.extend(largest::describe(source, &mut report).await);
+        at_stake::describe(&session.global, &source.client, &mut report).await;
     }
     let mut done = Done::text(match session.format {
         Format::Json => format!("{}\n", as_json(&report, &notes)),

@@ -17,7 +17,7 @@ pub(super) fn hints(said: &str, doctor: &str, is_on_admin_socket: bool) -> Vec<S
     } else if is("database space exceeded") {
         format!(
             "the cluster has reached its quota, or its disks are full. `{doctor}` shows which, and prints the commands. \
-             At the quota, delete keys or compact, and then disarm the alarm. Compacting discards history that `revert` needs."
+             At the quota, make room as it says, and then disarm the alarm."
         )
     } else if is("etcdserver: unhealthy cluster") || is("not enough started members") {
         format!(

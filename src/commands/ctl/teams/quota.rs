@@ -71,6 +71,7 @@ fn as_json(quota: &Quota) -> Value {
     row["limit_bytes"] = json!(quota.limit_bytes);
     row["live_bytes"] = json!(quota.live_bytes);
     row["old_bytes"] = json!(quota.old_bytes);
+    row["reserved_bytes"] = json!(quota.reserved_bytes);
     row
 }
 
@@ -96,7 +97,7 @@ async fn set(session: &Session, prefix: Bytes, limit_bytes: u64) -> Result<Done,
 }
 
 fn warnings(quota: &Quota, response: &QuotaSetResponse) -> impl Iterator<Item = String> {
-    let flag = "start the members with --auto-compaction-retention, such as 1h";
+    let flag = "start the members with --auto-compaction-retention, such as 1h. Deletions that are older than that become permanent";
     let uncompacted = (!response.compacts).then(|| match response.compact_revision {
         0 => format!(
             "nothing compacts this cluster, so overwritten and deleted values will count against the quota forever. To \

@@ -11,6 +11,8 @@ const REQUEST_BYTES: u64 = 3 << 19;
 const LOW_DISK_BYTES: u64 = 1_000_000_000;
 const DAY_MS: u64 = 86_400_000;
 const READS_WORK: &str = "Reads and deletes still work, and no data is lost.";
+/// Follows all advice to compact. Every user can read a finding, so `doctor` and the page add the actual deletions.
+const PERMANENT: &str = "A compaction makes earlier deletions permanent, unless --undo-retention keeps them, so undo any accident first.";
 const DISARM: &str = "alarm disarm";
 
 fn has_alarm(frame: &Frame, kind: &str) -> bool {
@@ -113,13 +115,11 @@ pub(super) fn quota(cluster: Cluster<'_>) -> Option<Finding> {
             Some(old) => format!("Old revisions take up {old}% of the space."),
             None => format!("{} is in use.", bytes_text(frame.size)),
         },
-        next: format!("Delete keys that you don't need and then compact, or {raise}."),
+        next: format!("Delete keys that you don't need and then compact, or {raise}. {PERMANENT}"),
         ..cluster.finding(kind, severity, &[])
     };
     if old.is_none_or(|old| old >= 20) && frame.revision > frame.compacted {
-        finding.next =
-            "Compact old revisions. Afterward, you may be unable to undo earlier changes."
-                .to_owned();
+        finding.next = format!("Compact old revisions. {PERMANENT}");
         finding
             .commands
             .push(format!("compaction {}", frame.revision));
@@ -145,10 +145,14 @@ pub(super) fn prefix_quota(cluster: Cluster<'_>) -> Option<Finding> {
     Some(Finding {
         headline: match count {
             1 => format!("A prefix has used {percent}% of its quota."),
-            _ => format!("{count} prefixes have used 80% of their quotas, and one has used {percent}%."),
+            _ => format!(
+                "{count} prefixes have used 80% of their quotas, and one has used {percent}%."
+            ),
         },
         evidence: "Puts that don't fit are rejected. Other prefixes aren't affected.".to_owned(),
-        next: "Compact if old versions take the space. Otherwise delete keys and compact, or raise the limit with `quota set`.".to_owned(),
+        next: format!(
+            "Raise the limit with `quota set`, or delete the keys that you don't need and then compact. {PERMANENT}"
+        ),
         commands: vec!["quota list".to_owned(), "top".to_owned()],
         ..cluster.finding(Kind::PrefixQuotaLow, Severity::Warning, &[])
     })

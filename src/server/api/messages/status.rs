@@ -12,6 +12,7 @@ use http::{HeaderMap, Response};
 use quorate_base::escape;
 use quorate_base::types::{DISK_FULL, NOT_SERVING};
 use quorate_client::{BEHIND, OVER_QUOTA, Reason};
+use quorate_diagnosis::text::bytes_text;
 use quorate_node::{AvailabilityWatch, MoveFailure, Node, NodeError, ReconfigureError, Refused};
 use quorate_store::auth;
 use quorate_store::state_machine::Refusal;
@@ -134,14 +135,12 @@ pub(in crate::api) fn refused_write(node: &Node, refusal: Refusal) -> Status {
         return refused(refusal);
     };
     let text = format!(
-        "{OVER_QUOTA}: {} has a limit of {} bytes, and uses {} for live keys and {} for old versions. This \
-         request doesn't fit, and had no effect. Overwritten and deleted values count until they are compacted: \
-         delete what you don't need and wait for a compaction, or ask an administrator to compact or to \
-         raise the limit with `quorate quota set`",
+        "{OVER_QUOTA}: {} has a limit of {}, and uses {} for live keys and {} for old versions. To make room for this \
+         write, ask an administrator to raise the limit with `quorate quota set`",
         shown_prefix(&quota.prefix),
-        quota.limit,
-        quota.live_bytes(),
-        quota.old_bytes(),
+        bytes_text(quota.limit),
+        bytes_text(quota.live_bytes()),
+        bytes_text(quota.old_bytes()),
     );
     because(Reason::OverQuota, Status::resource_exhausted(text))
 }

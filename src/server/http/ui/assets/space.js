@@ -50,6 +50,47 @@ function storeUsage(frame) {
   return measured.usage;
 }
 
+const advisesCompaction = (/** @type {string} */ kind) => kind.startsWith("quota-") || kind === "prefix-quota-low";
+/**
+ * The latest deletions that a compaction would make permanent: mass deletions, or else smaller ones.
+ * @param {Frame} frame
+ */
+async function loadAtStake({ compacted }) {
+  for (const min of [0, 1]) {
+    const { list } = await deletionsOf("", undefined, Math.max(0, compacted), min);
+    const newest = list.slice(0, 10);
+    await Promise.all(newest.map((one) => checkUndone(one)));
+    const open = newest.filter((one) => !one.undone);
+    if (open.length) return open.slice(0, 3);
+  }
+  return [];
+}
+/** What `loadAtStake` last found, for which user, and at which revisions. */
+const atStake = { list: /** @type {Deletion[]} */ ([]), user: "", revisions: "", after: 0 };
+/** @param {Frame} frame */
+function deletionsAtStake(frame) {
+  const [{ user }, revisions, begun] = [feed, `${frame.compacted} ${frame.revision}`, Date.now()];
+  if ((user !== atStake.user || revisions !== atStake.revisions) && begun > atStake.after && !document.hidden) {
+    atStake.after = Infinity;
+    loadAtStake(frame)
+      .then((list) => Object.assign(atStake, { list, user, revisions }))
+      // The finding has a general warning of its own.
+      .catch(() => {})
+      .finally(() => (atStake.after = Date.now() + 2000 + 5 * (Date.now() - begun)));
+  }
+  return user === atStake.user ? atStake.list : [];
+}
+/** @param {Deletion[]} list */
+const atStakeText = (list) => list.length > 0 && `Not undone yet: ${list.map(deletionText).join("; ")}.`;
+/** @param {Deletion[]} list */
+const undoLinks = (list) =>
+  list.map((one) =>
+    el(
+      "p",
+      el("a", { href: undoAddress(one) }, `Undo before you compact: ${deletionText(one)}, at revision ${grouped(one.last)}`),
+    ),
+  );
+
 function clearAlarmButton() {
   const clear = async () => {
     for (const { id, alarm } of latest()?.alarms.filter((one) => one.alarm === "NOSPACE") ?? []) {
@@ -71,21 +112,25 @@ function clearAlarmButton() {
 function quotaTools(frame, helps) {
   const usage = storeUsage(frame);
   const compact = async () => {
-    const revision = (latest() ?? frame).revision;
+    const current = latest() ?? frame;
+    const { revision } = current;
+    const lost = await loadAtStake(current);
     const effects = el(
       "div",
       el("p", "Current keys and values are not affected."),
       el(
         "p",
         { class: "lead" },
-        "Watchers that are behind must resync. Without --undo-retention, you can no longer undo earlier changes.",
+        "Watchers that are behind must resync. Without --undo-retention, all earlier changes and deletions become permanent.",
       ),
+      undoLinks(lost),
     );
     if (!(await confirmChange("Compact old revisions?", effects, "Compact", `${program()} compaction ${revision}`))) return;
     await call("kv/compaction", { revision, physical: true });
     told("Compacted. The space will be freed within a minute.");
   };
   return [
+    undoLinks(deletionsAtStake(frame)),
     el(
       "div",
       { class: "tools" },
