@@ -33,10 +33,10 @@ pub(super) async fn of(client: &Client, user: &str) -> Result<LimitsResponse, Cl
         // 0.2.0 defers bytes without saying how many. etcd defers none.
         deferred_bytes: if quotas.is_some() { u64::MAX } else { 0 },
         quotas: quotas.unwrap_or_default().quotas,
-        feature_level: 0,
         size_bytes: status.db_size_in_use.try_into().unwrap_or(0),
         quota_bytes: status.db_size_quota.try_into().unwrap_or(0),
         no_space: alarms.iter().any(|it| it.alarm() == AlarmType::Nospace),
+        ..LimitsResponse::default()
     })
 }
 
