@@ -483,7 +483,11 @@ test("the role chart has a gap where the page has no data", async (t) => {
       await until(page, "now() - latest().t > 5000");
       child.kill("SIGCONT");
       await bars.nth(1).waitFor({ timeout: 60_000 });
-      const [before, after] = await Promise.all([bars.first().boundingBox(), bars.last().boundingBox()]);
+      // Find and measure the bars in one step, because each new sample replaces them.
+      const [before, after] = await page.getByRole("img", { name: /^Member roles/ }).evaluate((chart) => {
+        const boxes = [...chart.querySelectorAll("rect")].map((bar) => bar.getBoundingClientRect().toJSON());
+        return [boxes[0], boxes.at(-1)];
+      });
       assert(before && after && after.x - (before.x + before.width) > 20, JSON.stringify([before, after]));
     },
     { expected },
