@@ -4,7 +4,7 @@
 //! revisions of an undo's transactions identify the keys that it wrote.
 
 use super::cluster::Cluster;
-use super::plan::Plan;
+use super::plan::{KeyHashes, Plan};
 use quorate_base::types::Revision;
 use quorate_client::ClientError;
 use quorate_proto::quorate::ChangesRequest;
@@ -13,25 +13,10 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 use tonic::Status;
-use xxhash_rust::xxh3::xxh3_64;
-
-/// A set of keys, as hashes to save memory.
-#[derive(Clone, Debug, Default)]
-pub struct KeyHashes(BTreeSet<u64>);
 
 /// Revisions in ascending order. As text, they look like `12-16,19`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revisions(Vec<RangeInclusive<Revision>>);
-
-impl KeyHashes {
-    pub(super) fn insert(&mut self, key: &[u8]) {
-        self.0.insert(xxh3_64(key));
-    }
-
-    pub(super) fn contains(&self, key: &[u8]) -> bool {
-        self.0.contains(&xxh3_64(key))
-    }
-}
 
 impl Revisions {
     fn contains(&self, revision: Revision) -> bool {

@@ -29,9 +29,9 @@ mod sweeps;
 mod tests;
 mod write;
 
-pub use attempts::{KeyHashes, Revisions};
+pub use attempts::Revisions;
 pub use check::{Checked, Earlier};
 pub use cluster::{Cluster, key_of};
 pub use obstacles::Obstacles;
-pub use plan::{Deletion, Kind, Plan, Preview, Row, Tally};
+pub use plan::{Deletion, KeyHashes, Kind, Plan, Preview, Row, Tally};
 pub use write::Written;

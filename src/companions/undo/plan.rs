@@ -1,6 +1,5 @@
 //! Decides what an undo does to each key. The preview, the writes and the check all ask the same function.
 
-use super::attempts::KeyHashes;
 use super::cluster::{Cluster, key_of};
 use super::locks::may_be_lock;
 use bytes::Bytes;
@@ -10,6 +9,7 @@ use quorate_base::types::Revision;
 use quorate_client::ClientError;
 use quorate_proto::quorate::{Change, ChangesRequest, DiffRequest, Difference};
 use std::collections::BTreeSet;
+use xxhash_rust::xxh3::xxh3_64;
 
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
@@ -39,6 +39,20 @@ pub struct Plan {
     pub only: Option<KeyHashes>,
     /// The keys that have changed since the attempt that this plan continues or takes back.
     pub overtaken: KeyHashes,
+}
+
+/// A set of keys, as hashes to save memory.
+#[derive(Clone, Debug, Default)]
+pub struct KeyHashes(BTreeSet<u64>);
+
+impl KeyHashes {
+    pub(super) fn insert(&mut self, key: &[u8]) {
+        self.0.insert(xxh3_64(key));
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.0.contains(&xxh3_64(key))
+    }
 }
 
 /// One request that deleted keys, or several that the user has joined. It begins after the plan's target.

@@ -3,9 +3,8 @@
 //! Each changes a key only if it is unchanged since the preview. So other clients' writes are preserved, a transaction
 //! without a response can be resent, and running the undo again after an interruption does the remaining work.
 
-use super::attempts::KeyHashes;
 use super::cluster::{Cluster, key_of};
-use super::plan::{Fate, Plan};
+use super::plan::{Fate, KeyHashes, Plan};
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate_base::types::{LeaseId, Revision};
