@@ -20,6 +20,9 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+/// An election timeout at which a busy machine doesn't cut members off, which would fail their waiting calls.
+const STEADY: Duration = Duration::from_secs(2);
+
 async fn alarm(client: &Client, kind: AlarmType, action: AlarmAction) {
     let request = AlarmRequest {
         action: action.into(),
@@ -40,7 +43,7 @@ async fn count(client: &Client, name: &str) -> i64 {
 
 #[tokio::test]
 async fn retry_leaves_the_queue_while_a_quota_or_nospace_rejects_puts() {
-    let cluster = Cluster::started(3);
+    let cluster = Cluster::started_with_election_timeout(3, STEADY);
     let (leader, follower) = with_leases(&cluster).await;
     let (client, mut teams) = (
         cluster.client(0),
@@ -113,7 +116,7 @@ async fn waiter_leaves_the_queue_once_a_corrupt_alarm_is_cleared() {
 
 #[tokio::test]
 async fn member_takes_its_waiters_out_of_the_queue_before_it_stops() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::started_with_election_timeout(3, STEADY);
     let (_, stopping) = with_leases(&cluster).await;
     let mut failing = Vec::new();
     for queued @ (_, name) in SERVICES {

@@ -500,15 +500,18 @@ async fn long_compares_enter_the_log_one_at_a_time_and_other_writes_pass_them() 
 
 #[tokio::test]
 async fn deletes_of_many_keys_take_turns_and_other_writes_pass_them() {
-    let cluster = limited().await;
+    // The long election timeout also gives requests more time, which they need while the disk hangs.
+    let cluster = Cluster::started_with_slow_elections(1);
+    cluster.gets_all_features(0).await;
     for batch in 0..10 {
         let puts = (0..128).map(|it| put_of(&format!("k{batch}/{it}")));
         send(&cluster, txn_of(puts)).await.unwrap().unwrap();
     }
     cluster.gates[0].hang();
     // 25 of these cover 32,000 keys.
+    let kv = cluster.kv(0);
     let deletes = Vec::from_iter((0..28).map(|number| {
-        let (mut kv, delete) = (cluster.kv(0), delete_before("l"));
+        let (mut kv, delete) = (kv.clone(), delete_before("l"));
         tokio::spawn(async move {
             let in_txn = txn_of([Request::RequestDeleteRange(delete.clone())]);
             match number % 2 {
