@@ -291,7 +291,9 @@ fn command_and_its_children_are_stopped_when_the_wrapper_is_killed() {
 #[test]
 fn command_is_stopped_when_its_guard_is_killed_or_the_wrapper_is_frozen() {
     let server = Server::started(&[]);
-    let script = "trap 'echo cleaned up; exit' TERM; ready; kill -9 $PPID; sleep 45 & wait";
+    // The command dies with its guard. The wrapper stops the command's child.
+    let script = "(trap 'echo cleaned up; exit' TERM; turns=$(seq 900); ready; kill -9 $PPID; \
+                  for _ in $turns; do sleep 0.05; done) & wait";
     let (output, error) = Holder::start(server.client(), "lock job", script).end();
     assert_eq!(output, "cleaned up\n");
     assert!(error.contains("lock-guard was killed"), "{error}");
@@ -304,6 +306,17 @@ fn command_is_stopped_when_its_guard_is_killed_or_the_wrapper_is_frozen() {
     signal(&holder.child, Signal::CONT);
     // The command has exited with 0, but it didn't finish its job.
     assert_eq!(holder.end().0, "");
+}
+
+#[test]
+fn command_dies_when_the_wrapper_and_its_guard_are_both_killed() {
+    let server = Server::started(&[]);
+    // Both are frozen first, so that neither can react to the other's death.
+    let script = "trap '' TERM HUP; read -r _ _ _ wrapper _ < /proc/$PPID/stat; ready; \
+                  kill -STOP $wrapper $PPID; kill -9 $wrapper $PPID; \
+                  for _ in $(seq 900); do sleep 0.05; done; echo finished";
+    let holder = Holder::start(server.client(), "lock job", script);
+    assert_eq!(holder.end_with(None).0, "");
 }
 
 #[test]

@@ -31,8 +31,12 @@ impl Family {
             let is_running = command.is_some_and(|it| test_kill_process(it).is_ok());
             return Vec::from_iter(is_running.then_some(self.command));
         };
-        let root = relations(self.guard).map_or(own_id, |_| self.guard);
-        let mut all = descendants(root, &self.strangers).unwrap_or_default();
+        let below = |root| descendants(root, &self.strangers).unwrap_or_default();
+        let mut all = below(self.guard);
+        // Check this afterward, because the guard can die during the search. Another process may have its ID by now.
+        if self.guard != own_id && relations(self.guard).is_none_or(|it| it.parent != own_id) {
+            all = below(own_id);
+        }
         if self.spares_daemons {
             // A process that has just exited stays in the list, because it may have started another.
             all.retain(|it| relations(*it).is_none_or(|it| it.session == own.session));

@@ -1,6 +1,6 @@
 //! The guard: a process that starts the command, and stops it if `lock` dies or freezes.
 //!
-//! `lock` can't do that itself after SIGKILL, and the kernel's parent-death signal would reach only the command, and not
+//! `lock` can't do that itself after SIGKILL, and the kernel's parent-death signal reaches only the command, and not
 //! its children.
 //!
 //! | from | messages, in order |
@@ -10,8 +10,9 @@
 
 use super::family::{Family, STOP_GRACE};
 use super::helper::{self, Link};
+use super::launch;
 use super::relay::{PASSED_ON, SPREAD};
-use crate::exec::{self, Ended};
+use crate::exec::Ended;
 use crate::outcome::complain;
 use crate::signal::Caught;
 use quorate_base::env::process::{adopt_orphans, children, send_signal};
@@ -82,9 +83,16 @@ impl Guard {
         impl Future<Output = Infallible>,
     ) {
         let (Link { incoming, outgoing }, pause) = (&mut self.link, self.ttl / HEARTBEATS_PER_TTL);
+        let process = &mut self.process;
         let status = async move {
-            let status = serde_json::from_value(incoming.next().await?);
-            status.ok().map(ExitStatus::from_raw)
+            let Some(status) = incoming.next().await else {
+                // The link closes before the guard's children become ours.
+                process.wait().await.ok();
+                return None;
+            };
+            serde_json::from_value(status)
+                .ok()
+                .map(ExitStatus::from_raw)
         };
         let heartbeat = async move {
             loop {
@@ -116,13 +124,15 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
         return Ok(());
     };
     let (ttl, words): (Duration, Vec<OsString>) = serde_json::from_value(order)?;
-    let command = match exec::prepare(&words).spawn() {
-        Ok(child) => child.id(),
+    // Tokio would reap a child that is dropped, and its status would be lost.
+    let child = match launch::start(&words).await {
+        Ok(child) => child,
         Err(error) => {
-            outgoing.send(exec::not_started(&words, &error)).await;
+            outgoing.send(error.text).await;
             return Ok(());
         }
     };
+    let command = child.id().unwrap_or_default();
     // Leave the process group, to survive a SIGKILL to it. Leave the session too: a parent in another group of the same
     // session would make the kernel obey Ctrl-Z even if there is no shell to resume the command.
     setsid().ok();

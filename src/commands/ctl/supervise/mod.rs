@@ -10,13 +10,15 @@
 //! | file | what |
 //! |---|---|
 //! | [`guard`] | the command's parent, which stops it if this process dies or freezes |
+//! | [`launch`] | starts the command so that it dies with the guard |
 //! | [`relay`] | passes signals on, unless the witness shows that the command has already received them |
 //! | [`family`] | finds and stops the command's processes |
-//! | [`helper`] | starts the guard and the witness, and talks to them |
+//! | [`helper`] | starts these processes, and talks to them |
 
 mod family;
 mod guard;
 mod helper;
+mod launch;
 mod relay;
 
 use crate::exec::{self, Ended};
@@ -34,7 +36,7 @@ use std::time::Duration;
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The first arguments that make this program a helper of `lock`.
-pub const LOCK_HELPERS: [&str; 2] = [guard::NAME, relay::WITNESS];
+pub const LOCK_HELPERS: [&str; 3] = [guard::NAME, launch::NAME, relay::WITNESS];
 
 /// Runs one of the [`LOCK_HELPERS`].
 pub fn run_lock_helper(name: &str) -> ExitCode {
@@ -42,6 +44,7 @@ pub fn run_lock_helper(name: &str) -> ExitCode {
         let link = Link::to_parent()?;
         match name {
             guard::NAME => guard::serve(link).await,
+            launch::NAME => launch::become_command(link).await,
             _ => relay::witness(link).await,
         }
     };
