@@ -164,6 +164,8 @@ fn pod_restores_a_snapshot_above_the_revisions_in_its_archive() {
 fn forced_survivor_continues_above_the_writes_that_it_has_missed() {
     let (mut members, flags) = Server::three(serve);
     put(&members[0]);
+    // This read makes sure that the member itself has the write.
+    members[0].text(&["get", "k"]);
     members[0].kill();
     // A linearizable read waits for the next leader.
     members[1].text(&["get", "k", "--command-timeout=60s"]);
