@@ -1,5 +1,6 @@
 //! A member whose disk really fills up stays up, starts again, and lets the operator free space.
 
+use crate::durability::repair::flip_in;
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, command, on_small_disk, serve};
 use futures_util::future::join_all;
@@ -378,7 +379,7 @@ async fn damaged_but_for_a_full_member(
         let mut peer = peer.unwrap();
         eventually("a purged log", async || {
             let seen = peer.inspect(InspectRequest::default()).await.ok()?;
-            seen.into_inner().purged.filter(|it| it.index > 0)
+            seen.into_inner().purged.filter(|it| it.index > 30)
         })
         .await;
     }
@@ -393,6 +394,8 @@ async fn damaged_but_for_a_full_member(
                 Damage::Truncate.apply(&file, 10, 0).unwrap();
             }
         }
+        // A repair also finds purged entries, as long as their segment exists.
+        flip_in(&dir, Part::Log, "early");
     }
     let taken = disk.fill(&members[0], keeps_ballast).await;
     for (member, flags) in members.iter_mut().zip(&flags).skip(1) {

@@ -17,7 +17,7 @@ mod past_insight;
 mod past_json;
 mod past_reads;
 mod released;
-mod repair;
+pub mod repair;
 mod rescue_holes;
 mod restarts;
 mod revisions;
