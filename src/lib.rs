@@ -28,6 +28,8 @@ pub mod program;
 
 /// Runs a member inside your program. `docs/embedding.md` is the manual.
 pub mod server {
-    pub use quorate_server::embedded::{Leadership, Member, start, start_with_flags};
-    pub use quorate_server::{run, serve};
+    pub use quorate_server::embedded::{
+        Leadership, Member, start, start_keeping_revisions, start_with_flags,
+    };
+    pub use quorate_server::{run, run_keeping_revisions, serve, serve_keeping_revisions};
 }

@@ -171,7 +171,9 @@ impl Member {
         let exit_error = Arc::new(Mutex::new(None));
         let error_slot = exit_error.clone();
         let software = async move {
-            if let Err(error) = quorate::server::serve(config, env, stopping).await {
+            if let Err(error) =
+                quorate::server::serve_keeping_revisions(config, env, stopping).await
+            {
                 *error_slot.lock() = Some(format!("{error:#}"));
             }
         };

@@ -43,12 +43,12 @@ destroy() {
     mv "$HERE/$1" "$(mktemp -u "$HERE/lost-$1-XXX")"
 }
 
-# on MACHINE COMMAND: the variables that a command exports are kept for the machine's next one. Of the administrator's variables,
-# it gets only those that a page asks the reader to copy.
+# on MACHINE COMMAND: the variables that a command exports are kept for the machine's next one. It gets none of the
+# administrator's variables.
 on() {
     # shellcheck disable=SC2016 # The inner shell expands it.
     nsenter --target "$(< "$HERE/$1/init")" --net --mount --pid --wd \
-        env -i HOME="$HERE/$1" PATH="$ROOT/scripts/lib/stand-ins:$PATH" ${REVISION:+"REVISION=$REVISION"} \
+        env -i HOME="$HERE/$1" PATH="$ROOT/scripts/lib/stand-ins:$PATH" \
         bash --norc -eo pipefail -c '. ./exports; eval "$1"; { export -p; shopt -po allexport || true; } > exports' - "$2"
 }
 

@@ -101,7 +101,7 @@ start_cluster() {
 tell() {
     # The first process gets only the signals that it handles.
     trap 'exit 1' INT TERM
-    unset QUORATE_CLUSTER_IP REVISION "${!ETCD@}" {http,https,all,grpc}_proxy {HTTP,HTTPS,ALL}_PROXY
+    unset QUORATE_CLUSTER_IP "${!ETCD@}" {http,https,all,grpc}_proxy {HTTP,HTTPS,ALL}_PROXY
     HERE="$WORK/$1"
     mkdir "$HERE"
     cd "$HERE" || exit

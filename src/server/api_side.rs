@@ -5,6 +5,7 @@ use super::report::Vitals;
 use crate::api::{EtcdService, Limits};
 use crate::http::Site;
 use crate::loops::raft_loop::RaftLoop;
+use crate::start::provisional::Provisional;
 use crate::start::{first_user, peer_url, stateful_set};
 use anyhow::Context;
 use futures_util::future::OptionFuture;
@@ -44,6 +45,7 @@ pub(super) struct ApiSide<'a> {
     node: Arc<Node>,
     service: EtcdService,
     site: Site,
+    provisional: Arc<Provisional>,
     pub(super) archive: ArchiveTask,
     _tasks: TaskSet<()>,
 }
@@ -69,8 +71,16 @@ impl<'a> ApiSide<'a> {
             Limits::of(config),
             audit.transpose()?.map(Arc::new),
         );
-        let Running { peers, .. } = running;
+        let Running {
+            peers, consensus, ..
+        } = running;
         let mut tasks = TaskSet::new();
+        let provisional = Arc::new(Provisional::new(consensus, env.clock.clone()));
+        if provisional.is_pending() {
+            // Start now, so that a leader proposes the jump before any lease can expire.
+            let provisional = provisional.clone();
+            tasks.spawn(async move { provisional.leave().await });
+        }
         // Answer relayed calls on the main runtime, because they can be a heavy load: another member can relay all of
         // its clients' calls.
         tasks.spawn_on(service.clone().answer_relayed(peers.relayed_calls()), &main);
@@ -90,6 +100,7 @@ impl<'a> ApiSide<'a> {
             vitals,
             raft_loop,
             site,
+            provisional,
             node,
             service,
             archive,
@@ -162,7 +173,8 @@ impl<'a> ApiSide<'a> {
         self.node.replica.identity.member_id
     }
 
-    /// Returns when the member has caught up with a quorum, and the configured root password, if any, is in effect.
+    /// Returns when the member has caught up with a quorum, its revision is no longer provisional, and the configured root
+    /// password, if any, is in effect.
     async fn wait_until_ready(&self, front: &Front) -> anyhow::Result<()> {
         let (node, progress) = (&self.node, &self.vitals.progress);
         let password = self.config.root_password.as_ref();
@@ -184,7 +196,8 @@ impl<'a> ApiSide<'a> {
             if state.has_started() {
                 break;
             }
-            let is_protected = password.is_none() || node.replica.is_auth_enabled();
+            let is_protected = (password.is_none() || node.replica.is_auth_enabled())
+                && !self.provisional.is_pending();
             if std::mem::replace(&mut before, state) != state {
                 shows_data = state == Availability::Stranded
                     && is_protected
@@ -214,6 +227,7 @@ impl<'a> ApiSide<'a> {
             .ok();
         }
         drop(advisor);
+        self.provisional.ensure_left(progress).await;
         peer_url::register_if_alone(self.config, node).await;
         if let Some(password) = password {
             first_user::ensure(node, password, progress).await?;

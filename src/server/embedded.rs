@@ -57,6 +57,15 @@ pub fn start_with_flags(flags: impl IntoIterator<Item: Into<String>>) -> anyhow:
 
 /// Starts a member, and returns at once. [`Member::ready`] reports whether the start has worked.
 pub fn start(config: Config, env: Env) -> anyhow::Result<Member> {
+    start_with(config, Recovery::EMBEDDED, env)
+}
+
+/// Like [`start`], but `force_new_cluster` continues at the member's own revision, as in etcd.
+pub fn start_keeping_revisions(config: Config, env: Env) -> anyhow::Result<Member> {
+    start_with(config, Recovery::KEEPING_REVISIONS, env)
+}
+
+fn start_with(config: Config, recovery: Recovery<'static>, env: Env) -> anyhow::Result<Member> {
     let socket = std::path::absolute(config.data_dir.join(ADMIN_SOCKET))?;
     let socket = socket.to_str();
     let socket = socket.context("the data directory's path is not valid UTF-8")?;
@@ -75,14 +84,7 @@ pub fn start(config: Config, env: Env) -> anyhow::Result<Member> {
             leadership: set_leadership,
         };
         spawn(news.follow(vitals.node.subscribe()));
-        let served = Box::pin(serve::member(
-            config,
-            Recovery::EMBEDDED,
-            env,
-            vitals,
-            stopping,
-        ))
-        .await;
+        let served = Box::pin(serve::member(config, recovery, env, vitals, stopping)).await;
         set_outcome.send_replace(Some(served.map_err(|error| format!("{error:#}"))));
     };
     let started = fuse.cover(|| threads.runtime("quorate", Box::pin(main)));

@@ -50,7 +50,6 @@ mod serve;
 mod signals;
 
 pub use next_step::with_next_step;
-pub use run::run;
-pub use run::run_with;
-pub use serve::{serve, serve_with_snapshot};
+pub use run::{run, run_keeping_revisions, run_with};
+pub use serve::{serve, serve_keeping_revisions, serve_with_snapshot};
 pub use signals::survive_signals;

@@ -18,6 +18,12 @@ pub fn run(config: Config, env: Env) -> anyhow::Result<()> {
     run_with(config, Recovery::EMBEDDED, env)
 }
 
+/// Like [`run`], but `force_new_cluster` continues at the member's own revision, as in etcd.
+pub fn run_keeping_revisions(config: Config, env: Env) -> anyhow::Result<()> {
+    signals::survive_signals();
+    run_with(config, Recovery::KEEPING_REVISIONS, env)
+}
+
 /// Like [`run`], with the settings that have no flag.
 pub fn run_with(config: Config, recovery: Recovery<'_>, env: Env) -> anyhow::Result<()> {
     if let Err(error) = process::raise_open_files_max() {

@@ -30,7 +30,17 @@ pub async fn serve(config: Config, env: Env, stop: watch::Receiver<bool>) -> any
     member(config, Recovery::EMBEDDED, env, Vitals::default(), stop).await
 }
 
-/// Like [`serve()`], but as a pod: it restores the `snapshot` file if it has no data, and keeps revisions rising.
+/// Like [`serve()`], but `force_new_cluster` continues at the member's own revision, as in etcd.
+pub async fn serve_keeping_revisions(
+    config: Config,
+    env: Env,
+    stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    let recovery = Recovery::KEEPING_REVISIONS;
+    member(config, recovery, env, Vitals::default(), stop).await
+}
+
+/// Like [`serve()`], but as a pod: it restores the `snapshot` file if it has no data.
 pub async fn serve_with_snapshot(
     config: Config,
     snapshot: Option<PathBuf>,

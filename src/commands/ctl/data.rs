@@ -27,7 +27,8 @@ use quorate_etcd_files::{EtcdError, HashKv, Imported};
 use quorate_node::data_dir::is_etcds;
 use quorate_server::start::from_etcd::EtcdDataDir;
 use quorate_server::start::restore::{
-    Made, Restore, hash_kv, inspect, is_written_by_etcd, make, restore, restore_with_bump,
+    Made, Restore, hash_kv, inspect, is_written_by_etcd, make, restore, restore_to_the_clock,
+    restore_with_bump,
 };
 use quorate_store::backup::Report;
 use quorate_store::backup::Summary;
@@ -400,11 +401,9 @@ fn restore_file(
     {
         restore(&plan, env, report)?
     } else {
-        let bump = |revision| {
-            chosen = Chosen::without_archive(revision, config, env)?;
-            anyhow::Ok(chosen.bump)
-        };
-        restore_with_bump(&plan, bump, env, report)?
+        chosen.warnings += "the cluster takes its next revision from the clock, because clients may have seen revisions after \
+                            the backup's. Earlier revisions count as compacted. To keep them, restore with --keep-revisions\n";
+        restore_to_the_clock(&plan, env, report)?
     };
     let mut made = made.map(|imported| imported.as_ref().map_or_else(String::new, from_etcd));
     if !chosen.flag.is_empty() {

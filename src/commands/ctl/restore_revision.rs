@@ -4,10 +4,8 @@ use anyhow::{Context, ensure};
 use quorate_archive::Bucket;
 use quorate_archive::revisions::{Restorer, UsedRevisions};
 use quorate_base::config::Config;
-use quorate_base::env::Env;
 use quorate_base::types::Revision;
 use quorate_node::{InitialCluster, NewCluster};
-use quorate_server::start::restore::first_revision;
 
 /// The flags `--bump-revision`, `--continue-at` and `--keep-revisions`.
 #[derive(Clone, Copy)]
@@ -23,31 +21,6 @@ pub(super) struct Chosen {
     /// What the other members must add to their flags, with a leading space. Empty if they need nothing.
     pub(super) flag: String,
     pub(super) warnings: String,
-}
-
-impl Chosen {
-    /// The choice for a snapshot of the revision `restored`, if neither a flag nor an archive makes one.
-    pub(super) fn without_archive(
-        restored: Revision,
-        config: &Config,
-        env: &Env,
-    ) -> anyhow::Result<Self> {
-        let cluster = NewCluster::of(&InitialCluster::of(config))?;
-        let first = first_revision(restored, &cluster, env);
-        let mut warnings = format!(
-            "the cluster continues at revision {first}, because clients may have seen revisions after the backup's \
-             {restored}. Earlier revisions count as compacted. To keep them, restore with --keep-revisions\n"
-        );
-        if cluster.members.len() > 1 {
-            warnings += "warning: if this cluster was restored or forced after the backup, clients may have seen that revision too. In that \
-                         case, restore every member with one --continue-at from the clock (see docs/restore.md)\n";
-        }
-        Ok(Self {
-            bump: first - restored,
-            flag: String::new(),
-            warnings,
-        })
-    }
 }
 
 impl Asked {

@@ -21,8 +21,13 @@ pub struct Recovery<'a> {
 }
 
 impl Recovery<'_> {
-    /// For a member inside another program, which behaves like an embedded etcd.
+    /// For a member inside another program.
     pub(crate) const EMBEDDED: Self = Self {
+        snapshot: None,
+        keeps_revisions: false,
+    };
+    /// For such a member that behaves like an embedded etcd.
+    pub(crate) const KEEPING_REVISIONS: Self = Self {
         snapshot: None,
         keeps_revisions: true,
     };

@@ -14,6 +14,7 @@
 //! | [`mod@fetch`] [`peer_http`] | an HTTP request; HTTP between members that have no ID yet |
 //! | [`lost_directory`] | a lone member waits for its data directory to return |
 //! | `revocations` | a new data directory gets the revocations that the cluster keeps |
+//! | `provisional` | members that have restored a file separately move on to the clock |
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 
@@ -30,6 +31,7 @@ mod join;
 mod lost_directory;
 mod peer_http;
 pub mod peer_url;
+pub(crate) mod provisional;
 pub mod rescue;
 mod rescue_losses;
 pub mod restore;

@@ -1,9 +1,9 @@
 //! Turns a snapshot file into an initial member's data directory. Every member of the new cluster restores the same
 //! file.
 
-use super::Start;
-use super::staging::Staging;
 pub use super::staging::{Filled, Made};
+use super::staging::{Staging, revision_of};
+use super::{Start, provisional};
 use anyhow::{Context, ensure};
 use quorate_archive::revisions::first_unused;
 use quorate_base::config::Config;
@@ -85,6 +85,27 @@ pub fn restore_with_bump(
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<Restored> {
+    restore_as(plan, false, bump, env, report)
+}
+
+/// Like [`restore`], if neither a flag nor an archive chooses the revision. The cluster continues at the clock.
+pub fn restore_to_the_clock(
+    plan: &Restore,
+    env: &Env,
+    report: Report<'_>,
+) -> anyhow::Result<Restored> {
+    let cluster = NewCluster::of(&InitialCluster::of(&plan.config))?;
+    let bump = |revision| anyhow::Ok(first_revision(revision, &cluster, env) - revision);
+    restore_as(plan, has_several(&cluster), bump, env, report)
+}
+
+fn restore_as(
+    plan: &Restore,
+    is_provisional: bool,
+    bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
+    env: &Env,
+    report: Report<'_>,
+) -> anyhow::Result<Restored> {
     let disk = env.disk.as_ref();
     plan.check_auth(disk)?;
     let revision: Cell<Revision> = Cell::new(0);
@@ -93,12 +114,13 @@ pub fn restore_with_bump(
         revision.set(revision_of(state)?);
         anyhow::Ok(filled)
     };
-    make_with_bump(&plan.config, |_| bump(revision.get()), env, read)
-}
-
-fn revision_of(state: &Path) -> anyhow::Result<Revision> {
-    let writer = Writer::open(state, &StateOptions::default())?;
-    Ok(writer.head().revision)
+    make_as(
+        &plan.config,
+        is_provisional,
+        |_| bump(revision.get()),
+        env,
+        read,
+    )
 }
 
 /// Whether etcd itself wrote this snapshot. Restoring it is a migration, in which watchers expect to resume, so it keeps
@@ -114,9 +136,15 @@ pub fn is_written_by_etcd(disk: &dyn Disk, backup: &Path) -> bool {
 
 /// The revision at which `cluster` starts if nothing chooses one. Clients are known to have seen the revision `known`. Only
 /// a sole member uses its clock, because all members must get the same result.
-pub fn first_revision(known: Revision, cluster: &NewCluster, env: &Env) -> Revision {
-    let now_ms = (cluster.members.len() == 1).then(|| env.clock.unix_ms());
-    first_unused(known, now_ms)
+fn first_revision(known: Revision, cluster: &NewCluster, env: &Env) -> Revision {
+    match has_several(cluster) {
+        true => provisional::above(known),
+        false => first_unused(known, Some(env.clock.unix_ms())),
+    }
+}
+
+fn has_several(cluster: &NewCluster) -> bool {
+    cluster.members.len() > 1
 }
 
 /// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`. `archived` is the highest revision that
@@ -134,13 +162,15 @@ pub(super) async fn at_start(
         "cannot restore the snapshot: {} exists",
         member_dir.display()
     );
-    let staging = Staging::open(data_dir, start.env)?;
+    let mut staging = Staging::open(data_dir, start.env)?;
     let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
     let mut report = start.reporter("restoring the snapshot");
     let (env, keeps_revisions) = (start.env.clone(), start.keeps_revisions);
     let restore = move || {
         check_auth(disk.as_ref(), &file, "repeat the rescue")?;
         let is_migration = archived == 0 && is_written_by_etcd(disk.as_ref(), &file);
+        let is_kept = keeps_revisions || is_migration;
+        staging.is_provisional = !is_kept && has_several(&new_cluster);
         let revision: Cell<Revision> = Cell::new(0);
         let read = |state: &Path| {
             let filled = fill(disk.as_ref(), &file, true, state, &mut report)?;
@@ -149,11 +179,7 @@ pub(super) async fn at_start(
         };
         let bump = |_: &Option<Imported>| {
             let first = first_revision(archived.max(revision.get()), &new_cluster, &env);
-            anyhow::Ok(if keeps_revisions || is_migration {
-                0
-            } else {
-                first - revision.get()
-            })
+            anyhow::Ok(if is_kept { 0 } else { first - revision.get() })
         };
         let made = staging.build(&new_cluster, bump, None, read)?;
         staging.install()?;
@@ -189,6 +215,16 @@ pub fn make_with_bump<T>(
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
+    make_as(config, false, bump, env, fill)
+}
+
+fn make_as<T>(
+    config: &Config,
+    is_provisional: bool,
+    bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
+    env: &Env,
+    fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
+) -> anyhow::Result<Made<T>> {
     let new_cluster = NewCluster::of(&InitialCluster::of(config))?;
     let (disk, data_dir) = (env.disk.as_ref(), &config.data_dir);
     let occupied = || {
@@ -203,7 +239,8 @@ pub fn make_with_bump<T>(
         ensure!(names.iter().all(|name| name == RESTORING), occupied());
     }
     let handovers = ["member", RESTORING].map(|name| Handover::of(&data_dir.join(name)));
-    let staging = Staging::open(data_dir, env)?;
+    let mut staging = Staging::open(data_dir, env)?;
+    staging.is_provisional = is_provisional;
     // Change the owner now, and not only at the end. Otherwise a restore that runs as root and is killed would leave a
     // directory that the next restore might have no permission to use.
     handovers.iter().flatten().for_each(Handover::apply);

@@ -3,6 +3,7 @@
 //! The identity file is written last and removed first, so a directory that has one is complete. A lock distinguishes a
 //! running restore from one that was killed. All functions here block.
 
+use super::provisional;
 use anyhow::anyhow;
 use quorate_base::env::Env;
 use quorate_base::env::mirrored_file;
@@ -12,7 +13,7 @@ use quorate_node::NewCluster;
 use quorate_node::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
 use quorate_raft::{StateDir, bootstrap_entry, supported_level};
 use quorate_store::mvcc::{FeatureLevel, Restoration, feature_level};
-use quorate_store::state_machine::{StateOptions, reset_cluster};
+use quorate_store::state_machine::{StateOptions, Writer, reset_cluster};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -55,6 +56,8 @@ pub(super) struct Staging {
     env: Env,
     data_dir: PathBuf,
     dir: PathBuf,
+    /// Whether the first revision is [provisional].
+    pub(super) is_provisional: bool,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -66,6 +69,7 @@ impl Staging {
             env: env.clone(),
             data_dir: data_dir.to_owned(),
             dir,
+            is_provisional: false,
         })
     }
 
@@ -137,10 +141,14 @@ impl Staging {
             bootstrap_entry(&new_cluster.members)?,
             StateOptions::default(),
         );
-        let origin = origin(&filled, bump_revision);
+        let origin = origin(&filled, bump_revision, self.is_provisional);
+        let mut id = origin ^ new_cluster.cluster;
+        if self.is_provisional {
+            id = provisional::marked(id, revision_of(state)?.saturating_add(bump_revision));
+        }
         // A takeover from etcd loses no writes.
         let restoration = etcd_log_end.is_none().then(|| Restoration {
-            id: origin ^ new_cluster.cluster,
+            id,
             at_ms: self.env.clock.unix_ms(),
             as_of_ms: filled.as_of_ms,
             previous_ms: filled.previous_ms,
@@ -221,9 +229,14 @@ impl Staging {
     }
 }
 
+pub(super) fn revision_of(state: &Path) -> anyhow::Result<Revision> {
+    let writer = Writer::open(state, &StateOptions::default())?;
+    Ok(writer.head().revision)
+}
+
 /// Identifies the data. Initial members compare origins to ensure that they all start with the same data. Never 0,
 /// which means an empty cluster.
-fn origin<T>(filled: &Filled<T>, bump: Revision) -> u64 {
+fn origin<T>(filled: &Filled<T>, bump: Revision, is_provisional: bool) -> u64 {
     let mut hash = Sha256::new();
     hash.update(&filled.contents);
     if filled.is_from_etcd {
@@ -232,5 +245,9 @@ fn origin<T>(filled: &Filled<T>, bump: Revision) -> u64 {
         hash.update(&feature_level::FLOOR.to_be_bytes());
     }
     hash.update(&bump.to_be_bytes());
+    if is_provisional {
+        // A member that was given the same revision by a flag would serve clients before the jump.
+        hash.update(b"provisional");
+    }
     quorate_node::first_eight(&hash.finalize()).max(1)
 }

@@ -1,6 +1,10 @@
 //! After a restore or `--force-new-cluster`, no revision is used for a second write.
 
 use crate::harness::process::{BINARY, Place, Server, command, serve};
+use quorate::config::{self, Start};
+use quorate::env::Env;
+use quorate::server;
+use rustix::process::Signal;
 use serde_json::Value;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -95,20 +99,104 @@ fn sole_member_reuses_no_revision_however_often_it_restores_a_file() {
     assert_continues_above(&started(from_snapshot(&file), volume(), &[]), seen);
 }
 
-#[test]
-fn members_that_restore_a_file_separately_agree_on_a_higher_revision() {
-    let (_old, file, seen) = backed_up();
+/// Restores `file` for three members. Returns their places, and the flag that lists them.
+fn restored_three(file: &Path, flags: &[&str]) -> ([Place; 3], String) {
     let places = [(); 3].map(|()| Place::new());
     let cluster = [0, 1, 2].map(|it| format!("n{it}={}", places[it].peer_url));
     let cluster = format!("--initial-cluster={}", cluster.join(","));
     for (number, place) in places.iter().enumerate() {
         let name = format!("--name=n{number}");
         let url = format!("--initial-advertise-peer-urls={}", place.peer_url);
-        restore("quorate", &file, place, &[&name, &url, &cluster]);
+        let own = [name.as_str(), url.as_str(), cluster.as_str()];
+        restore("quorate", file, place, &[&own[..], flags].concat());
     }
-    assert_continues_above(&Server::three_at(places, serve).0[2], seen);
+    (places, cluster)
+}
+
+#[test]
+fn members_that_restore_a_file_separately_reuse_no_revision() {
+    let (_old, file, seen) = backed_up();
+    let (members, _) = Server::three_at(restored_three(&file, &[]).0, serve);
+    let seen = assert_continues_above(&members[2], seen);
+    drop(members);
     let (pods, _) = Server::three_at([(); 3].map(|()| volume()), || from_snapshot(&file));
     assert_continues_above(&pods[2], seen);
+    assert_eq!(pods[0].text(&["alarm", "list"]), "");
+}
+
+#[test]
+fn members_that_restore_a_recovered_cluster_stay_behind_the_clock() {
+    let (_old, file, _) = backed_up();
+    let recovered = started(from_snapshot(&file), volume(), &[]);
+    let file = recovered.place.data_dir.with_extension("db");
+    recovered.text(&["snapshot", "save", file.to_str().unwrap()]);
+    let seen = put(&recovered);
+    let (members, _) = Server::three_at(restored_three(&file, &[]).0, serve);
+    let seen = assert_continues_above(&members[0], seen);
+    drop(members);
+    assert_continues_above(&started(from_snapshot(&file), volume(), &[]), seen);
+}
+
+#[test]
+fn restored_members_jump_once_whenever_they_start() {
+    let (_old, file, _) = backed_up();
+    let seen = put(&started(from_snapshot(&file), volume(), &[]));
+    let ([first, second, third], cluster) = restored_three(&file, &[]);
+    let flags = ["--name=n0", "--name=n1", "--name=n2"].map(|it| [it, cluster.as_str()]);
+    let mut first = Server::spawn(serve(), first, &flags[0]);
+    first.wait_for_log("waiting for");
+    first.signal(Signal::TERM);
+    assert!(first.child.wait().unwrap().success());
+    first.spawn_again(serve(), &flags[0]);
+    let mut second = started(serve(), second, &flags[1]);
+    first.becomes_ready();
+    let last = assert_continues_above(&first, seen);
+    first.kill();
+    second.kill();
+    first.spawn_again(serve(), &flags[0]);
+    second.spawn_again(serve(), &flags[1]);
+    first.becomes_ready();
+    let third = started(serve(), third, &flags[2]);
+    assert_eq!(put(&third), last + 1);
+    let old = third.text(&["get", "k", &format!("--rev={}", last - 1)]);
+    assert_eq!(old, "k\nv\n");
+}
+
+#[test]
+fn member_that_joins_a_restored_cluster_empty_makes_no_second_jump() {
+    let (_old, file, _) = backed_up();
+    let seen = put(&started(from_snapshot(&file), volume(), &[]));
+    let ([first, second, third], cluster) = restored_three(&file, &[]);
+    let first = Server::spawn(serve(), first, &["--name=n0", &cluster]);
+    let _second = started(serve(), second, &["--name=n1", &cluster]);
+    first.becomes_ready();
+    let last = assert_continues_above(&first, seen);
+    std::fs::remove_dir_all(&third.data_dir).unwrap();
+    let third = started(serve(), third, &["--name=n2", &cluster]);
+    assert_eq!(put(&third), last + 1);
+}
+
+#[test]
+fn restored_members_jump_with_authentication_on() {
+    const ROOT: &str = "--user=root:secret";
+    let (old, file, _) = backed_up();
+    let seen = put(&started(from_snapshot(&file), volume(), &[]));
+    old.text(&["user", "add", "root:secret"]);
+    old.text(&["user", "grant-role", "root", "root"]);
+    old.text(&["auth", "enable"]);
+    let file = file.with_extension("auth");
+    old.text(&["snapshot", "save", file.to_str().unwrap(), ROOT]);
+    let (members, _) = Server::three_at(restored_three(&file, &[]).0, serve);
+    let read = ["get", "k", ROOT, "--command-timeout=60s"];
+    assert!(revision_of(&members[1], &read) > seen);
+}
+
+#[test]
+fn members_stay_at_a_revision_that_a_flag_has_chosen() {
+    let (_old, file, _) = backed_up();
+    let flags = ["--bump-revision=1000000000000", "--mark-compacted"];
+    let (members, _) = Server::three_at(restored_three(&file, &flags).0, serve);
+    assert_eq!(put(&members[0]), 1_000_000_000_003);
 }
 
 #[test]
@@ -210,5 +298,36 @@ fn forced_member_keeps_its_revision_on_request_and_under_etcds_name() {
         member.wait_for_log("forced a new cluster");
         member.becomes_ready();
         assert_eq!(put(&member), 3);
+    }
+}
+
+#[tokio::test]
+async fn forced_embedded_member_keeps_its_revision_only_on_request() {
+    for keeps in [false, true] {
+        let mut earlier = Server::started(&[]);
+        let seen = put(&earlier);
+        earlier.kill();
+        let place = &earlier.place;
+        let flags = [
+            format!("--data-dir={}", place.data_dir.display()),
+            format!("--listen-client-urls=http://{}", place.endpoint),
+            format!("--advertise-client-urls=http://{}", place.endpoint),
+            format!("--listen-peer-urls={}", place.peer_url),
+            format!("--initial-advertise-peer-urls={}", place.peer_url),
+            FORCE.to_owned(),
+        ];
+        let Start::Serve(config) = config::read(flags, []).unwrap().start else {
+            panic!("no settings");
+        };
+        let member = match keeps {
+            true => server::start_keeping_revisions(*config, Env::real()),
+            false => server::start(*config, Env::real()),
+        };
+        let member = member.unwrap();
+        member.ready().await.unwrap();
+        let next = member.client().set("k", "v").await.unwrap();
+        assert!(next > seen);
+        assert_eq!(next == seen + 1, keeps, "{next}");
+        member.shutdown().await.unwrap();
     }
 }

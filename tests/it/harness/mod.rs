@@ -306,7 +306,9 @@ impl Cluster {
     pub fn start_with(&mut self, number: usize, config: Config) {
         self.cuts.admit_clients(number);
         let env = self.env(number);
-        let member = Member::spawn(|stopping| quorate::server::serve(config, env, stopping));
+        let member = Member::spawn(|stopping| {
+            quorate::server::serve_keeping_revisions(config, env, stopping)
+        });
         self.members[number] = Some(member);
     }
 

@@ -1,0 +1,145 @@
+//! Moves a cluster on to the clock after its members have restored a file separately.
+//!
+//! Those members share only the file, so they start at a provisional revision, which another recovery may have used too.
+//! Their first leader then proposes a [`Jump`], and no member admits clients before it has applied that entry.
+//!
+//! The ID of the state's [`Restoration`] ends with a hash of the provisional revision. So the mark reaches members that join
+//! empty, survives crashes and repairs, and stops matching when the jump compacts the history.
+
+use quorate_archive::revisions::{ADVISED_BUMP, first_unused};
+use quorate_base::env::Clock;
+use quorate_base::types::Revision;
+use quorate_node::Progress;
+use quorate_raft::{Consensus, LeaderHint, supported_level};
+use quorate_store::mvcc::{Restoration, Store, feature_level};
+use quorate_store::state_machine::codec::decode_batch;
+use quorate_store::state_machine::command::{AlarmChange, FILLED};
+use quorate_store::state_machine::jump::Jump;
+use quorate_store::state_machine::{BatchBuilder, Caller, Command};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{sleep, timeout};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Revisions from here on are close to a clock's microseconds, or beyond them.
+const NEAR_THE_CLOCK: Revision = 1_000_000_000_000_000;
+/// The bits of a restoration's ID that hold the mark.
+const MARK_BITS: u64 = 0xffff_ffff;
+/// How long a leader waits for a quorum to confirm it, before it tries again.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two looks at the state and the leader.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// The provisional revision above `known`. It must not overtake the clock, or the next recovery could continue below it.
+pub(super) fn above(known: Revision) -> Revision {
+    known.saturating_add(if known < NEAR_THE_CLOCK {
+        ADVISED_BUMP
+    } else {
+        1
+    })
+}
+
+/// The ID of a restoration that starts at the provisional revision `first`.
+pub(super) fn marked(id: u64, first: Revision) -> u64 {
+    (id & !MARK_BITS) | (xxh3_64(&first.to_be_bytes()) & MARK_BITS)
+}
+
+/// Whether the history still begins at a provisional revision.
+fn is_marked(store: &Store) -> bool {
+    let restoration = Restoration::of(store).ok().flatten();
+    restoration.is_some_and(|it| it.id == marked(it.id, store.head().compacted))
+}
+
+pub(crate) struct Provisional {
+    consensus: Consensus,
+    clock: Arc<dyn Clock>,
+    /// Keeps two callers from proposing a jump each.
+    turn: Mutex<()>,
+}
+
+impl Provisional {
+    pub(crate) fn new(consensus: Consensus, clock: Arc<dyn Clock>) -> Self {
+        Self {
+            consensus,
+            clock,
+            turn: Mutex::default(),
+        }
+    }
+
+    /// Whether this member's state awaits the jump. A cluster that has written keys without it, under an older release,
+    /// keeps its history.
+    pub(crate) fn is_pending(&self) -> bool {
+        let store = self.consensus.store().load();
+        let head = store.head();
+        head.revision == head.compacted && is_marked(&store)
+    }
+
+    /// Like [`Self::leave`], for a member that has a quorum. It reports why it waits.
+    pub(crate) async fn ensure_left(&self, progress: &Progress) {
+        if self.is_pending() {
+            progress.set_stage_with_advice(
+                "waiting for the leader to raise the restored revision",
+                ". If the leader runs an older release, upgrade it",
+            );
+            self.leave().await;
+        }
+    }
+
+    /// Returns once this member has applied the jump, and proposes it whenever this member leads.
+    pub(crate) async fn leave(&self) {
+        let _turn = self.turn.lock().await;
+        let mut leaders = self.consensus.leader_watch();
+        while self.is_pending() {
+            // A write through the admin socket can get in first, and must not cancel the jump.
+            while leaders.hint() == LeaderHint::Me && self.is_marked() {
+                self.propose().await;
+                sleep(PAUSE).await;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn is_marked(&self) -> bool {
+        is_marked(&self.consensus.store().load())
+    }
+
+    /// Makes one attempt. The state shows whether it has worked.
+    async fn propose(&self) -> Option<()> {
+        // This includes any jump of an earlier leader.
+        let at = timeout(CONFIRM_TIMEOUT, self.consensus.read_index()).await;
+        let (index, mut applied) = (at.ok()?.ok()?.index, self.consensus.applied());
+        applied.wait_for(|applied| *applied >= index).await.ok()?;
+        let batch = self.entry()?.finish();
+        let (done, outcome) = oneshot::channel();
+        let done = move |proposed| drop(done.send(proposed));
+        self.consensus.propose(batch, done).await;
+        outcome.await.ok()?.ok()?;
+        if !self.is_marked() {
+            let revision = self.consensus.store().load().revision();
+            tracing::info!(revision, "raised the restored revision");
+        }
+        Some(())
+    }
+
+    /// The jump's commands, if the state needs them and can take them.
+    fn entry(&self) -> Option<BatchBuilder> {
+        let store = self.consensus.store().load();
+        if !is_marked(&store) || store.level() < feature_level::FLOOR.min(supported_level()) {
+            return None;
+        }
+        let now_ms = Some(self.clock.unix_ms());
+        let jump = Jump::after(&store).batch(|known| first_unused(known, now_ms))?;
+        let mut entry = BatchBuilder::new();
+        for wanted in decode_batch(jump).ok()? {
+            entry.push_for(&Caller::Member, &wanted.command);
+        }
+        // An alarm that is raised just before this entry rejects the step that would end the jump's own alarm.
+        let end = AlarmChange {
+            alarm: FILLED,
+            on: false,
+        };
+        entry.push_for(&Caller::Member, &Command::Alarm(end));
+        Some(entry)
+    }
+}
