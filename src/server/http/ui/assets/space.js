@@ -52,20 +52,18 @@ function storeUsage(frame) {
 
 const advisesCompaction = (/** @type {string} */ kind) => kind.startsWith("quota-") || kind === "prefix-quota-low";
 /**
- * The latest deletions that a compaction would make permanent, large ones first. Each size is searched on its own, so that
- * none can hide another.
+ * The latest deletions that a compaction would make permanent: mass deletions, or else smaller ones.
  * @param {Frame} frame
  */
 async function loadAtStake({ compacted }) {
-  /** @type {Map<number, Deletion>} */
-  const found = new Map();
-  for (const min of [100, 10, 1]) {
+  for (const min of [0, 1]) {
     const { list } = await deletionsOf("", undefined, Math.max(0, compacted), min);
-    for (const one of list.slice(0, min > 1 ? 10 : 3)) if (!found.has(one.last)) found.set(one.last, one);
+    const newest = list.slice(0, 10);
+    await Promise.all(newest.map((one) => checkUndone(one)));
+    const open = newest.filter((one) => !one.undone);
+    if (open.length) return open.slice(0, 3);
   }
-  const all = [...found.values()];
-  await Promise.all(all.map((one) => checkUndone(one)));
-  return all.filter((one) => !one.undone);
+  return [];
 }
 /** What `loadAtStake` last found, for which user, and at which revisions. */
 const atStake = { list: /** @type {Deletion[]} */ ([]), user: "", revisions: "", after: 0 };
@@ -83,10 +81,7 @@ function deletionsAtStake(frame) {
   return user === atStake.user ? atStake.list : [];
 }
 /** @param {Deletion[]} list */
-function atStakeText(list) {
-  const more = list.length > 3 ? [`and ${list.length - 3} more`] : [];
-  return list.length > 0 && `Not undone yet: ${[...list.slice(0, 3).map(deletionText), ...more].join("; ")}.`;
-}
+const atStakeText = (list) => list.length > 0 && `Not undone yet: ${list.map(deletionText).join("; ")}.`;
 /** @param {Deletion[]} list */
 const undoLinks = (list) =>
   list.map((one) =>
