@@ -134,7 +134,7 @@ impl LiveTrust {
             Some(true) => return self.live.rebuild(),
             Some(false) => {}
             None => {
-                tracing::warn!("ignoring another data directory's damaged record of revocations")
+                tracing::warn!("ignoring another data directory's damaged record of revocations");
             }
         }
         Ok(())
