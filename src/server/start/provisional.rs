@@ -6,16 +6,14 @@
 //! The ID of the state's [`Restoration`] ends with a hash of the provisional revision. So the mark reaches members that join
 //! empty, survives crashes and repairs, and stops matching when the jump compacts the history.
 
+use bytes::Bytes;
 use quorate_archive::revisions::{ADVISED_BUMP, first_unused};
 use quorate_base::env::Clock;
 use quorate_base::types::Revision;
 use quorate_node::Progress;
 use quorate_raft::{Consensus, LeaderHint, supported_level};
 use quorate_store::mvcc::{Restoration, Store, feature_level};
-use quorate_store::state_machine::codec::decode_batch;
-use quorate_store::state_machine::command::{AlarmChange, FILLED};
 use quorate_store::state_machine::jump::Jump;
-use quorate_store::state_machine::{BatchBuilder, Caller, Command};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, oneshot};
@@ -110,7 +108,7 @@ impl Provisional {
         let at = timeout(CONFIRM_TIMEOUT, self.consensus.read_index()).await;
         let (index, mut applied) = (at.ok()?.ok()?.index, self.consensus.applied());
         applied.wait_for(|applied| *applied >= index).await.ok()?;
-        let batch = self.entry()?.finish();
+        let batch = self.entry()?;
         let (done, outcome) = oneshot::channel();
         let done = move |proposed| drop(done.send(proposed));
         self.consensus.propose(batch, done).await;
@@ -123,23 +121,12 @@ impl Provisional {
     }
 
     /// The jump's commands, if the state needs them and can take them.
-    fn entry(&self) -> Option<BatchBuilder> {
+    fn entry(&self) -> Option<Bytes> {
         let store = self.consensus.store().load();
         if !is_marked(&store) || store.level() < feature_level::FLOOR.min(supported_level()) {
             return None;
         }
         let now_ms = Some(self.clock.unix_ms());
-        let jump = Jump::after(&store).batch(|known| first_unused(known, now_ms))?;
-        let mut entry = BatchBuilder::new();
-        for wanted in decode_batch(jump).ok()? {
-            entry.push_for(&Caller::Member, &wanted.command);
-        }
-        // An alarm that is raised just before this entry rejects the step that would end the jump's own alarm.
-        let end = AlarmChange {
-            alarm: FILLED,
-            on: false,
-        };
-        entry.push_for(&Caller::Member, &Command::Alarm(end));
-        Some(entry)
+        Jump::after(&store).batch(|known| first_unused(known, now_ms))
     }
 }

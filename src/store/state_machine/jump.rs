@@ -5,7 +5,7 @@
 
 use super::apply::{Entry, commands};
 use super::command::{Alarm, AlarmChange, Command, FILLED, Fill};
-use super::{BatchBuilder, Error, Store};
+use super::{BatchBuilder, Caller, Error, Store};
 use crate::mvcc::hash::etcd_record::{put_place, read_place};
 use bytes::Bytes;
 use quorate_base::types::Revision;
@@ -55,19 +55,22 @@ impl Jump {
         put_place(&mut place, (revision, 0), false);
         let set = |alarm: &Alarm, on| Command::Alarm(AlarmChange { alarm: *alarm, on });
         let mut batch = BatchBuilder::new();
+        let mut push = |command| batch.push_for(&Caller::Member, &command);
         // Alarms would reject the import or the compaction, so they are lifted within this entry.
         for alarm in self.alarms.keys() {
-            batch.push(&set(alarm, false));
+            push(set(alarm, false));
         }
-        batch.push(&set(&FILLED, true));
-        batch.push(&Command::Fill(Fill {
+        push(set(&FILLED, true));
+        push(Command::Fill(Fill {
             compacted: -1,
             rows: vec![(place.into(), Bytes::new())],
             last: Some(Box::default()),
         }));
-        batch.push(&Command::Compact { revision });
+        // An alarm that is raised just before this entry rejects the import, which would have ended its own alarm.
+        push(set(&FILLED, false));
+        push(Command::Compact { revision });
         for (alarm, _) in self.alarms.iter().filter(|it| *it.1) {
-            batch.push(&set(alarm, true));
+            push(set(alarm, true));
         }
         Some(batch.finish())
     }

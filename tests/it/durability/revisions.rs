@@ -288,6 +288,24 @@ fn alarms_neither_stop_the_jump_nor_end_with_it() {
 }
 
 #[test]
+fn forced_member_with_users_raises_its_revision() {
+    let mut member = Server::started(&["--bcrypt-cost=4"]);
+    let seen = put(&member);
+    for line in [
+        "user add root:x",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        member.text(&Vec::from_iter(line.split(' ')));
+    }
+    member.restart_with(serve(), &[FORCE]);
+    member.wait_for_log("forced a new cluster");
+    member.becomes_ready();
+    member.text(&["--user=root:x", "auth", "disable"]);
+    assert_continues_above(&member, seen);
+}
+
+#[test]
 fn forced_member_keeps_its_revision_on_request_and_under_etcds_name() {
     let mut asked = serve();
     asked.env(KEEP, "true");
