@@ -12,6 +12,7 @@ use quorate_diagnosis::report::Report;
 use quorate_diagnosis::verdict::Kind;
 use quorate_proto::quorate::{Deletion, DeletionsRequest};
 use quorate_undo::Plan;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -21,9 +22,10 @@ const ADVISE_COMPACTION: [Kind; 4] = [
     Kind::QuotaLow,
     Kind::PrefixQuotaLow,
 ];
-/// How many of the latest deletions are examined, and how many of those are named.
-const EXAMINED_MAX: u32 = 10;
-const NAMED_MAX: usize = 3;
+/// Each size is searched on its own, so that many small deletions can't hide a large one, nor a large one the next smaller.
+/// The pairs are the fewest keys, and how many of the latest such deletions are examined.
+const SIZES: [(u64, u32); 3] = [(100, 10), (10, 10), (1, 3)];
+const REST: &str = "A compaction makes these deletions permanent, and any others that `history --deleted --prefix ''` lists.";
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// If the search fails, the findings keep their general warning.
@@ -49,29 +51,28 @@ pub(super) async fn describe(global: &Global, client: &Client, report: &mut Repo
             global.restore_command(&it.prefix, it.revision - 1, it.last_revision)
         )
     };
+    let rest = (!deletions.is_empty()).then(|| REST.to_owned());
     for finding in findings {
-        finding.steps.splice(..0, deletions.iter().map(step));
+        (finding.steps).splice(..0, deletions.iter().map(step).chain(rest.clone()));
     }
 }
 
-/// The latest mass deletions whose keys are still missing, or else smaller ones.
+/// The latest deletions whose keys are still missing, large ones first.
 async fn not_undone(client: &Client) -> Result<Vec<Deletion>, ClientError> {
     let (all, mut open) = (KeyRange::prefix(Bytes::new()), Vec::new());
-    for keys_min in [0, 1] {
+    let mut seen = BTreeSet::new();
+    for (keys_min, limit) in SIZES {
         let search = DeletionsRequest {
             key: all.start.clone(),
             range_end: all.wire_end(),
             keys_min,
-            limit: EXAMINED_MAX,
+            limit,
             ..DeletionsRequest::default()
         };
         for found in client.deletions(search).await?.deletions {
-            if open.len() < NAMED_MAX && is_open(client, &found).await? {
+            if seen.insert(found.last_revision) && is_open(client, &found).await? {
                 open.push(found);
             }
-        }
-        if !open.is_empty() {
-            break;
         }
     }
     Ok(open)

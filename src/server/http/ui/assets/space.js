@@ -52,18 +52,20 @@ function storeUsage(frame) {
 
 const advisesCompaction = (/** @type {string} */ kind) => kind.startsWith("quota-") || kind === "prefix-quota-low";
 /**
- * The latest deletions that a compaction would make permanent: mass deletions, or else smaller ones.
+ * The latest deletions that a compaction would make permanent, large ones first. Each size is searched on its own, so that
+ * none can hide another.
  * @param {Frame} frame
  */
 async function loadAtStake({ compacted }) {
-  for (const min of [0, 1]) {
+  /** @type {Map<number, Deletion>} */
+  const found = new Map();
+  for (const min of [100, 10, 1]) {
     const { list } = await deletionsOf("", undefined, Math.max(0, compacted), min);
-    const newest = list.slice(0, 10);
-    await Promise.all(newest.map((one) => checkUndone(one)));
-    const open = newest.filter((one) => !one.undone);
-    if (open.length) return open.slice(0, 3);
+    for (const one of list.slice(0, min > 1 ? 10 : 3)) if (!found.has(one.last)) found.set(one.last, one);
   }
-  return [];
+  const all = [...found.values()];
+  await Promise.all(all.map((one) => checkUndone(one)));
+  return all.filter((one) => !one.undone);
 }
 /** What `loadAtStake` last found, for which user, and at which revisions. */
 const atStake = { list: /** @type {Deletion[]} */ ([]), user: "", revisions: "", after: 0 };
@@ -81,7 +83,10 @@ function deletionsAtStake(frame) {
   return user === atStake.user ? atStake.list : [];
 }
 /** @param {Deletion[]} list */
-const atStakeText = (list) => list.length > 0 && `Not undone yet: ${list.map(deletionText).join("; ")}.`;
+function atStakeText(list) {
+  const more = list.length > 3 ? [`and ${list.length - 3} more`] : [];
+  return list.length > 0 && `Not undone yet: ${[...list.slice(0, 3).map(deletionText), ...more].join("; ")}.`;
+}
 /** @param {Deletion[]} list */
 const undoLinks = (list) =>
   list.map((one) =>
