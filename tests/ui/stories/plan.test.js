@@ -160,6 +160,20 @@ test("an undo that stopped halfway can be continued with its choices, and taken 
   assert.deepEqual([await member.countOf("part/"), await member.get(name(200))], [1, "theirs"]);
 });
 
+test("a retry after a lost response says that the undo has finished", async () => {
+  await accident("lost/", 120);
+  await look(store.url, `#history/lost/@${store.revision - 1}`, async (page) => {
+    await review(page, "Restore 120 keys…");
+    await page.getByRole("checkbox", { name: "lost/00007" }).uncheck();
+    await page.route(UNDO, (route) => route.fetch().then(() => route.abort()), { times: 1 });
+    await click(page, "Undo changes");
+    await page.getByText("More keys may have been written").waitFor();
+    await click(page, "Try again…");
+    await page.getByText(/Nothing was left to write.*You left out 1 key/).waitFor();
+  });
+  assert.equal(await store.countOf("lost/"), 119);
+});
+
 test("a running undo asks before it is left, and its outcome stays in every view", async () => {
   await accident("running/", 300);
   await look(store.url, "#history/running/", async (page) => {

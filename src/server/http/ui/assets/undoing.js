@@ -65,8 +65,10 @@ async function reviewUndo(draft, { preview, earlier } = {}) {
   if (undoing.running) throw new Error("another undo is still running");
   if (address !== location.hash.split("@")[0] || openDialogs().length) return;
   undoing.reviewed = plan;
-  const keys = await confirmUndo(plan, rows, obstacles);
-  if (!keys) return;
+  // If an attempt has finished but its response was lost, the user only needs the result.
+  const isFinished = earlier && rows.every((row) => !row.reverted || except.has(row.key));
+  const keys = isFinished ? 0 : await confirmUndo(plan, rows, obstacles);
+  if (!keys && !isFinished) return;
   const { written = 0, revisions = [], leased = [] } = earlier ?? {};
   // Don't wait, because the button that started this must not stay busy.
   attempt(() => runUndo({ plan, chosen: written + keys, written, revisions: [...revisions], leased: [...leased] }));
@@ -197,10 +199,11 @@ function undoneNotice(run, { checked, ...done }) {
         ? "No keys are missing now."
         : "All keys match that revision now.";
   const isGood = checked.complete && checked.differing === checked.deselected && !earlier && !run.leased.length;
+  const nothing = plan.rest_of ? "Nothing was left to write." : "Nothing was written.";
   return el(
     "div",
     { class: isGood ? "notice good" : "notice" },
-    el("b", written ? `${keys(written)} reverted to revision ${grouped(plan.from)}.` : "Nothing was written."),
+    el("b", written ? `${keys(written)} reverted to revision ${grouped(plan.from)}.` : nothing),
     " ",
     prose(
       written > 0 && `The last write was revision ${grouped(run.revisions.at(-1) ?? done.revision)}.`,
