@@ -115,6 +115,28 @@ fn team_undoes_the_deletion_of_a_full_prefix_but_not_again_and_again() {
 }
 
 #[test]
+fn preview_warns_if_the_quota_leaves_no_way_back() {
+    let server = Server::started(&FLAGS);
+    let root = User(&server, "");
+    fill(&server, "app/", 50, &"v".repeat(900));
+    root.text(&["quota", "set", "app/", "50kB"]);
+    let full = root.delete("app/");
+    let empty = root.revision().to_string();
+    let warnings = |to: &str| {
+        let output = root.output(&["revert", "--dry-run", "--prefix", "app/", "--to", to]);
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let warning = "an administrator would have to raise the quota";
+    assert!(!warnings(&full).contains(warning));
+    root.revert(&["--to", &full]);
+    // The reserve holds one more copy of the data, but not its deletions too.
+    root.text(&["put", "app/more", &"v".repeat(2400)]);
+    assert!(warnings(&empty).contains(warning));
+    root.revert(&["--to", &empty]);
+    root.is_refused(&["--to", &(root.revision() - 1).to_string()]);
+}
+
+#[test]
 fn revert_from_a_snapshot_replaces_most_of_a_quota_but_cannot_exceed_it() {
     let server = Server::started(&FLAGS);
     let (root, file) = (
@@ -251,7 +273,14 @@ fn doctor_names_the_deletion_that_a_compaction_would_make_permanent_until_it_is_
     let root = User(&server, "");
     fill(&server, "app/", 20, &"v".repeat(851));
     root.text(&["quota", "set", "app/", "20kB"]);
+    fill(&server, "other/", 100, "");
     root.delete("app/");
+    // Neither a larger deletion nor many smaller ones may hide it.
+    root.delete("other/");
+    for folder in 0..12 {
+        root.text(&["put", &format!("{folder}/key"), ""]);
+        root.delete(&format!("{folder}/"));
+    }
     let report = || String::from_utf8(root.output(&["doctor"]).stdout).unwrap();
     let text = report();
     let named = "deleted 20 keys under app/. To undo that before you compact: quorate ";
@@ -262,5 +291,5 @@ fn doctor_names_the_deletion_that_a_compaction_would_make_permanent_until_it_is_
     assert_eq!(root.count("app/"), 20);
     let text = report();
     assert!(text.contains("[prefix-quota-low]"), "{text}");
-    assert!(!text.contains("To undo that"), "{text}");
+    assert!(!text.contains(named), "{text}");
 }

@@ -30,6 +30,8 @@ struct Forbidden {
 pub struct Obstacles {
     /// One text for each obstacle, with the way past it. If there are none, the undo can begin.
     pub texts: Vec<String>,
+    /// One text for each quota that would have no room left to reverse this undo. They don't stop it.
+    pub warnings: Vec<String>,
     /// How many of the plan's keys the user can and can't write.
     pub allowed_keys: u64,
     pub forbidden_keys: u64,
@@ -53,6 +55,8 @@ struct Forecast {
     quota: Quota,
     needed_as_write: u64,
     needed_as_undo: u64,
+    /// The versions that the undo overwrites or deletes.
+    ended: u64,
 }
 
 /// What the undo adds to the cluster's size.
@@ -126,6 +130,25 @@ impl Forecast {
         quota.live_bytes = live.saturating_sub(cost.ended);
         // What moves on into the reserve doesn't change the sum that limits an undo.
         quota.old_bytes += cost.ended + cost.deletion;
+        self.ended += cost.ended;
+    }
+
+    fn warning(&self, has_reserve: bool) -> Option<String> {
+        let quota = &self.quota;
+        let purpose = match has_reserve {
+            true => Purpose::Undo,
+            false => Purpose::Write,
+        };
+        // The live keys go back to a size that they have had, so only the sum matters.
+        let used = quota.live_bytes + quota.old_bytes + self.ended;
+        let needed = purpose.limit_needed(0, used, quota.reserved_bytes);
+        (self.ended > 0 && needed > quota.limit_bytes).then(|| {
+            format!(
+                "To get back the values that this removes, an administrator would have to raise the quota of {} to {}.",
+                quoted(&quota.prefix),
+                at_least(needed),
+            )
+        })
     }
 
     fn obstacle(&self, has_reserve: bool) -> Option<String> {
@@ -225,6 +248,7 @@ impl Plan {
             quota: quota.clone(),
             needed_as_write: 0,
             needed_as_undo: 0,
+            ended: 0,
         }));
         let mut growth = Growth::default();
         let has_reserve = limits.feature_level >= UNDO_RESERVE;
@@ -263,6 +287,7 @@ impl Plan {
         let quotas = forecasts.iter().filter_map(|it| it.obstacle(has_reserve));
         found.texts = Vec::from_iter(permission.into_iter().chain(quotas));
         found.texts.extend(growth.obstacles(&limits));
+        found.warnings = Vec::from_iter(forecasts.iter().filter_map(|it| it.warning(has_reserve)));
         Ok(found)
     }
 }

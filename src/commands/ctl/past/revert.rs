@@ -121,6 +121,9 @@ async fn reject_if_blocked(
 ) -> Result<(), Failure> {
     let found = plan.obstacles(cluster, 1).await?;
     if found.texts.is_empty() {
+        for warning in &found.warnings {
+            complain(&format!("Warning: {warning}"));
+        }
         return Ok(());
     }
     if found.forbidden_keys > 0 && found.allowed_keys > 0 {

@@ -321,6 +321,7 @@ pub(super) async fn obstacles(
     let found = found.map_err(status_of)?;
     Ok(json!({
         "texts": found.texts,
+        "warnings": found.warnings,
         "allowed_keys": found.allowed_keys,
         "forbidden_keys": found.forbidden_keys,
         "forbidden": Vec::from_iter(found.forbidden.iter().map(|key| text(key))),

@@ -2,7 +2,7 @@
 
 /**
  * `forbidden` lists the first of the `forbidden_keys` that the user can't write, in base64.
- * @typedef {{texts: string[], allowed_keys: number, forbidden_keys: number, forbidden: string[]}} Obstacles
+ * @typedef {{texts: string[], warnings: string[], allowed_keys: number, forbidden_keys: number, forbidden: string[]}} Obstacles
  */
 
 /**
@@ -31,6 +31,7 @@ function obstacleNotice(plan, first, deselected) {
     const isListed = writes() && known.forbidden.length === forbidden;
     put(
       notice,
+      !texts.length && known.warnings.map((text) => el("p", { class: "notice" }, text)),
       texts.length > 0 &&
         el(
           "div",
