@@ -47,8 +47,7 @@ pub(super) fn behind(config: &Config, shortfall: Shortfall) -> String {
     format!(
         "--force-new-cluster would lose writes: this member is at about revision {own}, but the archive reaches \
          {archived}. To keep them, move this data directory aside, remove the flag, and restore the archive, either \
-         automatically or with `quorate snapshot restore URL --line {line}`. To lose them and reuse their revisions, \
-         add {}",
+         automatically or with `quorate snapshot restore URL --line {line}`. To lose them, add {}",
         keep_own_setting(config, shortfall_code(shortfall))
     )
 }
