@@ -82,8 +82,10 @@ async fn assert_row(cluster: &Cluster, number: usize, state: &str) {
         Err(status) => status.to_string(),
     };
     let expected = row(state);
+    // A member that has just restarted rejects every call, until it knows that it is stranded.
     eventually(state, async || {
-        (handling("read").await == expected[1]).then_some(())
+        let reads = [handling("read").await, handling("serializable read").await];
+        (reads[..] == expected[1..3]).then_some(())
     })
     .await;
     let mut seen = Vec::new();
