@@ -162,7 +162,8 @@ test("an undo that stopped halfway can be continued with its choices, and taken 
 
 test("a retry after a lost response says that the undo has finished", async () => {
   await accident("lost/", 120);
-  await look(store.url, `#history/lost/@${store.revision - 1}`, async (page) => {
+  /** @param {import("playwright-core").Page} page */
+  async function story(page) {
     await review(page, "Restore 120 keys…");
     await page.getByRole("checkbox", { name: "lost/00007" }).uncheck();
     await page.route(UNDO, (route) => route.fetch().then(() => route.abort()), { times: 1 });
@@ -170,7 +171,8 @@ test("a retry after a lost response says that the undo has finished", async () =
     await page.getByText("More keys may have been written").waitFor();
     await click(page, "Try again…");
     await page.getByText(/Nothing was left to write.*You left out 1 key/).waitFor();
-  });
+  }
+  await look(store.url, `#history/lost/@${store.revision - 1}`, story, { expected: /ERR_FAILED/ });
   assert.equal(await store.countOf("lost/"), 119);
 });
 
