@@ -11,7 +11,7 @@ import { cluster, look, shot } from "../browser.js";
 const expected = /status of 403/;
 const button = (/** @type {Page} */ page, /** @type {string} */ name) => page.getByRole("button", { name, exact: true });
 
-test("a team undoes its deletion in a nearly full prefix, and is told what a second undo needs", async (t) => {
+test("a team can undo a deletion in a nearly full prefix, and a second undo asks for more quota", async (t) => {
   const [store] = await cluster(t);
   const setQuota = (/** @type {string} */ size) => store.secured?.shell(`quorate quota set shop/ '${size}'`, "");
   await store.addUser("shop", ["READWRITE", "shop/", "shop0"]);
