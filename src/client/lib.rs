@@ -6,6 +6,7 @@
 //! | file | for applications |
 //! |---|---|
 //! | [`options`] | connecting |
+//! | [`members`] | following the member list |
 //! | [`keys`] [`transaction`] [`update`] | calls in one line; the builder; a read-modify-write |
 //! | [`feed`] [`mirror`] | lists and changes as streams; a local copy of a prefix |
 //! | [`lock`] [`election`] | locks and elections that renew themselves |
@@ -41,6 +42,7 @@ mod lease;
 mod link;
 mod lock;
 mod login;
+mod members;
 mod mirror;
 mod options;
 mod origin;

@@ -39,7 +39,7 @@ impl Client {
     }
 
     /// Gets the token for the next call, logging in if needed. Gives up after the call timeout.
-    async fn identity(&self) -> Result<Identity, ClientError> {
+    pub(super) async fn identity(&self) -> Result<Identity, ClientError> {
         let deadline = self.deadline();
         let asked = tokio::time::timeout_at(deadline, self.identity_by(deadline));
         asked.await.unwrap_or(Err(ClientError::TimedOut))

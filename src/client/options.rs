@@ -32,6 +32,7 @@ pub struct Options {
     token: Option<String>,
     dial_timeout: Duration,
     timeout: Duration,
+    follows_members: bool,
 }
 
 impl Client {
@@ -47,9 +48,9 @@ impl Client {
 
     /// Waits until one member responds. Later calls avoid each of the other endpoints until it has responded too.
     async fn find_member(&self) -> Result<(), ClientError> {
-        let began = Instant::now();
-        self.connections().iter().for_each(|it| it.avoid());
-        let first = self.connections().iter().map(async |connection| {
+        let (began, connections) = (Instant::now(), self.connections());
+        connections.iter().for_each(|it| it.avoid());
+        let first = connections.iter().map(async |connection| {
             loop {
                 let tested = connection.clone();
                 // Run the test in its own task, so that it finishes even if another member responds first.
@@ -81,6 +82,7 @@ impl Options {
             token: None,
             dial_timeout: DIAL_TIMEOUT,
             timeout: CALL_TIMEOUT,
+            follows_members: false,
         }
     }
 
@@ -149,6 +151,12 @@ impl Options {
         self
     }
 
+    /// Also uses the members that join later, and stops using those that are removed.
+    pub fn follow_members(mut self) -> Self {
+        self.follows_members = true;
+        self
+    }
+
     /// Waits until a member responds, and logs in. If none responds in time, the error says what happened at each.
     pub async fn connect(self) -> Result<Client, ClientError> {
         let has_files = self.tls.trusted_ca_file.is_some() || self.tls.certificate.is_some();
@@ -171,11 +179,14 @@ impl Options {
         let network = tls.over(env.network);
         let mut client = Client::new(&network, &endpoints, self.dial_timeout, self.timeout)
             .with_certificate_shown(has_certificate);
-        let found = timeout(self.timeout, client.find_member()).await;
-        found.map_err(|_| client.unreachable())??;
         if let Some(credentials) = credentials {
             client = client.with_credentials(credentials);
         }
+        if self.follows_members {
+            client = client.following_members();
+        }
+        let found = timeout(self.timeout, client.find_member()).await;
+        found.map_err(|_| client.unreachable())??;
         client.authenticate().await?;
         Ok(client)
     }

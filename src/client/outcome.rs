@@ -100,7 +100,8 @@ impl Client {
 
     /// Says why the endpoints can't be reached.
     pub(super) fn unreachable(&self) -> ClientError {
-        let failures = self.connections().iter().filter_map(|connection| {
+        let connections = self.connections();
+        let failures = connections.iter().filter_map(|connection| {
             Some(format!("{}: {}", connection.address, connection.failure()?))
         });
         match Vec::from_iter(failures).join("; ") {

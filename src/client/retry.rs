@@ -17,6 +17,7 @@ use std::future::{Future, pending};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Response, Status};
@@ -38,12 +39,14 @@ const HEDGE_AFTER: Duration = Duration::from_millis(500);
 /// Talks to a cluster through any of its members. Clones are cheap, and share their connections and their login.
 #[derive(Clone)]
 pub struct Client {
-    connections: Arc<[Arc<Connection>]>,
+    pub(super) connections: Arc<parking_lot::Mutex<Connections>>,
+    /// The task that follows the member list. Its own clone of the client lacks this.
+    pub(super) follower: Option<Arc<JoinSet<()>>>,
     /// The endpoint that the next call tries first.
     next: Arc<AtomicUsize>,
     /// If set, every unary call tries this endpoint first instead.
     preferred: Arc<parking_lot::Mutex<Option<usize>>>,
-    dialer: Arc<Dialer>,
+    pub(super) dialer: Arc<Dialer>,
     /// All calls share their pauses, so that a new call during a long outage doesn't start again with short ones.
     backoff: Arc<parking_lot::Mutex<Backoff>>,
     pub(super) timeout: Duration,
@@ -53,6 +56,7 @@ pub struct Client {
     pub(super) response_bytes_max: usize,
 }
 
+type Connections = Arc<[Arc<Connection>]>;
 type Observer = Arc<dyn Fn(&str, &str) + Send + Sync>;
 
 /// When a call can be retried. The calls are classified as in etcd's own client.
@@ -92,11 +96,10 @@ impl Client {
             has_alternatives: endpoints.len() > 1,
             has_certificate: false,
         };
+        let connections = endpoints.iter().map(|it| Connection::new(it, &dialer));
         Self {
-            connections: endpoints
-                .iter()
-                .map(|it| Connection::new(it, &dialer))
-                .collect(),
+            connections: Arc::new(Connections::from_iter(connections).into()),
+            follower: None,
             next: Arc::default(),
             preferred: Arc::default(),
             // Half as long, so that a call's last attempt still has time to report the member's error.
@@ -124,13 +127,22 @@ impl Client {
         self.with_dialer(|it| it.has_certificate = is_shown)
     }
 
-    fn with_dialer(mut self, change: impl FnOnce(&mut Dialer)) -> Self {
+    pub(super) fn with_dialer(mut self, change: impl FnOnce(&mut Dialer)) -> Self {
         change(Arc::make_mut(&mut self.dialer));
-        let old = self.connections.iter();
-        self.connections = old
-            .map(|it| Connection::new(&it.address, &self.dialer))
-            .collect();
+        let old = self.connections();
+        let new = old
+            .iter()
+            .map(|it| Connection::new(&it.address, &self.dialer));
+        self.connections = Arc::new(Connections::from_iter(new).into());
         self
+    }
+
+    /// A clone that has no other endpoint.
+    pub(super) fn with_only(&self, connection: &Arc<Connection>) -> Self {
+        Self {
+            connections: Arc::new(Connections::from([connection.clone()]).into()),
+            ..self.clone()
+        }
     }
 
     /// Makes unary calls try the endpoint at `index` first, instead of each endpoint in turn.
@@ -188,26 +200,27 @@ impl Client {
         }
     }
 
-    pub(super) fn connections(&self) -> &[Arc<Connection>] {
-        &self.connections
+    pub(super) fn connections(&self) -> Connections {
+        self.connections.lock().clone()
     }
 
     /// The first endpoint from `next` on that isn't avoided, unless all are. Moves `next` past it.
-    fn pick(&self, next: &mut usize) -> &Arc<Connection> {
-        let (first, count) = (*next % self.connections.len(), self.connections.len());
+    fn pick(&self, next: &mut usize) -> Arc<Connection> {
+        let connections = self.connections();
+        let (first, count) = (*next % connections.len(), connections.len());
         let mut turns = (first..count).chain(0..first);
-        let picked = turns.find(|at| !self.connections[*at].is_avoided());
+        let picked = turns.find(|at| !connections[*at].is_avoided());
         *next = picked.unwrap_or(first) + 1;
-        &self.connections[*next - 1]
+        connections[*next - 1].clone()
     }
 
     pub(super) fn endpoint_count(&self) -> usize {
-        self.connections.len()
+        self.connections.lock().len()
     }
 
     /// Like [`Self::endpoint_count`], but counts each address of a name.
     pub(super) fn machine_count(&self) -> usize {
-        self.connections.iter().map(|it| it.machines()).sum()
+        self.connections().iter().map(|it| it.machines()).sum()
     }
 
     pub(super) fn dial_timeout(&self) -> Duration {
@@ -232,7 +245,11 @@ impl Client {
     /// Waits between two rounds over the endpoints. Returns how long it paused for members that did respond.
     async fn pause_round(&self) -> Duration {
         let began = Instant::now();
-        let dials: Option<Vec<_>> = self.connections.iter().map(|it| it.waits_until()).collect();
+        let dials: Option<Vec<_>> = self
+            .connections()
+            .iter()
+            .map(|it| it.waits_until())
+            .collect();
         match dials.into_iter().flatten().min() {
             // No endpoint is connected, and the dials have their own backoff.
             Some(next_dial) => {
@@ -250,7 +267,7 @@ impl Client {
     /// So one member that is down can't hide a rejection, and one that is misconfigured can't turn an outage into one.
     pub(super) fn check_admitted(&self, since: Instant) -> Result<(), ClientError> {
         let mut rejections = Vec::new();
-        for connection in self.connections() {
+        for connection in &*self.connections() {
             match connection.failed_since(since) {
                 Some(Some(why)) => rejections.push(format!("{}: {why}", connection.address)),
                 Some(None) => {}
@@ -311,12 +328,12 @@ impl Client {
         let mut next = self.next.fetch_add(1, Ordering::Relaxed);
         for attempt in 0_usize.. {
             self.check_admitted(since)?;
-            if attempt > 0 && attempt.is_multiple_of(self.connections.len()) {
+            if attempt > 0 && attempt.is_multiple_of(self.endpoint_count()) {
                 self.pause_round().await;
             }
             let connection = self.pick(&mut next);
             if let Some(link) = connection.link(Purpose::Stream).await {
-                return Ok((connection.clone(), link));
+                return Ok((connection, link));
             }
         }
         unreachable!("the attempts do not end")
@@ -341,7 +358,7 @@ impl Client {
         for attempt in 0.. {
             if attempt > 0 {
                 self.check_admitted(deadline - self.timeout)?;
-                if attempt % self.connections.len() == 0 {
+                if attempt % self.endpoint_count() == 0 {
                     tally.paused += self.pause_round().await;
                 }
             }
@@ -382,7 +399,7 @@ impl Client {
                 }
                 Err(status) => status,
             };
-            self.observe(connection, &link, &status);
+            self.observe(&connection, &link, &status);
             let is_rejected = link.channel.admission.rejection().is_some();
             if was_never_sent(&status) || (is_rejected && repeat == Repeat::WhileUnavailable) {
                 continue;

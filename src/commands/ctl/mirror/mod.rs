@@ -151,7 +151,7 @@ fn destination_flags(source: &Global, options: &MakeMirror) -> Result<Global, Fa
 async fn connect(session: &Session) -> Result<Client, Failure> {
     session.client().await?;
     let timeout = session.global.command_timeout.unwrap_or(TIMEOUT);
-    session.client_with_timeout(&session.global.endpoints, timeout)
+    session.lasting_client(timeout)
 }
 
 /// Fails if the destination has lost what it had at the time of `before`. A proxy can leave out the cluster's ID.

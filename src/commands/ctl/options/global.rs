@@ -17,6 +17,9 @@ pub struct Global {
     #[arg(long, global = true, default_value = ENDPOINT)]
     #[arg(value_delimiter = ',')]
     pub endpoints: Vec<String>,
+    /// Also use the members that join later, and stop using those that are removed
+    #[arg(long, global = true)]
+    pub(crate) follow_members: bool,
     /// Set the output format
     #[arg(short = 'w', long, global = true, default_value = "simple")]
     pub(crate) write_out: String,

@@ -96,7 +96,7 @@ impl Session {
         if let Some(client) = self.client.get() {
             return Ok(client);
         }
-        let client = self.client_of_all(&self.global.endpoints)?;
+        let client = self.lasting_client(self.global.timeout())?;
         let known = client.authenticate().await;
         known.map_err(|error| Failure {
             code: 2,
@@ -110,6 +110,19 @@ impl Session {
     pub(super) async fn changing_client(&self) -> Result<&Client, Failure> {
         self.must_print(&Answer::changed(None, ""))?;
         self.client().await
+    }
+
+    /// A client for any member of the cluster, which follows the member list if the flags say so.
+    pub(super) fn lasting_client(&self, timeout: Duration) -> Result<Client, Failure> {
+        let endpoints = &self.global.endpoints;
+        let client = self.client_with_timeout(endpoints, timeout)?;
+        // A command on an admin socket is meant for that one member.
+        Ok(
+            match self.global.follow_members && !are_admin_sockets(endpoints) {
+                true => client.following_members(),
+                false => client,
+            },
+        )
     }
 
     /// A client for one endpoint, with its own deadline.
