@@ -250,7 +250,7 @@ locate_inputs() {
     done
 }
 
-OWN_CRATES=(archive base bitnami client ctl dev diagnosis etcd-files kubectl node raft server store undo)
+OWN_CRATES=(archive base bitnami client ctl dev diagnosis directory etcd-files etcd-requests kubectl node raft server store undo)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
 # load. What did not change since the last time is not compiled again. Our own crates get level 1, because level 2 takes much

@@ -26,7 +26,7 @@
 //! | [`upgrade`] | raises the feature level, a week after an upgrade |
 //! | [`times`] [`archive_monitor`] [`inspection`] [`mtu_check`] | revision timestamps; archive lag; data for the status page |
 //! | [`upkeep`] | maintenance on Raft's runtime: snapshots, purging the log, freeing space |
-//! | [`lifecycle`] | the data directory, the first start, joining; consensus from start to close |
+//! | [`lifecycle`] | the first start, joining; consensus from start to close |
 //! | [`handle`] | [`Node`] |
 //! | [`queues`] [`archive`] [`background`] | queue levels; uploading the log; tasks that use the node's API |
 //!
@@ -92,13 +92,12 @@ pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
 pub use leases::{LeaseOverview, LeaseSummary, Leases, TimeToLive};
 pub use lifecycle::{
-    ClusterExists, Ended, InitialCluster, Joining, NewCluster, NewClusterFlags, PodCheck, Progress,
-    Running, StartMode, Startup, check_nothing_is_misplaced, data_dir, disk_advice, run,
-    surveyed_history,
+    ClusterExists, Ended, Joining, PodCheck, Progress, Running, StartMode, Startup, disk_advice,
+    run,
 };
 pub use membership::{
     Member, Membership, MoveFailure, Reconfiguration, ReconfigureError, Reconfigurer, Refused,
-    Rules, first_eight, has_outdated_urls, proof,
+    Rules, has_outdated_urls, proof,
 };
 pub use meters::NodeMeters;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};
@@ -109,9 +108,7 @@ pub use read::{
     MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads,
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
-pub use times::{Note, Times, write_times};
-pub use upgrade::{
-    MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus, store_hold, stored_hold,
-};
+pub use times::{Note, Times};
+pub use upgrade::{MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus};
 pub use upkeep::Compactor;
 pub use watch::{EventReader, WatchStream, Watches};

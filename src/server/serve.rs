@@ -6,7 +6,7 @@ use super::ports::{Ports, SharedPorts};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
 use crate::loops::raft_loop::RaftLoop;
-use crate::start::from_archive::repair;
+use crate::start::archive_repair;
 use crate::start::{
     DirectoryId, Recovery, Start, decide, prepare_to_join, revocations, stateful_set,
 };
@@ -190,7 +190,7 @@ impl Member<'_> {
         let start = &self.start;
         let startup = Startup {
             mode,
-            archive: repair::source(start),
+            archive: archive_repair::source(start),
             bucket_env: start.env.clone(),
             likely_peers: stateful_set::likely_peers(start.config),
             upgraded_ms: runs::upgraded_ms(&self.vitals.process.runs),

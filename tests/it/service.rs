@@ -5,9 +5,8 @@ use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use quorate_node::{
-    self as node, Availability, InitialCluster, NewCluster, Node, Progress, StartMode,
-};
+use quorate_directory::{InitialCluster, NewCluster};
+use quorate_node::{self as node, Availability, Node, Progress, StartMode};
 use quorate_store::state_machine::{Caller, Command as LogCommand};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};

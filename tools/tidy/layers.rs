@@ -87,8 +87,16 @@ fn io_and_system_apis_are_used_only_in_their_designated_modules() {
 /// A member that is embedded in another program notices a task's panic only if `env::tasks` started the task.
 #[test]
 fn members_start_their_tasks_in_one_place() {
-    let crates =
-        ["base", "store", "raft", "node", "server", "companions"].map(|it| root().join(it));
+    let crates = [
+        "base",
+        "store",
+        "raft",
+        "directory",
+        "node",
+        "server",
+        "companions",
+    ]
+    .map(|it| root().join(it));
     let mut files = production();
     files.retain(|path| {
         crates.iter().any(|it| path.starts_with(it)) && !path.ends_with("env/tasks.rs")

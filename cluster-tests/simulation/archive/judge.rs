@@ -14,7 +14,7 @@ use lab_judges::record::timeline::Sample;
 use lab_judges::workload::Workload;
 use quorate_archive::coverage::Stretch;
 use quorate_archive::{ArchiveLine, Goal, LogName, Point, names};
-use quorate_server::start::from_archive::first_hole;
+use quorate_directory::from_archive::first_hole;
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};

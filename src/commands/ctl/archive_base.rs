@@ -5,7 +5,7 @@ use anyhow::anyhow;
 use quorate_archive::requests::Reason;
 use quorate_archive::{ArchiveLine, Bucket, choice, descent};
 use quorate_base::env::Env;
-use quorate_server::start::from_archive::{self, RestoreError};
+use quorate_directory::from_archive::{self, RestoreError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

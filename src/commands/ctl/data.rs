@@ -23,13 +23,13 @@ use quorate_base::config::{
 };
 use quorate_base::env::{Env, private};
 use quorate_base::types::HexId;
-use quorate_etcd_files::{EtcdError, HashKv, Imported};
-use quorate_node::data_dir::is_etcds;
-use quorate_server::start::from_etcd::EtcdDataDir;
-use quorate_server::start::restore::{
+use quorate_directory::data_dir::is_etcds;
+use quorate_directory::from_etcd::EtcdDataDir;
+use quorate_directory::restore::{
     Made, Restore, hash_kv, inspect, is_written_by_etcd, make, restore, restore_to_the_clock,
     restore_with_bump,
 };
+use quorate_etcd_files::{EtcdError, HashKv, Imported};
 use quorate_store::backup::Report;
 use quorate_store::backup::Summary;
 use std::ffi::OsString;

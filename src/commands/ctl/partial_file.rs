@@ -5,7 +5,7 @@
 //! lock removes or renames a file.
 
 use quorate_base::env::{Disk, DiskFile, Env};
-use quorate_node::data_dir::sync_parent;
+use quorate_directory::data_dir::sync_parent;
 use rustix::fs::{FlockOperation, flock, fstat};
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;

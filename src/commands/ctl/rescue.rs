@@ -5,7 +5,7 @@ use super::outcome::{Done, Failure};
 use clap::Args;
 use quorate_base::env::Env;
 use quorate_base::types::{KeyRange, RangeEnd};
-use quorate_server::start::rescue::{Choices, rescue};
+use quorate_directory::rescue::{Choices, rescue};
 use std::path::PathBuf;
 
 const PARTIAL: u8 = 6;

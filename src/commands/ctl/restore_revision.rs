@@ -5,7 +5,7 @@ use quorate_archive::Bucket;
 use quorate_archive::revisions::{Restorer, UsedRevisions};
 use quorate_base::config::Config;
 use quorate_base::types::Revision;
-use quorate_node::{InitialCluster, NewCluster};
+use quorate_directory::{InitialCluster, NewCluster};
 
 /// The flags `--bump-revision`, `--continue-at` and `--keep-revisions`.
 #[derive(Clone, Copy)]

@@ -11,10 +11,10 @@ use quorate_archive::requests::Reason;
 use quorate_archive::{ArchiveLine, Bucket, BucketError, Goal, choice, names};
 use quorate_base::env::{Env, disk};
 use quorate_base::types::ClusterId;
+use quorate_directory::from_archive::{self, Gap, RestoreError};
 use quorate_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, RangeRequest, ResponseHeader, StatusRequest,
 };
-use quorate_server::start::from_archive::{self, Gap, RestoreError};
 use quorate_store::mvcc::KeyCensus;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use serde_json::{Value, json};

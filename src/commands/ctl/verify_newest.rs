@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use quorate_archive::requests::Reason;
 use quorate_archive::{ArchiveLine, Bucket, names};
 use quorate_base::env::Env;
-use quorate_server::start::from_archive::RestoreError;
+use quorate_directory::from_archive::RestoreError;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 

@@ -5,8 +5,8 @@
 use anyhow::{Result, anyhow, ensure};
 use flate2::bufread::MultiGzDecoder;
 use quorate_base::env::{Disk, DiskFile, disk};
+use quorate_directory::restore::open_as_etcd;
 use quorate_etcd_files::bbolt::page::{Meta, ParsedMeta};
-use quorate_server::start::restore::open_as_etcd;
 use quorate_store::backup::begins_as_ours;
 use std::io::{self, BufRead, BufReader, BufWriter, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::Path;

@@ -32,7 +32,7 @@
 //! | [`succession`] | whether a member's data was replaced by a restore, or is behind the archive |
 //! | [`retention`] | deleting old chapters |
 //!
-//! `src/node/archive/` writes the archive, and `src/server/start/from_archive/` restores it.
+//! `src/node/archive/` writes the archive, and `src/directory/from_archive/` restores it.
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 pub mod bucket;

@@ -5,7 +5,7 @@ use super::verdict::Finding;
 use anyhow::{Context, bail};
 use quorate_base::env::{Disk, directory};
 use quorate_base::telemetry::time_text;
-use quorate_node::data_dir::{Contents, LOCK, may_be_data, mixture, read_identity};
+use quorate_directory::data_dir::{Contents, LOCK, may_be_data, mixture, read_identity};
 use quorate_raft::{Survey, check_formats};
 use std::path::Path;
 use std::sync::Arc;

@@ -7,7 +7,7 @@
 use quorate_base::env::directory::{self, Claim};
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, Env};
-use quorate_node::data_dir::{IDENTITY, LOCK, read_identity};
+use quorate_directory::data_dir::{IDENTITY, LOCK, read_identity};
 use quorate_proto::peer::Restarts;
 use quorate_raft::{check_formats, supported_level};
 use serde::{Deserialize, Serialize};

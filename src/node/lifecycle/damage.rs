@@ -1,9 +1,9 @@
 //! Recognizes the errors that a repair can fix, and keeps the record of repairs.
 
-use super::data_dir::DataDir;
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Clock, Disk, Env};
 use quorate_base::mark::reached;
+use quorate_directory::data_dir::DataDir;
 use quorate_proto::peer::RepairReport;
 use quorate_raft::{Pins, RepairStatus, StateDir, failure_behind};
 use quorate_store::state_machine::StateOptions;

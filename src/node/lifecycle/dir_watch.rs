@@ -2,10 +2,10 @@
 //!
 //! Writes to open files still succeed then, so the member would keep acknowledging entries that no restart can find.
 
-use super::data_dir::{IDENTITY, LOCK};
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, LostFile, Worker};
 use quorate_base::mark::reached;
+use quorate_directory::data_dir::{IDENTITY, LOCK};
 use quorate_raft::{Consensus, Pins, Snapshots, StateDir};
 use quorate_store::state_machine::StateOptions;
 use serde::de::IgnoredAny;

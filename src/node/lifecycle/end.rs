@@ -2,7 +2,6 @@
 
 use super::bootstrap::ClusterExists;
 use super::damage::Damaged;
-use super::data_dir::DataDir;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;
 use super::removal::{self, Dismissal};
@@ -11,6 +10,7 @@ use crate::membership::hand_over;
 use quorate_base::config::Config;
 use quorate_base::env::LostFile;
 use quorate_base::mark::reached;
+use quorate_directory::data_dir::DataDir;
 use quorate_raft::{Consensus, FatalError, Links, REMOVED, Stopped};
 use quorate_store::storage::Failure;
 use std::time::Duration;

@@ -4,11 +4,11 @@
 //! before `DirWatch` has noticed the loss.
 
 use super::damage::{Damaged, is_full_disk};
-use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
 use quorate_base::mark::reached;
+use quorate_directory::data_dir::{DataDir, LOCK};
 use quorate_store::storage::Ballast;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

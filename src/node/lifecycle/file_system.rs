@@ -1,10 +1,10 @@
 //! Tests the file system operations that a member will need. Many are first used by a snapshot or a restart, and a
 //! failure that late would strand the data that the member has accepted.
 
-use super::data_dir::IDENTITY;
 use anyhow::Context;
 use quorate_base::env::Disk;
 use quorate_base::env::disk::is_full;
+use quorate_directory::data_dir::IDENTITY;
 use std::io;
 use std::path::Path;
 

@@ -8,8 +8,6 @@
 //! Pods often can't reach each other for half a minute, until DNS knows their new addresses. So silence isn't enough
 //! for a pod: its [`PodCheck`] must also account for every other pod.
 
-use super::commit_mark;
-use super::data_dir::{DataDir, IdentityFile};
 use super::newer_data::keep_own_setting;
 use super::progress::Progress;
 use super::start_mode::PodCheck;
@@ -20,6 +18,8 @@ use quorate_archive::revisions::first_unused;
 use quorate_base::config::Config;
 use quorate_base::env::Env;
 use quorate_base::types::{HexId, NodeId};
+use quorate_directory::commit_mark;
+use quorate_directory::data_dir::{DataDir, IdentityFile};
 use quorate_proto::peer;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{

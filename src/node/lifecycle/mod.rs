@@ -4,21 +4,17 @@
 //! |---|---|
 //! | [`run`](mod@run) | all steps, from opening the directory to the last flush |
 //! | [`start_mode`] | bootstraps a cluster, joins one, or restarts |
-//! | [`new_cluster`] [`bootstrap`] | ids of the initial members; their first start |
+//! | [`bootstrap`] | the first start of an initial member |
 //! | [`restored`] | the first start after a restore by hand |
 //! | [`join`] | the first start of a member that joins |
 //! | [`first_calls`] | what those three share |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
-//! | [`data_dir`] | the directory's owner and lock |
-//! | [`mix_ups`] | a member's files in the wrong place |
-//! | [`own_history`] | the directory's history, before consensus runs |
 //! | [`new_address`] | whether a member has moved, or is a clone |
 //! | [`dir_watch`] [`evacuation`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
 //! | [`repair_time`] [`recovery`] | when a running member stops for a repair; what follows a failure |
 //! | [`divergence`] | confirms that this member differs from the majority, or that its copied state is right |
 //! | [`state`] | opens the state and its snapshots |
-//! | [`commit_mark`] | how much of the log a member can replay without a leader |
 //! | [`file_system`] | tries the features of the file system |
 //! | [`open_files`] | checks the limit on open files |
 //! | [`initial_check`] | `--initial-corrupt-check` |
@@ -30,9 +26,7 @@
 //! | [`lost_quorum`] | logs the recovery options when the majority is gone |
 
 mod bootstrap;
-mod commit_mark;
 mod damage;
-pub mod data_dir;
 mod dir_watch;
 mod divergence;
 mod end;
@@ -43,12 +37,9 @@ mod force_new_cluster;
 mod initial_check;
 mod join;
 mod lost_quorum;
-mod mix_ups;
 mod new_address;
-mod new_cluster;
 mod newer_data;
 mod open_files;
-mod own_history;
 mod peer_port;
 mod peers;
 mod progress;
@@ -66,10 +57,7 @@ pub use bootstrap::ClusterExists;
 pub use damage::disk_advice;
 pub use end::Ended;
 pub use join::Joining;
-pub use mix_ups::check_nothing_is_misplaced;
-pub use new_cluster::{InitialCluster, NewCluster, NewClusterFlags};
 pub(crate) use newer_data::ArchiveCheck;
-pub use own_history::surveyed_history;
 pub use progress::Progress;
 pub use run::{Running, run};
 pub use start_mode::{PodCheck, StartMode, Startup};

@@ -3,15 +3,15 @@
 //! People who clone machines give the clones new addresses and a new `--initial-cluster-token`. Either change alone is ordinary.
 //! With both, the member waits until the cluster has registered its new URLs.
 
-use super::data_dir::DataDir;
-use super::new_cluster::DEFAULT_TOKEN;
 use super::progress::Progress;
 use crate::Deployment;
-use crate::membership::first_eight;
 use quorate_base::config::Config;
 use quorate_base::config::PEER_URL;
 use quorate_base::shell::{Target, member_update};
 use quorate_base::types::HexId;
+use quorate_directory::DEFAULT_TOKEN;
+use quorate_directory::data_dir::DataDir;
+use quorate_directory::first_eight;
 use quorate_raft::{Location, Locator, Membership};
 use sha1::{Digest, Sha1};
 use std::time::Duration;

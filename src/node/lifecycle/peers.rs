@@ -1,6 +1,5 @@
 //! A member's connections to the others, and its peer port. Both a repair and consensus need them.
 
-use super::data_dir::DataDir;
 use super::peer_port;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::TaskSet;
@@ -8,6 +7,7 @@ use quorate_base::env::{Env, Listener};
 use quorate_base::memory::Budget;
 use quorate_base::shell::Target;
 use quorate_base::types::NodeId;
+use quorate_directory::data_dir::DataDir;
 use quorate_raft::{
     AddressBook, FatalError, LinkTimes, Links, Locator, PeerService, Pins, SelfIdentity, Snapshots,
 };

@@ -2,10 +2,10 @@
 
 use super::bootstrap::ClusterExists;
 use super::damage::{self, Journal};
-use super::data_dir::DataDir;
 use super::end::Ended;
 use super::progress::Progress;
 use quorate_base::env::{Disk, Env};
+use quorate_directory::data_dir::DataDir;
 use quorate_raft::Survey;
 use quorate_store::storage::Failure;
 use std::io;

@@ -1,14 +1,13 @@
 //! A start that repairs the member's files instead of running consensus. `raft/repair` decides how.
 
 use super::damage::Journal;
-use super::data_dir::DataDir;
 use super::end::Ended;
 use super::force_new_cluster::{self, Others};
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::start_mode::PodCheck;
 use super::state::{open_snapshots, state_dir};
-use super::{divergence, new_address, own_history};
+use super::{divergence, new_address};
 use crate::conflict;
 use anyhow::{Context, bail};
 use quorate_base::canary::{Canary, planted};
@@ -17,6 +16,8 @@ use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker};
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
+use quorate_directory::data_dir::DataDir;
+use quorate_directory::own_history;
 use quorate_raft::{
     ArchiveSource, Member, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum,
 };

@@ -2,7 +2,6 @@
 //! consensus, run until stopped, and close.
 
 use super::damage::{self, Damaged, Journal};
-use super::data_dir::DataDir;
 use super::dir_watch::DirWatch;
 use super::end::{End, Ended};
 use super::newer_data::{ArchiveCheck, Files, Lookout};
@@ -13,16 +12,12 @@ use super::repair::Repair;
 use super::scrub::Scrubber;
 use super::start_mode::{StartMode, Startup};
 use super::state::{State, state_dir};
-use super::{
-    commit_mark, evacuation, file_system, force_new_cluster, initial_check, lost_quorum,
-    new_address, own_history,
-};
+use super::{evacuation, file_system, force_new_cluster, initial_check, lost_quorum, new_address};
 use crate::Deployment;
 use crate::availability::Relayed;
 use crate::disk_budget::DiskBudget;
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
-use crate::upgrade::UpgradeNotes;
 use crate::upkeep::{Compactor, Housekeeping, LogLimits};
 use anyhow::Context;
 use quorate_base::config::Config;
@@ -31,6 +26,9 @@ use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::memory::{Budget, Memory};
 use quorate_base::shell::Target;
 use quorate_base::types::Position;
+use quorate_directory::data_dir::DataDir;
+use quorate_directory::upgrade_notes::UpgradeNotes;
+use quorate_directory::{commit_mark, own_history};
 use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
     Applier, Consensus, FatalError, Links, Locator, Parts, PeerService, SelfIdentity, Snapshots,

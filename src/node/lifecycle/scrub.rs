@@ -1,13 +1,13 @@
 //! Reads all of a running member's files now and then, so that damage is found while other copies are still intact.
 
 use super::damage::Journal;
-use super::data_dir::DataDir;
 use super::progress::Progress;
 use super::repair_time::{self, Quorum, Remedy};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Disk, Worker};
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
+use quorate_directory::data_dir::DataDir;
 use quorate_raft::log::SalvagedLog;
 use quorate_raft::{
     ArchiveSource, Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, able_peers,

@@ -2,7 +2,6 @@
 
 use super::bootstrap::ask_initial_members;
 use super::join::Joining;
-use super::new_cluster::NewCluster;
 use super::peers::Peers;
 use super::progress::Progress;
 use super::restored::FirstStart;
@@ -12,6 +11,7 @@ use quorate_base::config::Config;
 use quorate_base::env::network::BoxFuture;
 use quorate_base::env::{Env, Randomness};
 use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_directory::NewCluster;
 use quorate_raft::log::{SegmentedLog, Vote};
 use quorate_raft::{ArchiveSource, Pins};
 use std::collections::BTreeSet;

@@ -1,7 +1,6 @@
 //! Opens what a member holds on disk besides its log.
 
 use super::damage::{Damaged, Journal};
-use super::data_dir::DataDir;
 use super::{file_system, open_files};
 use anyhow::{Context, bail};
 use quorate_base::disk_space::Purpose;
@@ -9,6 +8,7 @@ use quorate_base::env::{Env, process};
 use quorate_base::knob::Knob;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
+use quorate_directory::data_dir::DataDir;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{Snapshots, StateDir, discard_fetched, state_damage};
 use quorate_store::state_machine::{StateMachine, StateOptions};

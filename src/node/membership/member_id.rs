@@ -2,6 +2,7 @@
 
 use quorate_base::env::Clock;
 use quorate_base::types::NodeId;
+use quorate_directory::first_eight;
 use sha1::{Digest, Sha1};
 
 /// The id of a member that is added to a running cluster: a hash of its sorted peer URLs and the time.
@@ -12,11 +13,4 @@ pub(super) fn new_member_id(peer_urls: &[String], clock: &dyn Clock) -> NodeId {
     }
     hash.update((clock.unix_ms() / 1000).to_string());
     first_eight(&hash.finalize())
-}
-
-pub fn first_eight(digest: &[u8]) -> u64 {
-    digest
-        .iter()
-        .take(8)
-        .fold(0, |id, byte| (id << 8) | u64::from(*byte))
 }

@@ -23,7 +23,6 @@ mod reconfigurer;
 mod rules;
 
 pub use api::{Member, Membership, ReconfigureError};
-pub use member_id::first_eight;
 pub use move_leader::MoveFailure;
 pub use pod_join::{has_outdated_urls, proof};
 pub use reconfigurer::Reconfigurer;

@@ -1,13 +1,13 @@
 //! Records the current revision with a timestamp once a second, and persists these notes across restarts.
 
-use super::notes::{Note, Notes};
 use crate::NodeError;
 use crate::availability::Availability;
 use crate::read::Reads;
 use parking_lot::Mutex;
-use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, Worker};
 use quorate_base::types::Revision;
+use quorate_directory::times::{Note, Notes};
 use quorate_raft::Role;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -138,17 +138,6 @@ fn leaders_note(reads: &Reads, last: Note) -> Option<Note> {
     let age = Duration::from_millis(note.unix_ms.abs_diff(last.unix_ms));
     let leads = reads.replica.raft_status().role == Role::Leader;
     (leads && note.revision > last.revision && age <= INTERVAL + INTERVAL / 4).then_some(note)
-}
-
-/// Writes the revision timestamps for a restored member.
-pub fn write_times(
-    disk: &dyn Disk,
-    file: &Path,
-    all: impl Iterator<Item = Note>,
-) -> io::Result<()> {
-    let mut notes = Notes::default();
-    all.for_each(|note| notes.add(note));
-    write_file_durably(disk, file, &notes.encoded())
 }
 
 fn read(disk: &dyn Disk, file: &Path) -> io::Result<Notes> {

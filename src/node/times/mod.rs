@@ -6,12 +6,11 @@
 //! A member takes a note only when a quorum has just confirmed that its state is current. While it is behind, for
 //! whatever reason, its notes have a gap, and clients refuse to translate a time in that gap.
 //!
-//! [`notes`] defines the data, and [`keeper`] stores it in `member/times`. If that file is lost or damaged, the notes
+//! [`quorate_directory::times`] defines the data, and [`keeper`] stores it in `member/times`. If that file is lost or damaged, the notes
 //! start over.
 
 mod keeper;
-mod notes;
 
 pub(super) use keeper::TimeKeeper;
-pub use keeper::{Times, write_times};
-pub use notes::Note;
+pub use keeper::Times;
+pub use quorate_directory::times::Note;

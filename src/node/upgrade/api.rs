@@ -1,6 +1,5 @@
 //! [`Upgrade`]: polls the members, and proposes the level that [`plan`](super::plan) chooses.
 
-use super::notes::{Notes, UpgradeNotes};
 use super::plan::{Outlook, Polled, View};
 use super::status::UpgradeStatus;
 use crate::NodeError;
@@ -11,6 +10,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::NodeId;
+use quorate_directory::upgrade_notes::{Notes, UpgradeNotes};
 use quorate_proto::peer::{HelloRequest, UpgradeReport};
 use quorate_raft::{Links, MemberNode, supported_level};
 use quorate_store::mvcc::{FeatureLevel, feature_level};

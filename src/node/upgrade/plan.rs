@@ -1,6 +1,6 @@
 //! Decides when the feature level rises. Everything here is a pure function of the members' reports.
 
-use super::notes::Notes;
+use quorate_directory::upgrade_notes::Notes;
 use quorate_proto::peer::UpgradeReport;
 use quorate_store::mvcc::{FeatureLevel, feature_level};
 

@@ -40,5 +40,4 @@ pub use grpc::eviction::Evictable;
 pub use grpc::framing::{ReplyBody, drain, framed};
 pub use grpc::meters::{CallMeter, CallMeters};
 pub use grpc::upload::Upload;
-pub use messages::logged::{NotLogged, logged_command};
 pub use messages::status::{not_serving, refusal_for};

@@ -14,7 +14,7 @@
 //! | nothing | the archive has data, or cannot be written to | [waits](super::empty_start) |
 //! | nothing | | bootstraps an empty cluster |
 //!
-//! New data is assembled in [staging](super::staging) and moved into place by one rename. So even if the process is
+//! New data is assembled in [staging](quorate_directory::staging) and moved into place by one rename. So even if the process is
 //! killed, one of these rows matches at the next start.
 //!
 //! [`node::run`](quorate_node::run) carries out the decision: it checks that no other directory has this member's id
@@ -26,15 +26,17 @@
 
 use super::auto_restore::{self, Outcome};
 use super::empty_start::{self, Next};
-use super::staging::Staging;
-use super::{Start, discovery, from_etcd, join, restore, stateful_set};
+use super::{Start, discovery, from_etcd, join, stateful_set};
 use anyhow::{Context, bail, ensure};
 use quorate_base::config::{ClusterState, Config};
 use quorate_base::env::{Env, Listener};
-use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_base::types::{ClusterId, HexId, NodeId, Revision};
+use quorate_directory::data_dir::{self, Contents};
+use quorate_directory::restore;
+use quorate_directory::staging::Staging;
+use quorate_directory::{InitialCluster, NewCluster};
 use quorate_node::Deployment;
-use quorate_node::data_dir::{self, Contents};
-use quorate_node::{InitialCluster, NewCluster, StartMode};
+use quorate_node::StartMode;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -199,11 +201,30 @@ async fn without_data(
                 continue;
             }
             if let Some(snapshot) = start.snapshot {
-                restore::at_start(start, snapshot, new, archived).await?;
+                restore_snapshot(start, snapshot, new, archived).await?;
             }
         }
         return Ok(mode);
     }
+}
+
+async fn restore_snapshot(
+    start: &Start<'_>,
+    backup: &Path,
+    new_cluster: &NewCluster,
+    archived: Revision,
+) -> anyhow::Result<()> {
+    let (file, dir) = (backup.to_owned(), start.config.data_dir.clone());
+    let (new, env, keeps) = (
+        new_cluster.clone(),
+        start.env.clone(),
+        start.keeps_revisions,
+    );
+    let mut report = start.reporter("restoring the snapshot");
+    let job = move || restore::at_start((&file, &dir), &new, archived, keeps, &env, &mut report);
+    let revision = (start.worker.run(job).await?).context("cannot restore the snapshot")?;
+    tracing::info!(revision, backup = %backup.display(), "restored");
+    Ok(())
 }
 
 /// `running` is the cluster that a listed member is known to run in.
@@ -221,7 +242,7 @@ async fn join_or_bootstrap(
             Err(unanswered) => ensure!(!is_running || start.snapshot.is_some(), "{unanswered}"),
         }
     }
-    quorate_node::check_nothing_is_misplaced(start.env.disk.as_ref(), &config.data_dir)?;
+    quorate_directory::check_nothing_is_misplaced(start.env.disk.as_ref(), &config.data_dir)?;
     let new_cluster = NewCluster::of(initial)?;
     // An automatically restored cluster has a different ID from the one that the flags produce. If this member
     // bootstrapped with the flags' ID, the running members wouldn't reject it, because they wouldn't recognize it.

@@ -9,7 +9,7 @@
 //! when they run without. While there is such a notice, the operator needs a code, which fits only the archive's present
 //! timelines.
 
-use super::{Start, from_archive, peer_http};
+use super::{Start, peer_http};
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use quorate_archive::notices::Override;
@@ -18,8 +18,10 @@ use quorate_base::config::{Archive, ArchiveSettings, Config};
 use quorate_base::env::{Env, Listener, disk};
 use quorate_base::shell::{self, Target};
 use quorate_base::types::{ClusterId, HexId, Revision};
-use quorate_node::data_dir::Contents;
-use quorate_node::{Deployment, InitialCluster};
+use quorate_directory::InitialCluster;
+use quorate_directory::data_dir::Contents;
+use quorate_directory::from_archive;
+use quorate_node::Deployment;
 use quorate_proto::peer::InspectRequest;
 use std::time::Duration;
 use tokio::sync::watch;

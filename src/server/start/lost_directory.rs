@@ -5,7 +5,7 @@
 
 use super::Start;
 use quorate_base::env::Disk;
-use quorate_node::data_dir::read_identity;
+use quorate_directory::data_dir::read_identity;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;

@@ -6,11 +6,10 @@
 //! | [`context`] | the context shared by all steps |
 //! | [`discovery`] [`stateful_set`] | finds the members when no flag lists them |
 //! | [`join`] | finds a running cluster, and this member in it |
-//! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
+//! | [`from_etcd`] | members that replace etcd agree on its newest data |
+//! | `archive_repair` | rebuilds the archive's state for a damaged member |
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
 //! | [`empty_start`] | an empty cluster waits while its archive has data |
-//! | [`rescue`] `rescue_losses` | builds a backup from damaged data directories; reports what the backup lacks |
-//! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
 //! | [`mod@fetch`] [`peer_http`] | an HTTP request; HTTP between members that have no ID yet |
 //! | [`lost_directory`] | a lone member waits for its data directory to return |
 //! | `revocations` | a new data directory gets the revocations that the cluster keeps |
@@ -18,6 +17,7 @@
 //! | [`first_user`] | a root password that applies before the first client |
 //! | [`peer_url`] | a peer URL that differs from the registered one |
 
+pub(crate) mod archive_repair;
 mod auto_restore;
 mod context;
 mod decide;
@@ -25,18 +25,13 @@ mod discovery;
 mod empty_start;
 mod fetch;
 pub mod first_user;
-pub mod from_archive;
-pub mod from_etcd;
+mod from_etcd;
 mod join;
 mod lost_directory;
 mod peer_http;
 pub mod peer_url;
 pub(crate) mod provisional;
-pub mod rescue;
-mod rescue_losses;
-pub mod restore;
 pub(crate) mod revocations;
-mod staging;
 pub mod stateful_set;
 
 pub use context::{Recovery, Start};

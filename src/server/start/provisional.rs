@@ -2,52 +2,24 @@
 //!
 //! Those members share only the file, so they start at a provisional revision, which another recovery may have used too.
 //! Their first leader then proposes a [`Jump`], and no member admits clients before it has applied that entry.
-//!
-//! The ID of the state's [`Restoration`] ends with a hash of the provisional revision. So the mark reaches members that join
-//! empty, survives crashes and repairs, and stops matching when the jump compacts the history.
 
 use bytes::Bytes;
-use quorate_archive::revisions::{ADVISED_BUMP, first_unused};
+use quorate_archive::revisions::first_unused;
 use quorate_base::env::Clock;
-use quorate_base::types::Revision;
+use quorate_directory::provisional::is_marked;
 use quorate_node::Progress;
 use quorate_raft::{Consensus, LeaderHint, supported_level};
-use quorate_store::mvcc::{Restoration, Store, feature_level};
+use quorate_store::mvcc::feature_level;
 use quorate_store::state_machine::jump::Jump;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::{sleep, timeout};
-use xxhash_rust::xxh3::xxh3_64;
 
-/// Revisions from here on are close to a clock's microseconds, or beyond them.
-const NEAR_THE_CLOCK: Revision = 1_000_000_000_000_000;
-/// The bits of a restoration's ID that hold the mark.
-const MARK_BITS: u64 = 0xffff_ffff;
 /// How long a leader waits for a quorum to confirm it, before it tries again.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause between two looks at the state and the leader.
 const PAUSE: Duration = Duration::from_millis(10);
-
-/// The provisional revision above `known`. It must not overtake the clock, or the next recovery could continue below it.
-pub(super) fn above(known: Revision) -> Revision {
-    known.saturating_add(if known < NEAR_THE_CLOCK {
-        ADVISED_BUMP
-    } else {
-        1
-    })
-}
-
-/// The ID of a restoration that starts at the provisional revision `first`.
-pub(super) fn marked(id: u64, first: Revision) -> u64 {
-    (id & !MARK_BITS) | (xxh3_64(&first.to_be_bytes()) & MARK_BITS)
-}
-
-/// Whether the history still begins at a provisional revision.
-fn is_marked(store: &Store) -> bool {
-    let restoration = Restoration::of(store).ok().flatten();
-    restoration.is_some_and(|it| it.id == marked(it.id, store.head().compacted))
-}
 
 pub(crate) struct Provisional {
     consensus: Consensus,

@@ -1,6 +1,6 @@
 //! The commands in the log. They are Quorate's own types, versioned separately from etcd's wire protocol.
 //!
-//! The API has already validated them (`src/server/api/messages/validate.rs`). Even so, apply rejects an invalid
+//! The API has already validated them (`src/companions/etcd-requests/validate.rs`). Even so, apply rejects an invalid
 //! command and never panics.
 
 use bytes::Bytes;

@@ -8,7 +8,7 @@ use quorate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest, PutRequest,
     RangeRequest, SnapshotRequest,
 };
-use quorate_server::start::restore::{Restore, Restored, inspect, make, restore};
+use quorate_directory::restore::{Restore, Restored, inspect, make, restore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -10,8 +10,8 @@ use quorate::proto::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, RangeRequest,
 };
 use quorate_base::sha256::Sha256;
-use quorate_server::start::from_etcd::{EtcdDataDir, Moved};
-use quorate_server::start::restore::{Made, make};
+use quorate_directory::from_etcd::{EtcdDataDir, Moved};
+use quorate_directory::restore::{Made, make};
 use serde_json::Value;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};

@@ -9,7 +9,7 @@ use quorate::config::Config;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::{MemberAddRequest, MemberUpdateRequest, RangeRequest};
 use quorate::proto::quorate::DiagnoseRequest;
-use quorate_server::start::rescue::{Rescue, rescue};
+use quorate_directory::rescue::{Rescue, rescue};
 use std::fs;
 
 /// Returns `/readyz` once it has these words.

@@ -14,7 +14,7 @@ use quorate::proto::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use quorate::proto::quorate::PastRequest;
-use quorate_server::start::restore::{Restore, restore};
+use quorate_directory::restore::{Restore, restore};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use serde_json::Value;
 use std::path::{Path, PathBuf};

@@ -4,8 +4,8 @@ use crate::harness::eventually;
 use crate::harness::process::{Place, Server, serve};
 use quorate_base::env::disk_real::RealDisk;
 use quorate_base::types::Position;
+use quorate_directory::data_dir::{read_identity, write_identity};
 use quorate_fault_injection::damage::{Damage, Part};
-use quorate_node::data_dir::{read_identity, write_identity};
 use quorate_raft::log::{LogEntry, LogOptions, SegmentedLog};
 use quorate_store::state_machine::BatchBuilder;
 use quorate_store::state_machine::command::{Command, Put};
@@ -685,7 +685,7 @@ fn rescue_of_an_only_member_keeps_what_it_can_order_whichever_record_is_damaged(
                 let backup = out.path().join("backup");
                 let env = quorate::env::Env::real();
                 let rescued =
-                    quorate_server::start::rescue::rescue(&dirs, &backup, Default::default(), &env);
+                    quorate_directory::rescue::rescue(&dirs, &backup, Default::default(), &env);
                 let kept = rescued.as_ref().map_or(0, |it| it.revision.unwrap() - 1);
                 let place = format!("kind {} at {offset}: {kept} puts", record[20]);
                 assert!(

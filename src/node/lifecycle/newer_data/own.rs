@@ -1,12 +1,12 @@
 //! Reads what a member knows about its cluster before it replays its log.
 
-use crate::lifecycle::commit_mark;
-use crate::lifecycle::data_dir::DataDir;
 use quorate_archive::ArchiveLine;
 use quorate_archive::origin::hash_peer_url;
 use quorate_archive::succession::{OwnData, Reach};
 use quorate_base::env::Disk;
 use quorate_base::types::Position;
+use quorate_directory::commit_mark;
+use quorate_directory::data_dir::DataDir;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{Membership, Pins};
 use quorate_store::mvcc::Restoration;

@@ -1,14 +1,12 @@
-//! Conversion between etcd's messages and our types. No other module knows both.
+//! Conversion between etcd's messages and our types. [`quorate_etcd_requests`] checks and converts the requests.
 //!
 //! | file | what |
 //! |---|---|
 //! | [`txn_decoding`] | transactions nested deeper than prost allows, bounded |
-//! | [`validate`] [`txn_duplicates`] | etcd's checks before a proposal |
-//! | [`convert`] | requests to commands and queries, outcomes to responses |
+//! | [`convert`] | outcomes to responses |
 //! | [`written`] | the responses to writes that were applied |
-//! | [`logged`] | requests of etcd's log to commands |
 //! | [`watch_encoding`] | events to bytes, once for all watchers that get them |
-//! | [`credentials`] [`permissions`] | a client's credentials; the permissions of roles |
+//! | [`credentials`] | a client's credentials |
 //! | [`content`] [`audited`] | requests as text, for the log and for the audit log |
 //! | [`header`] [`status`] | response headers; errors with etcd's codes and texts |
 
@@ -17,11 +15,9 @@ pub(super) mod content;
 pub(super) mod convert;
 pub(super) mod credentials;
 pub(super) mod header;
-pub(super) mod logged;
-pub(super) mod permissions;
 pub(super) mod status;
 pub(super) mod txn_decoding;
-pub(super) mod txn_duplicates;
-pub(super) mod validate;
 pub(super) mod watch_encoding;
 pub(super) mod written;
+
+pub(super) use quorate_etcd_requests::{permissions, validate};

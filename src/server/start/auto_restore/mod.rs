@@ -55,7 +55,7 @@ use super::Start;
 use attempt::Attempt;
 use quorate_base::config::{Archive, ArchiveSettings};
 use quorate_base::env::Listener;
-use quorate_node::InitialCluster;
+use quorate_directory::InitialCluster;
 use workspace::Workspace;
 
 /// The archive to restore from, if the setting is on and the data directory holds nothing that must be kept.

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use quorate_archive::revisions::{MARGIN, REVISION_MAX};
 use quorate_base::types::Revision;
-use quorate_node::{InitialCluster, NewCluster};
+use quorate_directory::{InitialCluster, NewCluster};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;

@@ -1,18 +1,18 @@
-//! An automatic restore's files in the [staging](crate::start::staging) directory.
+//! An automatic restore's files in the [staging](quorate_directory::staging) directory.
 //!
 //! The plan's file is written first and removed last, so it marks an interrupted restore as automatic. An automatic
 //! restore can be redone, but a manual one can't, because its operator may have wanted another point in time.
 
 use super::plan::{Peer, Plan};
 use crate::start::Start;
-use crate::start::from_archive::Reached;
-use crate::start::staging::{Filled, Staging};
 use anyhow::ensure;
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Disk, Env, Worker};
 use quorate_base::types::Revision;
-use quorate_node::NewCluster;
-use quorate_node::data_dir::{Contents, IDENTITY, LOCK, RESTORING, may_be_data, sync_parent};
+use quorate_directory::NewCluster;
+use quorate_directory::data_dir::{Contents, IDENTITY, LOCK, RESTORING, may_be_data, sync_parent};
+use quorate_directory::from_archive::Reached;
+use quorate_directory::staging::{Filled, Staging};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -9,7 +9,7 @@ mod token;
 
 use super::Start;
 use quorate_base::config::Discovery;
-use quorate_node::InitialCluster;
+use quorate_directory::InitialCluster;
 
 pub(super) async fn find(
     start: &Start<'_>,

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use quorate_base::env::{Disk, Env, Worker};
 use quorate_base::sha256::Sha256;
 use quorate_base::types::{ClusterId, HexId, NodeId};
-use quorate_node::NewCluster;
+use quorate_directory::NewCluster;
 use quorate_proto::peer::InspectRequest;
 use quorate_raft::{MemberNode, StateWriter, ask, file_pieces, state_files};
 use quorate_store::storage::StateFile;

@@ -7,15 +7,15 @@
 //! After a crash, a member keeps a complete staging directory, because the others may rely on it. It discards a partial
 //! one.
 
-use super::data_dir::EtcdDataDir;
 use super::protocol::{TakeoverPeer, TakeoverServer, TakeoverStatus};
 use crate::start::Start;
-use crate::start::staging::Staging;
 use anyhow::ensure;
 use quorate_base::env::{Env, Listener};
 use quorate_base::types::HexId;
-use quorate_node::NewCluster;
-use quorate_node::data_dir::{IDENTITY, RESTORING};
+use quorate_directory::NewCluster;
+use quorate_directory::data_dir::{IDENTITY, RESTORING};
+use quorate_directory::from_etcd::EtcdDataDir;
+use quorate_directory::staging::Staging;
 use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;

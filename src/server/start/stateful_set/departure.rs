@@ -6,7 +6,7 @@ use anyhow::Context;
 use quorate_base::config::{Config, StatefulSet};
 use quorate_base::env::Env;
 use quorate_base::types::{HexId, NodeId};
-use quorate_node::{self as node, Node, NodeError, Reconfiguration, ReconfigureError, Refused};
+use quorate_node::{Node, NodeError, Reconfiguration, ReconfigureError, Refused};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,8 +108,8 @@ pub async fn follow(config: Config, node: Arc<Node>, env: Env) -> anyhow::Result
         let status = node.replica.raft_status();
         if has_old_data && status.voters.contains(&node.replica.identity.member_id) {
             let (disk, data_dir) = (env.disk.clone(), config.data_dir.clone());
-            let forgotten =
-                worker.run(move || node::data_dir::delete_removed(&data_dir, disk.as_ref()));
+            let forgotten = worker
+                .run(move || quorate_directory::data_dir::delete_removed(&data_dir, disk.as_ref()));
             if let Err(error) = forgotten.await? {
                 tracing::warn!(%error, "cannot delete former member's data");
             }

@@ -2,14 +2,15 @@
 
 pub use super::rescue_losses::Lost;
 use super::rescue_losses::new_password;
+use crate::data_dir::{LOCK, is_etcds, mixture, read_identity, sync_parent};
+use crate::own_history::surveyed_history;
+use crate::upgrade_notes::stored_hold;
 use anyhow::{Context, bail, ensure};
 use quorate_base::env::{Disk, Env};
 use quorate_base::memory::Budget;
 use quorate_base::shell::{self, Target};
 use quorate_base::types::{NodeId, Revision};
 use quorate_etcd_files::{Export, Remarks};
-use quorate_node::data_dir::{LOCK, is_etcds, mixture, read_identity, sync_parent};
-use quorate_node::{stored_hold, surveyed_history};
 use quorate_raft::{Rescued, RestoreAttempt, Survey};
 use quorate_store::history::{Account, Fork, rules};
 use quorate_store::mvcc::hash::hash_kv::Waiting;

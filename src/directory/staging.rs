@@ -4,13 +4,13 @@
 //! running restore from one that was killed. All functions here block.
 
 use super::provisional;
+use crate::NewCluster;
+use crate::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
 use anyhow::anyhow;
 use quorate_base::env::Env;
 use quorate_base::env::mirrored_file;
 use quorate_base::sha256::Sha256;
 use quorate_base::types::{ClusterId, NodeId, Revision};
-use quorate_node::NewCluster;
-use quorate_node::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
 use quorate_raft::{StateDir, bootstrap_entry, supported_level};
 use quorate_store::mvcc::{FeatureLevel, Restoration, feature_level};
 use quorate_store::state_machine::{StateOptions, Writer, reset_cluster};
@@ -52,17 +52,17 @@ impl<T> Made<T> {
     }
 }
 
-pub(super) struct Staging {
+pub struct Staging {
     env: Env,
     data_dir: PathBuf,
     dir: PathBuf,
     /// Whether the first revision is [provisional].
-    pub(super) is_provisional: bool,
+    pub is_provisional: bool,
     _lock: Box<dyn Send + Sync>,
 }
 
 impl Staging {
-    pub(super) fn open(data_dir: &Path, env: &Env) -> anyhow::Result<Self> {
+    pub fn open(data_dir: &Path, env: &Env) -> anyhow::Result<Self> {
         let dir = data_dir.join(RESTORING);
         Ok(Self {
             _lock: data_dir::lock(env.disk.as_ref(), data_dir, &dir)?,
@@ -74,24 +74,24 @@ impl Staging {
     }
 
     /// The identity and the state directory, if the data is complete.
-    pub(super) fn sealed(&self) -> anyhow::Result<Option<(IdentityFile, PathBuf)>> {
+    pub fn sealed(&self) -> anyhow::Result<Option<(IdentityFile, PathBuf)>> {
         let identity = data_dir::read_identity(self.env.disk.as_ref(), &self.dir)?;
         Ok(identity.zip(self.state_dir().current_dir()?))
     }
 
     /// Removes what an earlier attempt left, and returns an empty state directory.
-    pub(super) fn start_over(&self) -> io::Result<PathBuf> {
+    pub fn start_over(&self) -> io::Result<PathBuf> {
         self.start_over_keeping(LOCK)
     }
 
     /// Like [`Self::start_over`], but keeps the file `kept`.
-    pub(super) fn start_over_keeping(&self, kept: &str) -> io::Result<PathBuf> {
+    pub fn start_over_keeping(&self, kept: &str) -> io::Result<PathBuf> {
         self.clear_except(kept)?;
         self.state_dir().first()
     }
 
     /// Removes everything except the lock and the file `kept`.
-    pub(super) fn clear_except(&self, kept: &str) -> io::Result<()> {
+    pub fn clear_except(&self, kept: &str) -> io::Result<()> {
         self.unseal()?;
         let disk = &self.env.disk;
         let names = disk.list(&self.dir)?;
@@ -105,7 +105,7 @@ impl Staging {
 
     /// Calls `fill` to create the state, applies the new cluster's first entry to it, and marks it as complete. Cleans
     /// up if any step fails.
-    pub(super) fn build<T>(
+    pub fn build<T>(
         &self,
         new_cluster: &NewCluster,
         bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
@@ -128,7 +128,7 @@ impl Staging {
     }
 
     /// Applies the new cluster's first entry to a filled state, and marks it as complete.
-    pub(super) fn finish<T>(
+    pub fn finish<T>(
         &self,
         state: &Path,
         new_cluster: &NewCluster,
@@ -164,7 +164,7 @@ impl Staging {
         )?;
         self.env.disk.sync_dir(state)?;
         if let Some(level) = filled.held_level {
-            quorate_node::store_hold(self.env.disk.as_ref(), &self.dir, level)?;
+            crate::upgrade_notes::store_hold(self.env.disk.as_ref(), &self.dir, level)?;
         }
         self.seal(new_cluster, origin, filled.is_from_etcd, etcd_log_end)?;
         Ok(Made {
@@ -176,7 +176,7 @@ impl Staging {
     }
 
     /// Marks the data as complete.
-    pub(super) fn seal(
+    pub fn seal(
         &self,
         new_cluster: &NewCluster,
         origin: u64,
@@ -197,7 +197,7 @@ impl Staging {
     }
 
     /// Renames the completed staging directory to `member`.
-    pub(super) fn install(&self) -> io::Result<()> {
+    pub fn install(&self) -> io::Result<()> {
         let (disk, member_dir) = (self.env.disk.as_ref(), self.data_dir.join("member"));
         disk.rename(&self.dir, &member_dir)?;
         // The staging lock file is no longer needed, because the member uses its own lock.
@@ -205,7 +205,7 @@ impl Staging {
         disk.sync_dir(&self.data_dir)
     }
 
-    pub(super) fn discard(&self) -> io::Result<()> {
+    pub fn discard(&self) -> io::Result<()> {
         self.unseal()?;
         self.env.disk.remove_dir_all(&self.dir)
     }
@@ -229,7 +229,7 @@ impl Staging {
     }
 }
 
-pub(super) fn revision_of(state: &Path) -> anyhow::Result<Revision> {
+pub fn revision_of(state: &Path) -> anyhow::Result<Revision> {
     let writer = Writer::open(state, &StateOptions::default())?;
     Ok(writer.head().revision)
 }
@@ -249,5 +249,5 @@ fn origin<T>(filled: &Filled<T>, bump: Revision, is_provisional: bool) -> u64 {
         // A member that was given the same revision by a flag would serve clients before the jump.
         hash.update(b"provisional");
     }
-    quorate_node::first_eight(&hash.finalize()).max(1)
+    crate::first_eight(&hash.finalize()).max(1)
 }

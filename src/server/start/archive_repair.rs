@@ -1,12 +1,12 @@
 //! Rebuilds this cluster's newest archived state for a member that no peer can repair.
 
-use super::rebuild_reporting;
 use crate::start::Start;
 use anyhow::{Context, bail, ensure};
 use quorate_archive::{Bucket, Goal, Keys, descent};
 use quorate_base::config::{Archive, ArchiveSettings};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::Env;
+use quorate_directory::from_archive::rebuild_reporting;
 use quorate_node::Progress;
 use quorate_raft::{ArchiveSource, SelfIdentity};
 use std::io;

@@ -1,9 +1,11 @@
 //! Turns a snapshot file into an initial member's data directory. Every member of the new cluster restores the same
 //! file.
 
+use super::provisional;
 pub use super::staging::{Filled, Made};
 use super::staging::{Staging, revision_of};
-use super::{Start, provisional};
+use crate::data_dir::{RESTORING, sync_parent};
+use crate::{InitialCluster, NewCluster};
 use anyhow::{Context, ensure};
 use quorate_archive::revisions::first_unused;
 use quorate_base::config::Config;
@@ -12,8 +14,6 @@ use quorate_base::env::{Disk, DiskFile, Env, disk};
 use quorate_base::memory::Budget;
 use quorate_base::types::Revision;
 use quorate_etcd_files::{self as etcd, EtcdError, Export, HashKv, Imported};
-use quorate_node::data_dir::{RESTORING, sync_parent};
-use quorate_node::{InitialCluster, NewCluster};
 use quorate_store::backup::read::{self, BackupError, Sink, Verified};
 use quorate_store::backup::{Report, Summary};
 use quorate_store::mvcc::HeldView;
@@ -148,51 +148,40 @@ fn has_several(cluster: &NewCluster) -> bool {
 }
 
 /// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`. `archived` is the highest revision that
-/// the archive knows of.
-pub(super) async fn at_start(
-    start: &Start<'_>,
-    backup: &Path,
+/// the archive knows of. Returns the first revision. Blocking.
+pub fn at_start(
+    (backup, data_dir): (&Path, &Path),
     new_cluster: &NewCluster,
     archived: Revision,
-) -> anyhow::Result<()> {
-    let (disk, data_dir) = (start.env.disk.clone(), &start.config.data_dir);
-    let member_dir = data_dir.join("member");
+    keeps_revisions: bool,
+    env: &Env,
+    report: Report<'_>,
+) -> anyhow::Result<Revision> {
+    let (disk, member_dir) = (env.disk.as_ref(), data_dir.join("member"));
     ensure!(
         !disk.exists(&member_dir)?,
-        "cannot restore the snapshot: {} exists",
+        "{} exists",
         member_dir.display()
     );
-    let mut staging = Staging::open(data_dir, start.env)?;
-    let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
-    let mut report = start.reporter("restoring the snapshot");
-    let (env, keeps_revisions) = (start.env.clone(), start.keeps_revisions);
-    let restore = move || {
-        check_auth(disk.as_ref(), &file, "repeat the rescue")?;
-        let is_migration = archived == 0 && is_written_by_etcd(disk.as_ref(), &file);
-        let is_kept = keeps_revisions || is_migration;
-        staging.is_provisional = !is_kept && has_several(&new_cluster);
-        let revision: Cell<Revision> = Cell::new(0);
-        let read = |state: &Path| {
-            let filled = fill(disk.as_ref(), &file, true, state, &mut report)?;
-            revision.set(revision_of(state)?);
-            anyhow::Ok(filled)
-        };
-        let bump = |_: &Option<Imported>| {
-            let first = first_revision(archived.max(revision.get()), &new_cluster, &env);
-            anyhow::Ok(if is_kept { 0 } else { first - revision.get() })
-        };
-        let made = staging.build(&new_cluster, bump, None, read)?;
-        staging.install()?;
-        anyhow::Ok(made.revision)
+    let mut staging = Staging::open(data_dir, env)?;
+    check_auth(disk, backup, "repeat the rescue")?;
+    let is_migration = archived == 0 && is_written_by_etcd(disk, backup);
+    let is_kept = keeps_revisions || is_migration;
+    staging.is_provisional = !is_kept && has_several(new_cluster);
+    let revision: Cell<Revision> = Cell::new(0);
+    let read = |state: &Path| {
+        let filled = fill(disk, backup, true, state, report)?;
+        revision.set(revision_of(state)?);
+        anyhow::Ok(filled)
     };
-    let revision = start
-        .worker
-        .run(restore)
-        .await?
-        .context("cannot restore the snapshot")?;
-    sync_parent(start.env.disk.as_ref(), data_dir)?;
-    tracing::info!(revision, backup = %backup.display(), "restored");
-    Ok(())
+    let bump = |_: &Option<Imported>| {
+        let first = first_revision(archived.max(revision.get()), new_cluster, env);
+        anyhow::Ok(if is_kept { 0 } else { first - revision.get() })
+    };
+    let made = staging.build(new_cluster, bump, None, read)?;
+    staging.install()?;
+    sync_parent(disk, data_dir)?;
+    Ok(made.revision)
 }
 
 /// Creates an initial member in an empty data directory. `fill` writes the state into the directory it is given.

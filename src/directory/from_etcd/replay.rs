@@ -5,7 +5,7 @@
 //! 3.4 doesn't update its applied index for every entry. A repeated lease grant or compaction is rejected, which is
 //! harmless.
 
-use crate::api::logged_command;
+use super::logged::logged_command;
 use anyhow::{Context, bail};
 use bytes::Bytes;
 use quorate_base::types::Revision;

@@ -3,16 +3,16 @@
 //! A request that etcd would reject before proposing it never reaches our log. The checks cover a transaction's whole
 //! tree, including the branch that won't run.
 
-use crate::api::messages::txn_duplicates;
+use crate::txn_duplicates;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 
-/// Why a request is refused before it is proposed. The texts are in `status.rs`.
+/// Why a request is refused before it is proposed. The texts are in `src/server/api/messages/status.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum Invalid {
+pub enum Invalid {
     EmptyKey,
     /// An empty operation in a transaction.
     NoOperation,
@@ -32,7 +32,7 @@ pub(in crate::api) enum Invalid {
 const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
 /// Checks only the upper limit. A TTL below the minimum, including 0 or a negative one, is raised to the minimum later.
-pub(in crate::api) fn lease_ttl(seconds: i64) -> Result<(), Invalid> {
+pub fn lease_ttl(seconds: i64) -> Result<(), Invalid> {
     if seconds > LEASE_TTL_MAX {
         Err(Invalid::LeaseTtlTooLarge)
     } else {
@@ -40,7 +40,7 @@ pub(in crate::api) fn lease_ttl(seconds: i64) -> Result<(), Invalid> {
     }
 }
 
-pub(in crate::api) fn range(request: &RangeRequest) -> Result<(), Invalid> {
+pub fn range(request: &RangeRequest) -> Result<(), Invalid> {
     if request.key.is_empty() {
         return Err(Invalid::EmptyKey);
     }
@@ -54,12 +54,12 @@ pub(in crate::api) fn range(request: &RangeRequest) -> Result<(), Invalid> {
 
 /// The options that `RangeStream` doesn't support (etcd's `checkRangeStreamRequest`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::api) enum NotStreamed {
+pub enum NotStreamed {
     SortOrder,
     RevisionFilter,
 }
 
-pub(in crate::api) fn streamed(request: &RangeRequest) -> Result<(), NotStreamed> {
+pub fn streamed(request: &RangeRequest) -> Result<(), NotStreamed> {
     let ascends_by_key = request.sort_order == i32::from(SortOrder::Ascend)
         && request.sort_target == i32::from(SortTarget::Key);
     if request.sort_order != i32::from(SortOrder::None) && !ascends_by_key {
@@ -77,7 +77,7 @@ pub(in crate::api) fn streamed(request: &RangeRequest) -> Result<(), NotStreamed
     Ok(())
 }
 
-pub(in crate::api) fn put(request: &PutRequest) -> Result<(), Invalid> {
+pub fn put(request: &PutRequest) -> Result<(), Invalid> {
     if request.key.is_empty() {
         return Err(Invalid::EmptyKey);
     }
@@ -90,7 +90,7 @@ pub(in crate::api) fn put(request: &PutRequest) -> Result<(), Invalid> {
     Ok(())
 }
 
-pub(in crate::api) fn delete_range(request: &DeleteRangeRequest) -> Result<(), Invalid> {
+pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), Invalid> {
     if request.key.is_empty() {
         Err(Invalid::EmptyKey)
     } else {
@@ -100,7 +100,7 @@ pub(in crate::api) fn delete_range(request: &DeleteRangeRequest) -> Result<(), I
 
 /// `operations_max` also limits nested transactions. Each transaction subtracts the length of its longest list
 /// (compare, success or failure), and each one nested in it gets the remainder.
-pub(in crate::api) fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), Invalid> {
+pub fn txn(request: &TxnRequest, operations_max: usize) -> Result<(), Invalid> {
     tree(request, operations_max)?;
     txn_duplicates::check(&request.success)
         .and_then(|()| txn_duplicates::check(&request.failure))
@@ -135,10 +135,7 @@ fn operation(operation: &RequestOp, budget: usize) -> Result<(), Invalid> {
 
 /// Rejects a request whose log entry would exceed the limit in etcd. etcd's entry adds a field tag, a length, and a
 /// header with a request ID.
-pub(in crate::api) fn entry_size(
-    message_bytes: usize,
-    max_request_bytes: usize,
-) -> Result<(), Invalid> {
+pub fn entry_size(message_bytes: usize, max_request_bytes: usize) -> Result<(), Invalid> {
     /// The size of etcd's entry header: tag (2), length (1), the ID's tag (1), and the ID as a varint (10, because IDs
     /// use all 64 bits).
     const HEADER_BYTES: usize = 14;

@@ -5,12 +5,11 @@
 //! verify that the replay produces the same state as the original members had.
 //!
 //! [`plan`] finds the base, the objects and the last entry. [`replay`] applies them. [`error`] describes why a restore
-//! failed, and [`progress`] how far it has got. [`repair`] rebuilds a state for a damaged member.
+//! failed, and [`progress`] how far it has got.
 
 mod error;
 mod plan;
 mod progress;
-pub(crate) mod repair;
 mod replay;
 
 pub use error::{Gap, RestoreError, first_hole, gaps};
@@ -18,6 +17,7 @@ pub use progress::{Progress, Report};
 pub use replay::Reached;
 
 use super::restore::{Filled, unpack};
+use crate::times::{Note, write_times};
 use anyhow::anyhow;
 use plan::{Plan, Target};
 use quorate_archive::descent::Timeline;
@@ -27,7 +27,6 @@ use quorate_archive::{
 };
 use quorate_base::env::Env;
 use quorate_base::sha256::Sha256;
-use quorate_node::{Note, write_times};
 use quorate_raft::supported_level;
 use quorate_store::backup::read::BackupError;
 use quorate_store::mvcc::{FeatureLevel, Restoration, RestoredFrom};

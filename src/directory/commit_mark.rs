@@ -15,16 +15,16 @@ use std::time::Duration;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) const FILE: &str = "committed";
+pub const FILE: &str = "committed";
 /// The shortest time between two writes.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) fn read(disk: &dyn Disk, path: &Path) -> Option<Position> {
+pub fn read(disk: &dyn Disk, path: &Path) -> Option<Position> {
     decode(&read_file(disk, path).ok()??)
 }
 
 /// Keeps writing the applied position to the file, until the future is dropped.
-pub(super) async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBuf, worker: Worker) {
+pub async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBuf, worker: Worker) {
     let mut applied = consensus.applied();
     while applied.changed().await.is_ok() {
         let Some(position) = consensus.store().load().applied() else {
@@ -43,7 +43,7 @@ pub(super) async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBu
 
 /// Durably marks an entry as committed although no leader has committed it. The next start then applies it before it
 /// accepts anything from a leader.
-pub(super) fn set(disk: &dyn Disk, member_dir: &Path, position: Position) -> io::Result<()> {
+pub fn set(disk: &dyn Disk, member_dir: &Path, position: Position) -> io::Result<()> {
     write_file_durably(disk, &member_dir.join(FILE), &encode(position))
 }
 

@@ -8,7 +8,7 @@ use quorate_proto::authpb::{self, permission::Type};
 use quorate_store::auth::{Access, Permission};
 
 /// Returns `None` for an unknown permission type. etcd stores and lists those, but they grant nothing.
-pub(in crate::api) fn read(permission: authpb::Permission) -> Option<Permission> {
+pub fn read(permission: authpb::Permission) -> Option<Permission> {
     let access = match Type::try_from(permission.perm_type).ok()? {
         Type::Read => Access::Read,
         Type::Write => Access::Write,
@@ -20,7 +20,7 @@ pub(in crate::api) fn read(permission: authpb::Permission) -> Option<Permission>
     })
 }
 
-pub(in crate::api) fn write(permission: &Permission) -> authpb::Permission {
+pub fn write(permission: &Permission) -> authpb::Permission {
     let kind = match permission.access {
         Access::Read => Type::Read,
         Access::Write => Type::Write,
@@ -34,6 +34,6 @@ pub(in crate::api) fn write(permission: &Permission) -> authpb::Permission {
 }
 
 /// Decodes a password hash from another cluster. Returns `None` if it isn't base64.
-pub(in crate::api) fn password_hash(text: &str) -> Option<Bytes> {
+pub fn password_hash(text: &str) -> Option<Bytes> {
     Some(STANDARD.decode(text).ok()?.into())
 }

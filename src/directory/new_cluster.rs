@@ -1,6 +1,5 @@
 //! Derives the ids of a new cluster and its initial members as etcd does, so that the same flags give the same ids.
 
-use crate::membership::first_eight;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::types::{ClusterId, NodeId};
@@ -10,7 +9,7 @@ use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
 
 /// etcd's default `--initial-cluster-token`.
-pub(super) const DEFAULT_TOKEN: &str = "etcd-cluster";
+pub const DEFAULT_TOKEN: &str = "etcd-cluster";
 
 /// The members of a cluster, as the flags, discovery or a StatefulSet list them.
 #[derive(Clone, Debug)]
@@ -73,7 +72,7 @@ impl NewCluster {
         ))
     }
 
-    pub(super) fn new(flags: NewClusterFlags, node: NodeId) -> Self {
+    pub(crate) fn new(flags: NewClusterFlags, node: NodeId) -> Self {
         let members = flags.initial_cluster.iter().map(|(name, urls)| {
             let member = MemberNode {
                 name: name.clone(),
@@ -106,6 +105,14 @@ fn member_id(peer_urls: &[String], token: &str) -> NodeId {
     }
     hash.update(token);
     first_eight(&hash.finalize())
+}
+
+/// The first eight bytes of a hash, as an ID.
+pub fn first_eight(digest: &[u8]) -> u64 {
+    digest
+        .iter()
+        .take(8)
+        .fold(0, |id, byte| (id << 8) | u64::from(*byte))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const FILE: &str = "history";
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The history of a member whose log and state are open. Blocks.
-pub(super) fn of_open(
+pub fn of_open(
     disk: &dyn Disk,
     member_dir: &Path,
     log: &SegmentedLog,
@@ -54,12 +54,7 @@ fn newest(disk: &dyn Disk, member_dir: &Path, of_state: Option<History>) -> Opti
 }
 
 /// Keeps the file up to date, until the future is dropped.
-pub(super) async fn keep(
-    consensus: Consensus,
-    disk: Arc<dyn Disk>,
-    member_dir: PathBuf,
-    worker: Worker,
-) {
+pub async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, member_dir: PathBuf, worker: Worker) {
     let (mut applied, mut written) = (consensus.applied(), None);
     while applied.changed().await.is_ok() {
         let history = consensus.history();

@@ -1,10 +1,10 @@
 //! Converts requests from etcd's log to commands, to replay the entries that a stopped etcd had not yet applied. See
 //! [`quorate_etcd_files::log`].
 
-use crate::api::messages::{convert, permissions, validate};
 use bytes::Bytes;
 use quorate_base::types::KeyRange;
 use quorate_etcd_files::log::messages::Request;
+use quorate_etcd_requests::{convert, permissions, validate};
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AuthUserAddRequest};
@@ -19,12 +19,12 @@ const LEASE_TTL_MIN: i64 = 2;
 /// The request is invalid, so etcd would never have logged it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it contains a request that etcd would have rejected before logging it")]
-pub struct NotLogged;
+pub(super) struct NotLogged;
 
 /// Returns the command for a logged request, or `None` if it changes nothing that the new cluster inherits. `hash`
 /// hashes a password, because etcd 3.4 logs passwords in plain text.
 #[expect(clippy::too_many_lines, reason = "one arm for each kind of request")]
-pub fn logged_command(
+pub(super) fn logged_command(
     request: Request,
     hash: &dyn Fn(&str) -> Option<Bytes>,
 ) -> Result<Option<Command>, NotLogged> {

@@ -28,7 +28,7 @@ fn file_name(level: FeatureLevel) -> String {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Notes {
+pub struct Notes {
     /// When a member of this cluster last ran an older release, in milliseconds since 1970.
     pub since_ms: Option<u64>,
     pub is_held: bool,
@@ -43,13 +43,13 @@ struct Stored {
 }
 
 impl Notes {
-    pub(super) const HELD: Self = Self {
+    pub const HELD: Self = Self {
         since_ms: None,
         is_held: true,
     };
 
     /// Another member's notes, if they are about the rise to `top`.
-    pub(super) fn of(report: &UpgradeReport, top: FeatureLevel) -> Self {
+    pub fn of(report: &UpgradeReport, top: FeatureLevel) -> Self {
         match report.level == top {
             true => Self {
                 since_ms: report.since_ms,
@@ -59,7 +59,7 @@ impl Notes {
         }
     }
 
-    pub(super) fn merge(self, other: Self) -> Self {
+    pub fn merge(self, other: Self) -> Self {
         Self {
             since_ms: self.since_ms.max(other.since_ms),
             is_held: self.is_held || other.is_held,
@@ -67,11 +67,11 @@ impl Notes {
     }
 }
 
-pub(crate) struct UpgradeNotes {
+pub struct UpgradeNotes {
     /// Whether this directory began its cluster, under this release and without data from an older one.
-    pub(super) is_founder: bool,
+    pub is_founder: bool,
     /// Whether the previous release has stored a hold here, on the rise to its own level.
-    pub(super) was_held: bool,
+    pub was_held: bool,
     /// The notes in effect. They apply even before they are stored, so that a full disk can't lift a hold.
     known: Mutex<Notes>,
     /// Locked while the file is written.
@@ -84,7 +84,7 @@ pub(crate) struct UpgradeNotes {
 
 impl UpgradeNotes {
     /// `upgraded_ms` is when this release last took the directory over from an older one, if that is known. Blocks.
-    pub(crate) fn open(
+    pub fn open(
         member_dir: &Path,
         is_founder: bool,
         upgraded_ms: Option<u64>,
@@ -117,11 +117,11 @@ impl UpgradeNotes {
         }
     }
 
-    pub(super) fn get(&self) -> Notes {
+    pub fn get(&self) -> Notes {
         *self.known.lock()
     }
 
-    pub(super) fn report(&self) -> UpgradeReport {
+    pub fn report(&self) -> UpgradeReport {
         let notes = self.get();
         UpgradeReport {
             level: supported_level(),
@@ -133,7 +133,7 @@ impl UpgradeNotes {
     }
 
     /// Merges `more` into the notes, and returns once they are on disk.
-    pub(super) async fn add(&self, more: Notes) -> io::Result<()> {
+    pub async fn add(&self, more: Notes) -> io::Result<()> {
         let known = {
             let mut known = self.known.lock();
             *known = known.merge(more);

@@ -122,14 +122,14 @@ impl IdentityFile {
     }
 
     /// Whether the directory has neither been bootstrapped nor holds a restored backup.
-    pub(super) fn is_blank(&self) -> bool {
+    pub fn is_blank(&self) -> bool {
         !self.bootstrapped && self.origin == 0
     }
 }
 
 /// An opened, locked data directory.
 #[derive(Clone)]
-pub(super) struct DataDir {
+pub struct DataDir {
     pub member_dir: PathBuf,
     pub identity: IdentityFile,
     /// The identity on disk. Clones share it, and hold its lock while they write the file.
@@ -141,7 +141,7 @@ pub(super) struct DataDir {
 impl DataDir {
     /// Opens or creates a data directory, and blocks while doing so. Rejects one that is in use, has a newer format, or
     /// belongs to another cluster or member. All checks run before anything is written.
-    pub(super) fn open(
+    pub fn open(
         data_dir: &Path,
         disk: Arc<dyn Disk>,
         randomness: &dyn Randomness,
@@ -208,25 +208,25 @@ impl DataDir {
     }
 
     /// Durably records that the member was removed.
-    pub(super) fn mark_removed(&mut self) -> io::Result<()> {
+    pub fn mark_removed(&mut self) -> io::Result<()> {
         self.identity.removed = true;
         self.store()
     }
 
     /// Durably records that the directory lacks data that its member had acknowledged.
-    pub(super) fn mark_lost(&mut self, reason: &str) -> io::Result<()> {
+    pub fn mark_lost(&mut self, reason: &str) -> io::Result<()> {
         self.identity.lost = Some(reason.to_owned());
         self.store()
     }
 
     /// Durably records whether the files need a repair.
-    pub(super) fn mark_damaged(&mut self, damage: Option<String>) -> io::Result<()> {
+    pub fn mark_damaged(&mut self, damage: Option<String>) -> io::Result<()> {
         self.identity.damage = damage;
         self.store()
     }
 
     /// Writes the identity again if either copy has changed. Returns whether the first one was damaged.
-    pub(super) fn mend(&self) -> io::Result<bool> {
+    pub fn mend(&self) -> io::Result<bool> {
         let stored = self.stored.lock();
         mirrored_file::mend(
             self.disk.as_ref(),
@@ -236,14 +236,14 @@ impl DataDir {
     }
 
     /// Picks up the identity that a clone of this value has stored.
-    pub(super) fn refresh(&mut self) {
+    pub fn refresh(&mut self) {
         self.identity = self.stored.lock().clone();
     }
 
     /// Reassigns a directory whose first start never completed to the member that the flags now describe, for example
     /// after a typo was fixed. `is_used` says whether the directory's log has been written to. If it has, a directory
     /// that belongs to another member is rejected.
-    pub(super) fn reassign(
+    pub fn reassign(
         &mut self,
         cluster: ClusterId,
         node: NodeId,
@@ -261,20 +261,20 @@ impl DataDir {
     }
 
     /// Durably records whether `--force-new-cluster` was set at this start, so that it takes effect only once.
-    pub(super) fn mark_forced(&mut self, forced: bool) -> io::Result<()> {
+    pub fn mark_forced(&mut self, forced: bool) -> io::Result<()> {
         self.identity.forced = Some(forced);
         self.store()
     }
 
     /// Durably records that this directory can vote.
-    pub(super) fn mark_bootstrapped(&mut self) -> io::Result<()> {
+    pub fn mark_bootstrapped(&mut self) -> io::Result<()> {
         self.identity.bootstrapped = true;
         self.store()?;
         self.note_owner();
         Ok(())
     }
 
-    pub(super) fn store(&mut self) -> io::Result<()> {
+    pub fn store(&mut self) -> io::Result<()> {
         let mut stored = self.stored.lock();
         // Update the shared copy first, so that even if this write fails, the next one doesn't write the old identity.
         stored.clone_from(&self.identity);

@@ -5,8 +5,12 @@
 //!                                     nothing was written in between
 //! ```
 
+use quorate_base::env::Disk;
+use quorate_base::env::disk::write_file_durably;
 use quorate_base::types::Revision;
 use quorate_store::storage::varint::{Input, put_u64};
+use std::io;
+use std::path::Path;
 
 /// The gap between two notes can be as large as their age divided by this constant. So a note from an hour ago is
 /// accurate to 7 seconds, and ten years need 14,000 notes.
@@ -28,25 +32,25 @@ pub struct Note {
 
 /// Invariant: neither revisions nor times decrease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Notes {
+pub struct Notes {
     list: Vec<Note>,
     /// The length of `list` after it was last thinned out.
     thinned: usize,
 }
 
 impl Notes {
-    pub(super) fn all(&self) -> &[Note] {
+    pub fn all(&self) -> &[Note] {
         &self.list
     }
 
     /// The revision of the last note at or before this time, or 0 if there is none.
-    pub(super) fn newest_at(&self, unix_ms: u64) -> Revision {
+    pub fn newest_at(&self, unix_ms: u64) -> Revision {
         let after = self.list.partition_point(|note| note.unix_ms <= unix_ms);
         let known = after.checked_sub(1).and_then(|last| self.list.get(last));
         known.map_or(0, |note| note.revision)
     }
 
-    pub(super) fn add(&mut self, note: Note) {
+    pub fn add(&mut self, note: Note) {
         // Drop notes that lie in the future, because the clock was set back or the state was replaced.
         while self
             .list
@@ -90,7 +94,7 @@ impl Notes {
     }
 
     /// The file format: each note as a delta from the previous one, then a checksum.
-    pub(super) fn encoded(&self) -> Vec<u8> {
+    pub fn encoded(&self) -> Vec<u8> {
         let mut bytes = HEAD.to_vec();
         let mut before = Note {
             revision: 0,
@@ -108,7 +112,7 @@ impl Notes {
     }
 
     /// Returns `None` if the file is damaged or has a newer format.
-    pub(super) fn decoded(bytes: &[u8]) -> Option<Self> {
+    pub fn decoded(bytes: &[u8]) -> Option<Self> {
         let (content, sum) = bytes.split_last_chunk::<SUM_BYTES>()?;
         if crc_fast::crc32_iscsi(content) != u32::from_be_bytes(*sum) {
             return None;
@@ -129,6 +133,17 @@ impl Notes {
         let thinned = list.len();
         Some(Self { list, thinned })
     }
+}
+
+/// Writes the revision timestamps for a restored member.
+pub fn write_times(
+    disk: &dyn Disk,
+    file: &Path,
+    all: impl Iterator<Item = Note>,
+) -> io::Result<()> {
+    let mut notes = Notes::default();
+    all.for_each(|note| notes.add(note));
+    write_file_durably(disk, file, &notes.encoded())
 }
 
 #[cfg(test)]

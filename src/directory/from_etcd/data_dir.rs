@@ -1,7 +1,7 @@
 //! The data directory of an etcd that has stopped.
 
 use super::replay::{Tail, replay};
-use crate::start::staging::Filled;
+use crate::staging::Filled;
 use anyhow::{Context, bail, ensure};
 use quorate_base::env::Disk;
 use quorate_base::sha256::Sha256;

@@ -13,9 +13,9 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, RequestOp};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::api) struct DuplicateKey;
+pub(crate) struct DuplicateKey;
 
-pub(in crate::api) fn check(operations: &[RequestOp]) -> Result<(), DuplicateKey> {
+pub(crate) fn check(operations: &[RequestOp]) -> Result<(), DuplicateKey> {
     changes(operations).map(drop)
 }
 

@@ -1,0 +1,34 @@
+//! A member's data directory: who owns it, how its first data gets there, and how to get data out of a damaged one.
+//!
+//! [`Layout`](quorate_base::layout::Layout) names every path. Both the member and the offline tools use this crate.
+//!
+//! | module | what |
+//! |---|---|
+//! | [`data_dir`] | the identity, the lock, and what a directory holds |
+//! | `new_cluster` | the IDs of a new cluster and its initial members |
+//! | `mix_ups` | a member's files in the wrong place |
+//! | [`commit_mark`] [`own_history`] | how much of the log is committed; the history, while consensus isn't running |
+//! | [`times`] [`upgrade_notes`] | the timestamps of revisions; the wait before the feature level rises |
+//! | [`staging`] | where new data is assembled, so that a kill never leaves half a member |
+//! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
+//! | [`provisional`] | the first revision of members that restore a file separately |
+//! | [`rescue`] `rescue_losses` | builds a backup from damaged data directories; reports what the backup lacks |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+pub mod commit_mark;
+pub mod data_dir;
+pub mod from_archive;
+pub mod from_etcd;
+mod mix_ups;
+mod new_cluster;
+pub mod own_history;
+pub mod provisional;
+pub mod rescue;
+mod rescue_losses;
+pub mod restore;
+pub mod staging;
+pub mod times;
+pub mod upgrade_notes;
+
+pub use mix_ups::check_nothing_is_misplaced;
+pub use new_cluster::{DEFAULT_TOKEN, InitialCluster, NewCluster, NewClusterFlags, first_eight};
