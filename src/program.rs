@@ -4,6 +4,7 @@ use quorate_base::config::{self, Start};
 use quorate_base::env::private::{self, Handover};
 use quorate_base::env::process::exit_with_parent;
 use quorate_base::env::{Env, user};
+use quorate_base::layout::Layout;
 use quorate_base::{canary, commit, telemetry};
 use quorate_bitnami::{self as container, MemberSettings, Script};
 use quorate_ctl as ctl;
@@ -236,7 +237,8 @@ fn serve_as(is_etcd: bool, arguments: Vec<OsString>) -> ExitCode {
     private::restrict_umask();
     // Give the files back to the directory's owner on exit. Root may run a service's member by hand, for example with
     // `--force-new-cluster`.
-    let _handovers = ["member", "fixtures"].map(|name| Handover::of(&config.data_dir.join(name)));
+    let _handovers =
+        [Layout::Member, Layout::Fixtures].map(|it| Handover::of(&it.under(&config.data_dir)));
     let env = Env::real();
     let log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,

@@ -5,6 +5,7 @@
 //! | [`types`] | revisions, keys, member IDs and other shared types |
 //! | [`config`] | flags, variables and configuration files |
 //! | [`mod@env`] | the network, disk, clock, randomness and threads, as values that the simulation replaces |
+//! | [`layout`] | the names in a data directory |
 //! | [`memory`] | a member's memory budget, and the reservations against it |
 //! | [`disk_space`] | how much free space each kind of work needs |
 //! | [`fair_queue`] [`fair_lock`] | a queue and a lock that give equal shares by user, address and connection |
@@ -32,6 +33,7 @@ pub mod fair_lock;
 pub mod fair_queue;
 pub mod json_error;
 pub mod knob;
+pub mod layout;
 pub mod lock_claim;
 pub mod mark;
 pub mod memory;

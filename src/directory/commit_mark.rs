@@ -6,6 +6,7 @@
 
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Disk, Worker};
+use quorate_base::layout::Layout;
 use quorate_base::types::Position;
 use quorate_raft::Consensus;
 use std::io;
@@ -15,7 +16,6 @@ use std::time::Duration;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub const FILE: &str = "committed";
 /// The shortest time between two writes.
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -44,7 +44,7 @@ pub async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBuf, work
 /// Durably marks an entry as committed although no leader has committed it. The next start then applies it before it
 /// accepts anything from a leader.
 pub fn set(disk: &dyn Disk, member_dir: &Path, position: Position) -> io::Result<()> {
-    write_file_durably(disk, &member_dir.join(FILE), &encode(position))
+    write_file_durably(disk, &member_dir.join(Layout::Committed), &encode(position))
 }
 
 fn write(disk: &dyn Disk, path: &Path, position: Position) -> io::Result<()> {

@@ -1,33 +1,11 @@
 //! The data directory: its owner, its format version, and the lock that keeps other processes out.
-//!
-//! ```text
-//! <data-dir>/member/LOCK            held while the member runs
-//! <data-dir>/member/identity.json   cluster, member, incarnation, whether it may vote
-//! <data-dir>/member/owner-<number>  empty; a second one shows that two directories were mixed
-//! <data-dir>/member/history         a copy of the state's description of its history (own_history)
-//! <data-dir>/member/peers.json      incarnations of the peers (raft/peer/identity)
-//! <data-dir>/member/log/            the Raft log
-//! <data-dir>/member/vote, seal, torn  what the log has promised (raft/log/promises)
-//! <data-dir>/member/repairs.json    the record of repairs (damage)
-//! <data-dir>/member/state-000001/   RocksDB; `state.current` names the one in use
-//! <data-dir>/member/diverged/       a replaced state, until its alarm is disarmed (divergence)
-//! <data-dir>/member/snapshot/       checkpoints
-//! <data-dir>/member/times           timestamps of revisions (node/times)
-//! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)
-//! <data-dir>/member/runs.json       how the last runs ended (companions/diagnosis/runs)
-//! <data-dir>/member/upgrade*.json   when the week of an upgrade began, and a hold (node/upgrade)
-//! <data-dir>/member/admin.sock      a client port for operators, while the member runs
-//! <data-dir>/member/snap            a file that keeps etcd out
-//! <data-dir>/member.restoring/      a restore that is not finished
-//! <data-dir>/member.removed.<id>/   a removed member's data, kept until its rejoined pod can vote
-//! <data-dir>/member.etcd/           the data of the etcd that this member replaced (take_over)
-//! ```
 
 use super::new_cluster::{NewCluster, NewClusterFlags};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use quorate_base::env::disk::write_file_durably;
 use quorate_base::env::{Disk, Randomness, disk_quota, mirrored_file};
+use quorate_base::layout::Layout;
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_raft::{REMOVED, check_formats};
 use serde::{Deserialize, Serialize};
@@ -38,25 +16,9 @@ use std::sync::Arc;
 /// Incremented whenever an older build could no longer read the directory. In format 2, log segments can end in `.seg`.
 const DATA_FORMAT_VERSION: u32 = 2;
 
-pub const IDENTITY: &str = "identity.json";
-pub const LOCK: &str = "LOCK";
-
-/// A file in `member`, where etcd expects the directory of its database. An etcd that is started here exits, instead of
-/// creating an empty cluster next to our data and serving it.
-const ETCD_GUARD_FILE: &str = "snap";
 const ETCD_GUARD_TEXT: &[u8] =
     b"This is a Quorate data directory. If etcd is started here by mistake, this file makes it \
 exit\ninstead of starting with an empty database.\n";
-
-/// The prefix of an empty file that is named after the incarnation. Copying one directory over another replaces the
-/// identity file, but leaves two owner files, which reveals the mix-up.
-const OWNER_FILE: &str = "owner-";
-
-/// The directory next to `member` in which a restore is staged. The last step renames it to `member`.
-pub const RESTORING: &str = "member.restoring";
-
-/// The prefix of a removed member's directory, next to `member`. The member's id follows it.
-const REMOVED_DIR: &str = "member.removed.";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IdentityFile {
@@ -148,7 +110,7 @@ impl DataDir {
         cluster: ClusterId,
         node: NodeId,
     ) -> anyhow::Result<Self> {
-        let member_dir = data_dir.join("member");
+        let member_dir = data_dir.join(Layout::Member);
         let shown = data_dir.display();
         check_owner(disk.as_ref(), data_dir, cluster, node)?;
         check_formats(&member_dir, &disk)
@@ -230,7 +192,7 @@ impl DataDir {
         let stored = self.stored.lock();
         mirrored_file::mend(
             self.disk.as_ref(),
-            &self.member_dir.join(IDENTITY),
+            &self.member_dir.join(Layout::Identity),
             &*stored,
         )
     }
@@ -304,10 +266,10 @@ pub enum Contents {
 impl Contents {
     /// Fails if the directory belonged to a member that was removed.
     pub fn of(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<Self> {
-        let Some(identity) = read_identity(disk, &data_dir.join("member"))? else {
+        let Some(identity) = read_identity(disk, &data_dir.join(Layout::Member))? else {
             return Ok(if is_etcds(disk, data_dir) {
                 Self::Etcd
-            } else if disk.exists(&data_dir.join(RESTORING))? {
+            } else if disk.exists(&data_dir.join(Layout::Restoring))? {
                 Self::UnfinishedRestore
             } else {
                 Self::Nothing { incarnation: 0 }
@@ -339,7 +301,7 @@ impl Contents {
 /// Whether this is a data directory of etcd.
 pub fn is_etcds(disk: &dyn Disk, data_dir: &Path) -> bool {
     // In Quorate's directory `snap` is a file, so the lookup fails.
-    disk.exists(&data_dir.join("member/snap/db"))
+    disk.exists(&Layout::EtcdGuard.under(data_dir).join("db"))
         .unwrap_or(false)
 }
 
@@ -348,7 +310,7 @@ pub fn lock(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> anyhow::Result<Box<
     let shown = data_dir.display();
     disk.create_dir_all(dir)
         .with_context(|| format!("cannot create data directory {shown}"))?;
-    match disk.lock(&dir.join(LOCK)) {
+    match disk.lock(&dir.join(Layout::Lock)) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             bail!("data directory {shown} is in use by another process")
         }
@@ -365,12 +327,16 @@ pub fn sync_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 /// Moves a removed member's data aside, so that a new member can use the directory. [`delete_removed`] deletes it
 /// later.
 pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()> {
-    let member_dir = data_dir.join("member");
+    let member_dir = data_dir.join(Layout::Member);
     let identity = read_identity(disk, &member_dir)?;
     let Some(identity) = identity.filter(|identity| identity.removed) else {
         return Ok(());
     };
-    let aside = data_dir.join(format!("{REMOVED_DIR}{}", HexId(identity.node)));
+    let aside = data_dir.join(format!(
+        "{}{}",
+        Layout::Removed.name(),
+        HexId(identity.node)
+    ));
     let moved = disk.rename(&member_dir, &aside);
     let moved = moved.and_then(|()| disk.sync_dir(data_dir));
     moved.with_context(|| {
@@ -392,7 +358,10 @@ pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()>
 /// Deletes what [`put_removed_aside`] has kept.
 pub fn delete_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
     let names = disk.list(data_dir)?;
-    for name in names.iter().filter(|name| name.starts_with(REMOVED_DIR)) {
+    for name in names
+        .iter()
+        .filter(|name| name.starts_with(Layout::Removed.name()))
+    {
         disk.remove_dir_all(&data_dir.join(name))?;
         tracing::info!(
             name,
@@ -402,12 +371,16 @@ pub fn delete_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes `identity` the only owner. See [`OWNER_FILE`].
+/// Makes `identity` the only owner. See [`Layout::Owner`].
 pub fn mark_owner(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> io::Result<()> {
     for name in other_owners(disk, member_dir, identity) {
         disk.remove_file(&member_dir.join(name))?;
     }
-    let path = member_dir.join(format!("{OWNER_FILE}{}", HexId(identity.incarnation)));
+    let path = member_dir.join(format!(
+        "{}{}",
+        Layout::Owner.name(),
+        HexId(identity.incarnation)
+    ));
     if !disk.exists(&path)? {
         disk.create(&path)?;
     }
@@ -415,7 +388,7 @@ pub fn mark_owner(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -
 }
 
 fn other_owners(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> Vec<String> {
-    let owner = |name: &str| u64::from_str_radix(name.strip_prefix(OWNER_FILE)?, 16).ok();
+    let owner = |name: &str| u64::from_str_radix(name.strip_prefix(Layout::Owner.name())?, 16).ok();
     let mut names = disk.list(member_dir).unwrap_or_default();
     names.retain(|name| owner(name).is_some_and(|it| it != identity.incarnation));
     names
@@ -435,9 +408,9 @@ pub fn mixture(disk: &dyn Disk, member_dir: &Path, identity: &IdentityFile) -> O
     ))
 }
 
-/// See [`ETCD_GUARD_FILE`].
+/// See [`Layout::EtcdGuard`].
 pub fn keep_etcd_out(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-    let path = member_dir.join(ETCD_GUARD_FILE);
+    let path = member_dir.join(Layout::EtcdGuard);
     match disk.exists(&path)? {
         true => Ok(()),
         false => write_file_durably(disk, &path, ETCD_GUARD_TEXT),
@@ -449,7 +422,7 @@ pub fn write_identity(
     member_dir: &Path,
     identity: &IdentityFile,
 ) -> io::Result<()> {
-    mirrored_file::write(disk, &member_dir.join(IDENTITY), identity)
+    mirrored_file::write(disk, &member_dir.join(Layout::Identity), identity)
 }
 
 /// Reads a directory's identity, if it has one. Fails if the directory belongs to another member or holds foreign data.
@@ -459,7 +432,7 @@ fn check_owner(
     cluster: ClusterId,
     node: NodeId,
 ) -> anyhow::Result<Option<IdentityFile>> {
-    let member_dir = data_dir.join("member");
+    let member_dir = data_dir.join(Layout::Member);
     let shown = data_dir.display();
     let found = read_identity(disk, &member_dir)?;
     match &found {
@@ -504,7 +477,7 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
     struct VersionOnly {
         format_version: u32,
     }
-    let path = member_dir.join(IDENTITY);
+    let path = member_dir.join(Layout::Identity);
     let shown = path.display();
     let Some(bytes) = mirrored_file::read::<VersionOnly>(disk, &path)
         .with_context(|| format!("cannot read {shown}"))?
@@ -537,11 +510,11 @@ fn foreign_file(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Option<Str
 /// interrupted first start, or for what file systems and file managers create by themselves.
 pub fn may_be_data(name: &str) -> bool {
     let harmless = [
-        LOCK,
+        Layout::Lock.name(),
         "identity.json.tmp",
-        "runs.json",
-        "revoked-client",
-        "revoked-peer",
+        Layout::Runs.name(),
+        Layout::RevokedClients.name(),
+        Layout::RevokedPeers.name(),
         disk_quota::MARK,
         "lost+found",
         "Thumbs.db",
@@ -649,7 +622,7 @@ mod tests {
         assert!(foreign.contains("not Quorate's"), "{foreign}");
         assert_eq!(RealDisk.list(&member).unwrap(), ["wal"]);
         let newer = br#"{"format_version": 99, "something": "else"}"#;
-        write_file_durably(&RealDisk, &member.join(IDENTITY), newer).unwrap();
+        write_file_durably(&RealDisk, &member.join(Layout::Identity), newer).unwrap();
         let newer = open(dir.path(), 1, 2).err().unwrap().to_string();
         assert!(newer.contains("format 99, newer"), "{newer}");
         assert!(!RealDisk.exists(&member.join("LOCK")).unwrap());

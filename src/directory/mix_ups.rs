@@ -1,9 +1,10 @@
 //! Detects a member's files in the wrong place, so that the member neither serves mixed data nor starts empty next to
 //! them.
 
-use super::data_dir::{IDENTITY, LOCK, read_identity};
+use super::data_dir::read_identity;
 use anyhow::bail;
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -23,14 +24,14 @@ pub fn check_nothing_is_misplaced(disk: &dyn Disk, data_dir: &Path) -> anyhow::R
         }
         _ => format!(
             "move those files into {}",
-            data_dir.join("member").display()
+            data_dir.join(Layout::Member).display()
         ),
     };
     bail!(
         "not starting an empty cluster: {} holds a member's files, but they belong directly in {}; {advice}, or move them out of \
          {} to start empty",
         found.display(),
-        data_dir.join("member").display(),
+        data_dir.join(Layout::Member).display(),
         data_dir.display()
     )
 }
@@ -43,14 +44,14 @@ fn misplaced(disk: &dyn Disk, data_dir: &Path) -> Option<PathBuf> {
     }
     names.sort();
     let below = names.iter().map(|it| data_dir.join(it));
-    let below = below.flat_map(|it| [it.join("member"), it]);
+    let below = below.flat_map(|it| [it.join(Layout::Member), it]);
     let mut places = [data_dir.to_owned()].into_iter().chain(below);
     places.find(|it| holds_member(disk, it) && !is_running(disk, it))
 }
 
 fn holds_member(disk: &dyn Disk, dir: &Path) -> bool {
     let exists = |name| disk.exists(&dir.join(name)).unwrap_or(false);
-    let identity = exists(IDENTITY).then(|| read_identity(disk, dir).ok().flatten());
+    let identity = exists(Layout::Identity.name()).then(|| read_identity(disk, dir).ok().flatten());
     identity
         .flatten()
         .is_some_and(|it| !it.is_blank() && !it.removed)
@@ -60,7 +61,7 @@ fn holds_member(disk: &dyn Disk, dir: &Path) -> bool {
 /// Whether another process has locked `dir`. It then belongs to a neighboring member, and isn't this member's lost
 /// data.
 fn is_running(disk: &dyn Disk, dir: &Path) -> bool {
-    let lock = dir.join(LOCK);
+    let lock = dir.join(Layout::Lock);
     disk.exists(&lock).unwrap_or(false)
         && disk
             .lock(&lock)

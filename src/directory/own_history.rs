@@ -7,6 +7,7 @@
 use super::commit_mark;
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, Worker};
+use quorate_base::layout::Layout;
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{Consensus, Survey, account_with_log};
 use quorate_store::history::{Account, History, rules};
@@ -17,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const FILE: &str = "history";
 /// The shortest time between two checks.
 const INTERVAL: Duration = Duration::from_millis(100);
 
@@ -29,19 +29,21 @@ pub fn of_open(
     machine: &StateMachine,
 ) -> Account {
     let known = newest(disk, member_dir, Some(History::of(&machine.store())));
-    let committed = commit_mark::read(disk, &member_dir.join(commit_mark::FILE));
+    let committed = commit_mark::read(disk, &member_dir.join(Layout::Committed));
     account_with_log(known.unwrap_or_default(), committed, log)
 }
 
 /// The history of a member whose files may be damaged. Returns `None` if no description of it is left. Blocks.
 pub fn surveyed_history(disk: &dyn Disk, member_dir: &Path, survey: &Survey) -> Option<Account> {
     let known = newest(disk, member_dir, survey.history())?;
-    let committed = commit_mark::read(disk, &member_dir.join(commit_mark::FILE));
+    let committed = commit_mark::read(disk, &member_dir.join(Layout::Committed));
     Some(survey.account(known, committed))
 }
 
 fn newest(disk: &dyn Disk, member_dir: &Path, of_state: Option<History>) -> Option<History> {
-    let bytes = read_file(disk, &member_dir.join(FILE)).ok().flatten();
+    let bytes = read_file(disk, &member_dir.join(Layout::History))
+        .ok()
+        .flatten();
     let continues = |it: &History| {
         of_state
             .as_ref()
@@ -63,7 +65,7 @@ pub async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, member_dir: PathBuf
             sleep(INTERVAL).await;
             continue;
         }
-        let (disk, path) = (disk.clone(), member_dir.join(FILE));
+        let (disk, path) = (disk.clone(), member_dir.join(Layout::History));
         if let Ok(Err(error)) = worker
             .run(move || write(disk.as_ref(), &path, &history))
             .await

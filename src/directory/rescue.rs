@@ -2,11 +2,12 @@
 
 pub use super::rescue_losses::Lost;
 use super::rescue_losses::new_password;
-use crate::data_dir::{LOCK, is_etcds, mixture, read_identity, sync_parent};
+use crate::data_dir::{is_etcds, mixture, read_identity, sync_parent};
 use crate::own_history::surveyed_history;
 use crate::upgrade_notes::stored_hold;
 use anyhow::{Context, bail, ensure};
 use quorate_base::env::{Disk, Env};
+use quorate_base::layout::Layout;
 use quorate_base::memory::Budget;
 use quorate_base::shell::{self, Target};
 use quorate_base::types::{NodeId, Revision};
@@ -165,7 +166,7 @@ type Surveyed = (Vec<(NodeId, Survey)>, Vec<(Account, bool)>);
 fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveyed> {
     let (mut members, mut accounts, mut origins) = (Vec::new(), Vec::new(), BTreeSet::new());
     for data_dir in data_dirs {
-        let (dir, shown) = (data_dir.join("member"), data_dir.display());
+        let (dir, shown) = (data_dir.join(Layout::Member), data_dir.display());
         ensure!(
             !is_etcds(&**disk, data_dir),
             "{shown} belongs to etcd: use `quorate snapshot restore` on it"
@@ -180,9 +181,11 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
         );
         // Check that the member is stopped. One that is waiting for a repair can keep running, because it accepts no
         // writes.
-        if identity.as_ref().is_none_or(|it| it.damage.is_none()) && disk.exists(&dir.join(LOCK))? {
+        if identity.as_ref().is_none_or(|it| it.damage.is_none())
+            && disk.exists(&dir.join(Layout::Lock))?
+        {
             let is_locked = disk
-                .lock(&dir.join(LOCK))
+                .lock(&dir.join(Layout::Lock))
                 .is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
             ensure!(
                 !is_locked,
@@ -194,7 +197,7 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
         let survey =
             Survey::of(&dir, disk, has_lost_end).with_context(|| format!("cannot read {shown}"))?;
         let attempt =
-            RestoreAttempt::stored_in(&**disk, &dir.join("peers.json")).map_or(0, |it| it.id);
+            RestoreAttempt::stored_in(&**disk, &dir.join(Layout::Peers)).map_or(0, |it| it.id);
         let described = surveyed_history(&**disk, &dir, &survey);
         let is_described = described.is_some();
         let cluster = identity.as_ref().map_or(0, |it| it.cluster);
@@ -213,7 +216,7 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Surveye
 /// Returns a warning if the directory mixes the files of two data directories. It is still rescued, because it may be
 /// the last copy.
 fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
-    let dir = data_dir.join("member");
+    let dir = data_dir.join(Layout::Member);
     let found = mixture(disk, &dir, &read_identity(disk, &dir).ok()??)?;
     Some(format!(
         "two data directories were mixed in {}, which has {found}; the backup can lack writes of either, or combine them at \
@@ -227,7 +230,7 @@ fn mixed(disk: &dyn Disk, data_dir: &Path) -> Option<String> {
 /// The state then lacks at least one committed entry, the removal. That is common, because a member rarely receives the
 /// entry that removes it.
 fn removed(disk: &dyn Disk, data_dir: &Path, rescued: &Rescued) -> Option<String> {
-    let identity = read_identity(disk, &data_dir.join("member")).ok()??;
+    let identity = read_identity(disk, &data_dir.join(Layout::Member)).ok()??;
     (identity.removed && rescued.members.contains(&identity.node)).then(|| {
         format!(
             "the member of {} was removed, and the cluster went on without it; add the directories of the members that stayed",
@@ -291,7 +294,7 @@ fn check_histories(
 /// A hold counts if any of the members knew of it.
 fn held_level(disk: &dyn Disk, data_dirs: &[PathBuf], rescued: &Rescued) -> Option<FeatureLevel> {
     let level = rescued.state.machine.store().level();
-    let hold = |dir: &PathBuf| stored_hold(disk, &dir.join("member"), level);
+    let hold = |dir: &PathBuf| stored_hold(disk, &dir.join(Layout::Member), level);
     data_dirs.iter().filter_map(hold).max()
 }
 

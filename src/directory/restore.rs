@@ -4,13 +4,14 @@
 use super::provisional;
 pub use super::staging::{Filled, Made};
 use super::staging::{Staging, revision_of};
-use crate::data_dir::{RESTORING, sync_parent};
+use crate::data_dir::sync_parent;
 use crate::{InitialCluster, NewCluster};
 use anyhow::{Context, ensure};
 use quorate_archive::revisions::first_unused;
 use quorate_base::config::Config;
 use quorate_base::env::private::Handover;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
+use quorate_base::layout::Layout;
 use quorate_base::memory::Budget;
 use quorate_base::types::Revision;
 use quorate_etcd_files::{self as etcd, EtcdError, Export, HashKv, Imported};
@@ -157,7 +158,7 @@ pub fn at_start(
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<Revision> {
-    let (disk, member_dir) = (env.disk.as_ref(), data_dir.join("member"));
+    let (disk, member_dir) = (env.disk.as_ref(), data_dir.join(Layout::Member));
     ensure!(
         !disk.exists(&member_dir)?,
         "{} exists",
@@ -225,9 +226,12 @@ fn make_as<T>(
     let is_new = !disk.exists(data_dir).with_context(occupied)?;
     if !is_new {
         let names = disk.list(data_dir).with_context(occupied)?;
-        ensure!(names.iter().all(|name| name == RESTORING), occupied());
+        ensure!(
+            names.iter().all(|name| name == Layout::Restoring.name()),
+            occupied()
+        );
     }
-    let handovers = ["member", RESTORING].map(|name| Handover::of(&data_dir.join(name)));
+    let handovers = [Layout::Member, Layout::Restoring].map(|it| Handover::of(&it.under(data_dir)));
     let mut staging = Staging::open(data_dir, env)?;
     staging.is_provisional = is_provisional;
     // Change the owner now, and not only at the end. Otherwise a restore that runs as root and is killed would leave a

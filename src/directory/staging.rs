@@ -5,10 +5,11 @@
 
 use super::provisional;
 use crate::NewCluster;
-use crate::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
+use crate::data_dir::{self, IdentityFile};
 use anyhow::anyhow;
 use quorate_base::env::Env;
 use quorate_base::env::mirrored_file;
+use quorate_base::layout::Layout;
 use quorate_base::sha256::Sha256;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::{StateDir, bootstrap_entry, supported_level};
@@ -63,7 +64,7 @@ pub struct Staging {
 
 impl Staging {
     pub fn open(data_dir: &Path, env: &Env) -> anyhow::Result<Self> {
-        let dir = data_dir.join(RESTORING);
+        let dir = data_dir.join(Layout::Restoring);
         Ok(Self {
             _lock: data_dir::lock(env.disk.as_ref(), data_dir, &dir)?,
             env: env.clone(),
@@ -81,7 +82,7 @@ impl Staging {
 
     /// Removes what an earlier attempt left, and returns an empty state directory.
     pub fn start_over(&self) -> io::Result<PathBuf> {
-        self.start_over_keeping(LOCK)
+        self.start_over_keeping(Layout::Lock.name())
     }
 
     /// Like [`Self::start_over`], but keeps the file `kept`.
@@ -95,7 +96,10 @@ impl Staging {
         self.unseal()?;
         let disk = &self.env.disk;
         let names = disk.list(&self.dir)?;
-        for name in names.iter().filter(|name| *name != LOCK && *name != kept) {
+        for name in names
+            .iter()
+            .filter(|name| *name != Layout::Lock.name() && *name != kept)
+        {
             let path = self.dir.join(name);
             disk.remove_file(&path)
                 .or_else(|_| disk.remove_dir_all(&path))?;
@@ -198,10 +202,10 @@ impl Staging {
 
     /// Renames the completed staging directory to `member`.
     pub fn install(&self) -> io::Result<()> {
-        let (disk, member_dir) = (self.env.disk.as_ref(), self.data_dir.join("member"));
+        let (disk, member_dir) = (self.env.disk.as_ref(), self.data_dir.join(Layout::Member));
         disk.rename(&self.dir, &member_dir)?;
         // The staging lock file is no longer needed, because the member uses its own lock.
-        disk.remove_file(&member_dir.join(LOCK))?;
+        disk.remove_file(&member_dir.join(Layout::Lock))?;
         disk.sync_dir(&self.data_dir)
     }
 
@@ -211,7 +215,7 @@ impl Staging {
     }
 
     fn unseal(&self) -> io::Result<()> {
-        let (disk, identity) = (&self.env.disk, self.dir.join(IDENTITY));
+        let (disk, identity) = (&self.env.disk, self.dir.join(Layout::Identity));
         for path in [mirrored_file::copy_of(&identity), identity] {
             if disk.exists(&path)? {
                 disk.remove_file(&path)?;

@@ -10,6 +10,7 @@
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_base::env::{Clock, Disk, Env, Worker, mirrored_file};
+use quorate_base::layout::Layout;
 use quorate_proto::peer::UpgradeReport;
 use quorate_raft::{UpgradeHandler, supported_level};
 use quorate_store::mvcc::FeatureLevel;
@@ -22,8 +23,8 @@ use std::sync::Arc;
 /// The file with the notes about the rise to `level`.
 fn file_name(level: FeatureLevel) -> String {
     match level {
-        15 => "upgrade.json".to_owned(),
-        _ => format!("upgrade-{level}.json"),
+        15 => format!("{}.json", Layout::Upgrade.name()),
+        _ => format!("{}-{level}.json", Layout::Upgrade.name()),
     }
 }
 

@@ -7,6 +7,7 @@ use super::apply::state_dir::StateDir;
 use super::log::SegmentedLog;
 use super::snapshot::manifest;
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use quorate_store::state_machine::StateOptions;
 use std::io;
 use std::path::Path;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 /// Fails if a newer build wrote the state, the log or a snapshot. The error names the part.
 pub fn check_formats(member_dir: &Path, disk: &Arc<dyn Disk>) -> io::Result<()> {
     StateDir::new(member_dir.to_owned(), disk.clone(), StateOptions::default()).check_format()?;
-    SegmentedLog::check_formats(&member_dir.join("log"), disk.as_ref())
+    SegmentedLog::check_formats(&member_dir.join(Layout::Log), disk.as_ref())
         .map_err(io::Error::other)?;
-    manifest::check_formats(disk.as_ref(), &member_dir.join("snapshot"))
+    manifest::check_formats(disk.as_ref(), &member_dir.join(Layout::Snapshots))
 }

@@ -4,6 +4,7 @@ use anyhow::Context;
 use quorate_base::config::{Config, TlsSettings};
 use quorate_base::env::network::{BoxFuture, Handshake, without_security};
 use quorate_base::env::{Env, Listener, Stream};
+use quorate_base::layout::Layout;
 use quorate_base::tls::{
     Callers, ClientTls, ClientTlsSettings, LiveTrust, OwnCertificate, RevocationRecord,
     SecureListener, ServerTls,
@@ -106,14 +107,14 @@ impl Ports {
             &config.listen_metrics,
         ];
         let for_clients: Vec<_> = for_clients.into_iter().flatten().cloned().collect();
-        let own = |side| config.data_dir.join("fixtures").join(side);
+        let own = |side| config.data_dir.join(Layout::Fixtures).join(side);
         let (client, for_client) =
             with_own_certificate(&config.client_tls, &own("client"), &for_clients, env)?;
         let (peer, for_peer) =
             with_own_certificate(&config.peer_tls, &own("peer"), &config.listen_peer, env)?;
         let threads = 1 + env.threads.cores().div_ceil(CORES_PER_HANDSHAKE);
-        let client_trust = trust(&client, config, "revoked-client", env);
-        let peer_trust = trust(&peer, config, "revoked-peer", env);
+        let client_trust = trust(&client, config, Layout::RevokedClients, env);
+        let peer_trust = trust(&peer, config, Layout::RevokedPeers, env);
         let client_tls = server_tls(
             &for_clients,
             (&client, &client_trust),
@@ -176,8 +177,8 @@ impl Ports {
 }
 
 /// Whom a port trusts. `record` names the file with the revocations that it has seen in earlier runs.
-fn trust(settings: &TlsSettings, config: &Config, record: &str, env: &Env) -> LiveTrust {
-    let path = config.data_dir.join("member").join(record);
+fn trust(settings: &TlsSettings, config: &Config, record: Layout, env: &Env) -> LiveTrust {
+    let path = record.under(&config.data_dir);
     let record = settings
         .checks_callers()
         .then(|| RevocationRecord::open(path, env.disk.clone()));

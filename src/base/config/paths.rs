@@ -4,6 +4,7 @@
 use super::error::ConfigError;
 use super::given::Given;
 use crate::env::settings_file::exists;
+use crate::layout::Layout;
 use std::path::{Path, PathBuf};
 
 const QUOTES: [char; 2] = ['"', '\''];
@@ -34,7 +35,7 @@ pub(super) fn data_dir(given: &mut Given, name: &str) -> Result<PathBuf, ConfigE
     let dir = PathBuf::from(dir);
     // Look for `member` inside the directory, because a start script may have created the directory without any member
     // using it.
-    check(given, "data-dir", &dir, &dir.join("member"))?;
+    check(given, "data-dir", &dir, &dir.join(Layout::Member))?;
     Ok(dir)
 }
 

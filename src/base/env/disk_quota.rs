@@ -7,6 +7,7 @@
 
 use super::disk::is_full;
 use super::{Disk, DiskFile};
+use crate::layout::Layout;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub const MARK: &str = "over-quota";
+pub const MARK: &str = Layout::OverQuota.name();
 const STEP_BYTES: u64 = 4 << 20;
 /// If a measurement finds this much free space, the quota is ignored until a write exceeds it again. It is enough for
 /// all that a member sets aside: the largest disk reserve and the ballast file.

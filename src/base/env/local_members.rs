@@ -1,14 +1,13 @@
 //! Finds the admin sockets of the members that run on this machine, including those in containers.
 
+use crate::layout::Layout;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// Relative to the data directory.
+/// [`Layout::AdminSocket`], relative to the data directory, for matching the text of endpoints.
 pub const ADMIN_SOCKET: &str = "member/admin.sock";
-/// A running member holds a lock on this file.
-const LOCK: &str = "member/LOCK";
 
 /// One path for each socket that this user can open.
 pub fn admin_sockets() -> Vec<PathBuf> {
@@ -57,7 +56,9 @@ fn beside_locks(is_wanted: impl Fn(u32) -> bool) -> Vec<PathBuf> {
             .into_iter()
             .flatten();
         let files = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
-        for mut socket in files.filter(|file| file.ends_with(LOCK) && is_wanted(process)) {
+        for mut socket in
+            files.filter(|file| file.ends_with(Layout::Lock.under("")) && is_wanted(process))
+        {
             socket.pop();
             socket.set_file_name(ADMIN_SOCKET);
             let in_its_root = PathBuf::from(format!("/proc/{process}/root{}", socket.display()));

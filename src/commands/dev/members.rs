@@ -7,6 +7,7 @@ use super::fault::Fault;
 use super::places::{Places, name};
 use super::plan::Plan;
 use anyhow::{Context, Result, bail, ensure};
+use quorate_base::layout::Layout;
 use quorate_fault_injection::damage::flip_record;
 use quorate_fault_injection::links::diallers::Diallers;
 use quorate_fault_injection::links::link_state::{Cut, LinkStates};
@@ -335,7 +336,7 @@ impl Members {
             self.places.count() > 1,
             "the only member has no copy to repair from"
         );
-        let dir = home.join(name(member)).join("member");
+        let dir = home.join(name(member)).join(Layout::Member);
         let process = self.process(member)?;
         process.kill();
         let damaged = flip_record(&dir, &mut rand::make_rng::<StdRng>());

@@ -4,8 +4,9 @@ use super::runs::{self, Run};
 use super::verdict::Finding;
 use anyhow::{Context, bail};
 use quorate_base::env::{Disk, directory};
+use quorate_base::layout::Layout;
 use quorate_base::telemetry::time_text;
-use quorate_directory::data_dir::{Contents, LOCK, may_be_data, mixture, read_identity};
+use quorate_directory::data_dir::{Contents, may_be_data, mixture, read_identity};
 use quorate_raft::{Survey, check_formats};
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ pub fn examine(data_dir: &Path, disk: &Arc<dyn Disk>) -> Vec<Finding> {
         return vec![running(last.as_ref())];
     }
     // A member that is embedded in another program locks only this file, and keeps no record of its runs.
-    if directory::is_locked(&data_dir.join("member").join(LOCK)) {
+    if directory::is_locked(&Layout::Lock.under(data_dir)) {
         return vec![running(None)];
     }
     let has_failed = last.as_ref().is_some_and(|it| it.has_failed);
@@ -55,7 +56,7 @@ fn check_files(
     disk: &Arc<dyn Disk>,
     verifies: bool,
 ) -> anyhow::Result<&'static str> {
-    let member_dir = data_dir.join("member");
+    let member_dir = data_dir.join(Layout::Member);
     if let Ok(Some(identity)) = read_identity(disk.as_ref(), &member_dir)
         && let Some(found) = mixture(disk.as_ref(), &member_dir, &identity)
     {

@@ -7,14 +7,14 @@
 use quorate_base::env::directory::{self, Claim};
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, Env};
-use quorate_directory::data_dir::{IDENTITY, LOCK, read_identity};
+use quorate_base::layout::Layout;
+use quorate_directory::data_dir::read_identity;
 use quorate_proto::peer::Restarts;
 use quorate_raft::{check_formats, supported_level};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "member/runs.json";
 /// The file is padded to this size and overwritten in place, so that it can still be written when the disk is full.
 const FILE_BYTES: usize = 4096;
 const RUNS_MAX: usize = 12;
@@ -47,7 +47,9 @@ struct Record {
 
 /// The oldest run comes first.
 pub(super) fn read(data_dir: &Path, disk: &dyn Disk) -> Vec<Run> {
-    let file = read_file(disk, &data_dir.join(FILE)).ok().flatten();
+    let file = read_file(disk, &Layout::Runs.under(data_dir))
+        .ok()
+        .flatten();
     let copies = [file, directory::note(data_dir)].into_iter().flatten();
     let newest = copies
         .map(|it| parse(&it))
@@ -105,10 +107,10 @@ pub struct Recorder {
 
 impl Recorder {
     pub fn begin(data_dir: &Path, env: &Env) -> Self {
-        let member_dir = data_dir.join("member");
+        let member_dir = data_dir.join(Layout::Member);
         // A member that is embedded in another program locks only the `LOCK` file.
         let was_in_use =
-            directory::is_locked(data_dir) || directory::is_locked(&member_dir.join(LOCK));
+            directory::is_locked(data_dir) || directory::is_locked(&member_dir.join(Layout::Lock));
         let mut recorder = Self {
             was_in_use,
             data_dir: data_dir.to_owned(),
@@ -167,7 +169,7 @@ impl Recorder {
             self.earlier.iter_mut().for_each(|it| it.text.clear());
         }
         let text = serde_json::json!(Record { runs: self.runs() }).to_string();
-        let identity = self.data_dir.join("member").join(IDENTITY);
+        let identity = self.data_dir.join(Layout::Member).join(Layout::Identity);
         let is_ours = self.is_readable && self.env.disk.exists(&identity).unwrap_or(false);
         let is_written = is_ours && self.write(&text).is_ok();
         // The member works without a record.
@@ -179,7 +181,7 @@ impl Recorder {
     }
 
     fn write(&self, text: &str) -> io::Result<()> {
-        let (disk, path) = (&self.env.disk, self.data_dir.join(FILE));
+        let (disk, path) = (&self.env.disk, Layout::Runs.under(&self.data_dir));
         let file = disk.open(&path).or_else(|error| {
             // A start as root can leave a file that the member's user can't open.
             if error.kind() == io::ErrorKind::PermissionDenied {

@@ -26,6 +26,7 @@ use quorate_archive::{
     ArchiveLine, Bucket, BucketError, Goal, Keys, LogObject, Point, choice, names,
 };
 use quorate_base::env::Env;
+use quorate_base::layout::Layout;
 use quorate_base::sha256::Sha256;
 use quorate_raft::supported_level;
 use quorate_store::backup::read::BackupError;
@@ -300,7 +301,11 @@ pub async fn fill_reporting(
         ]
     });
     let notes = notes.map(|(revision, unix_ms)| Note { revision, unix_ms });
-    write_times(env.disk.as_ref(), &state.with_file_name("times"), notes)?;
+    write_times(
+        env.disk.as_ref(),
+        &state.with_file_name(Layout::Times.name()),
+        notes,
+    )?;
     Ok(Filled {
         contents: contents.finalize(),
         is_from_etcd: false,

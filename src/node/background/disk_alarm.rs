@@ -6,6 +6,7 @@
 use crate::availability::Availability;
 use crate::{Node, NodeError};
 use quorate_base::env::{Disk, Worker};
+use quorate_base::layout::Layout;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,7 +42,7 @@ impl<'n> DiskAlarm<'n> {
             node,
             disk,
             worker,
-            member_dir: data_dir.join("member"),
+            member_dir: data_dir.join(Layout::Member),
             raised: None,
         };
         let exists = alarm.on_disk(|disk, dir| disk.exists(&dir.join(FILE)));

@@ -3,6 +3,7 @@
 use crate::disk_budget::disk_reserve::{DiskFacts, Load, Space, reserve};
 use crate::upkeep::Compactor;
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use quorate_store::mvcc::Store;
 use quorate_store::storage::Headroom;
 use std::collections::BTreeMap;
@@ -83,7 +84,7 @@ impl DiskCheck {
     /// name, and count once. Errors are ignored, because files come and go.
     fn table_bytes(&self, prefix: &str, state: Option<&Path>) -> u64 {
         let list = |dir: &Path| self.disk.list(dir).unwrap_or_default().into_iter();
-        let snapshots = self.data_dir.join("member/snapshot");
+        let snapshots = Layout::Snapshots.under(&self.data_dir);
         let names = list(&snapshots).filter(|name| name.starts_with(prefix));
         // RocksDB builds a checkpoint in `data.tmp`, and then renames it to `data`.
         let dirs =

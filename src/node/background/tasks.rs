@@ -8,6 +8,7 @@ use crate::Node;
 use crate::times::TimeKeeper;
 use quorate_base::config::{Config, MemoryLimit};
 use quorate_base::env::Env;
+use quorate_base::layout::Layout;
 use std::sync::Arc;
 
 pub struct BackgroundTasks {
@@ -32,7 +33,7 @@ impl BackgroundTasks {
         };
         let times = TimeKeeper {
             disk: env.disk.clone(),
-            file: config.data_dir.join("member/times"),
+            file: Layout::Times.under(&config.data_dir),
             worker: disk_space.worker.clone(),
         };
         Ok(Self {

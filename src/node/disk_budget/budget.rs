@@ -4,6 +4,7 @@
 use super::disk_reserve::{BallastStep, DiskFacts, Reserve};
 use parking_lot::Mutex;
 use quorate_base::env::{Disk, disk_quota};
+use quorate_base::layout::Layout;
 use quorate_base::types::Revision;
 use quorate_store::mvcc::Store;
 use quorate_store::storage::Ballast;
@@ -30,7 +31,7 @@ pub(crate) struct DiskBudget {
 impl DiskBudget {
     pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
         Self {
-            ballast: Ballast::new(disk.clone(), &data_dir.join("member")),
+            ballast: Ballast::new(disk.clone(), &data_dir.join(Layout::Member)),
             disk,
             claimed: AtomicU64::new(0),
             overdrawn: Mutex::default(),
@@ -46,7 +47,7 @@ impl DiskBudget {
     pub(crate) fn prepare_start_after_full_disk(&self, data_dir: &Path) {
         if self.ballast.looks_full().is_ok_and(|it| !it) {
             self.ballast.release();
-            if let Err(error) = disk_quota::mark(&*self.disk, &data_dir.join("member")) {
+            if let Err(error) = disk_quota::mark(&*self.disk, &data_dir.join(Layout::Member)) {
                 tracing::warn!(%error, "cannot record that the file system's quota is used up");
             }
         }

@@ -2,6 +2,7 @@
 
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Clock, Disk, Env};
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
 use quorate_directory::data_dir::DataDir;
 use quorate_proto::peer::RepairReport;
@@ -13,7 +14,6 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-const FILE: &str = "repairs.json";
 const KEPT_MAX: usize = 20;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Texts are cut to this length, so that a member's report fits into one packet.
@@ -172,7 +172,7 @@ impl Journal {
     }
 
     fn read(&self) -> RepairLog {
-        let bytes = read_file(&*self.disk, &self.member_dir.join(FILE))
+        let bytes = read_file(&*self.disk, &self.member_dir.join(Layout::Repairs))
             .ok()
             .flatten();
         serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
@@ -180,9 +180,9 @@ impl Journal {
 
     fn write(&self, log: &RepairLog) {
         let bytes = serde_json::to_vec_pretty(log).map_err(io::Error::other);
-        if let Err(error) =
-            bytes.and_then(|it| write_file_durably(&*self.disk, &self.member_dir.join(FILE), &it))
-        {
+        if let Err(error) = bytes.and_then(|it| {
+            write_file_durably(&*self.disk, &self.member_dir.join(Layout::Repairs), &it)
+        }) {
             tracing::warn!(%error, "cannot write the record of repairs");
         }
     }

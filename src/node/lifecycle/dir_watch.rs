@@ -4,8 +4,8 @@
 
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, LostFile, Worker};
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
-use quorate_directory::data_dir::{IDENTITY, LOCK};
 use quorate_raft::{Consensus, Pins, Snapshots, StateDir};
 use quorate_store::state_machine::StateOptions;
 use serde::de::IgnoredAny;
@@ -54,7 +54,7 @@ impl DirWatch {
         pins: Pins,
     ) -> Option<Self> {
         let dir_id = disk.file_id(&member_dir).transpose()?.ok();
-        let lock_id = disk.file_id(&member_dir.join(LOCK)).ok().flatten();
+        let lock_id = disk.file_id(&member_dir.join(Layout::Lock)).ok().flatten();
         Some(Self {
             disk,
             member_dir,
@@ -132,14 +132,14 @@ impl DirWatch {
     pub(super) fn check(&self) -> Result<(), Loss> {
         let (disk, dir) = (self.disk.as_ref(), &self.member_dir);
         LostFile::check_id(disk, dir, self.dir_id).map_err(Loss::Directory)?;
-        match LostFile::check_id(disk, &dir.join(LOCK), self.lock_id) {
+        match LostFile::check_id(disk, &dir.join(Layout::Lock), self.lock_id) {
             Err(replaced @ LostFile::Replaced(_)) => Err(Loss::Directory(replaced)),
             lock => lock.and_then(|()| self.check_files()).map_err(Loss::File),
         }
     }
 
     fn check_files(&self) -> Result<(), LostFile> {
-        self.check_json(&self.member_dir.join(IDENTITY))?;
+        self.check_json(&self.member_dir.join(Layout::Identity))?;
         self.pins
             .file()
             .map_or(Ok(()), |file| self.check_json(file))?;

@@ -5,6 +5,7 @@
 use super::initial_check;
 use super::scrub::Scrubber;
 use crate::majority::{Agreement, Hashes, Opinions, Sources, agreement, witnesses};
+use quorate_base::layout::Layout;
 use quorate_base::types::NodeId;
 use quorate_raft::MemberNode;
 use quorate_store::mvcc::AlarmKind;
@@ -12,8 +13,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The data directory in `member` that holds a replaced state until the alarm is disarmed.
-pub(super) const ASIDE: &str = "diverged";
 pub(super) const DAMAGE: &str = "its state differs from the majority's";
 const ALARM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MARKS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,7 +47,10 @@ impl Scrubber {
             if !is_named {
                 (pause, due) = (ALARM_CHECK_INTERVAL, Instant::now());
                 if std::mem::take(&mut may_have_copy) {
-                    let (disk, aside) = (self.disk.clone(), self.data_dir.member_dir.join(ASIDE));
+                    let (disk, aside) = (
+                        self.disk.clone(),
+                        self.data_dir.member_dir.join(Layout::Diverged),
+                    );
                     // Ignore errors, because the directory usually doesn't exist.
                     self.worker
                         .run(move || disk.remove_dir_all(&aside).ok())

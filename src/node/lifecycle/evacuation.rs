@@ -7,8 +7,9 @@ use super::damage::{Damaged, is_full_disk};
 use super::dir_watch::{DirWatch, Loss};
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Worker};
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
-use quorate_directory::data_dir::{DataDir, LOCK};
+use quorate_directory::data_dir::DataDir;
 use quorate_store::storage::Ballast;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -61,7 +62,7 @@ pub(super) async fn run(
 }
 
 fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {
-    let (log, lock) = (watch.consensus.log(), watch.member_dir.join(LOCK));
+    let (log, lock) = (watch.consensus.log(), watch.member_dir.join(Layout::Lock));
     let relocked = (!watch.disk.exists(&lock)?).then(|| watch.disk.lock(&lock));
     let _lock = relocked
         .transpose()

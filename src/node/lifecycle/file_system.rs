@@ -4,7 +4,7 @@
 use anyhow::Context;
 use quorate_base::env::Disk;
 use quorate_base::env::disk::is_full;
-use quorate_directory::data_dir::IDENTITY;
+use quorate_base::layout::Layout;
 use std::io;
 use std::path::Path;
 
@@ -52,7 +52,7 @@ pub(super) fn check(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<()> {
 /// to another file system.
 pub(super) fn has_hard_links(disk: &dyn Disk, member_dir: &Path) -> bool {
     let link = member_dir.join(LINK_PROBE);
-    let linked = disk.hard_link(&member_dir.join(IDENTITY), &link);
+    let linked = disk.hard_link(&member_dir.join(Layout::Identity), &link);
     disk.remove_file(&link).ok();
     match linked {
         Err(error) if !is_inconclusive(&error) => {

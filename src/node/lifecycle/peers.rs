@@ -4,6 +4,7 @@ use super::peer_port;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Listener};
+use quorate_base::layout::Layout;
 use quorate_base::memory::Budget;
 use quorate_base::shell::Target;
 use quorate_base::types::NodeId;
@@ -35,7 +36,7 @@ impl Peers {
         me: SelfIdentity,
         initial: BTreeSet<NodeId>,
     ) -> io::Result<Self> {
-        let file = data_dir.member_dir.join("peers.json");
+        let file = data_dir.member_dir.join(Layout::Peers);
         let pins = Pins::open(
             me,
             initial,

@@ -14,6 +14,7 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker};
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_directory::data_dir::DataDir;
@@ -191,7 +192,7 @@ impl Repair<'_> {
         };
         let (begun, aside) = (
             Instant::now(),
-            self.data_dir.member_dir.join(divergence::ASIDE),
+            self.data_dir.member_dir.join(Layout::Diverged),
         );
         let mut has_failed = false;
         loop {
@@ -297,7 +298,8 @@ impl Repair<'_> {
         worker: &Worker,
     ) -> anyhow::Result<(Mender, Option<String>)> {
         let (dir, disk) = (self.data_dir.member_dir.clone(), self.env.disk.clone());
-        let (log_dir, has_lost_end) = (dir.join("log"), self.data_dir.identity.lost.is_some());
+        let (log_dir, has_lost_end) =
+            (dir.join(Layout::Log), self.data_dir.identity.lost.is_some());
         let survey = worker.run(move || {
             let survey = Survey::of(&dir, &disk, has_lost_end)?;
             std::io::Result::Ok((

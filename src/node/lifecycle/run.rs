@@ -23,6 +23,7 @@ use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Listener, Worker, allocator};
+use quorate_base::layout::Layout;
 use quorate_base::memory::{Budget, Memory};
 use quorate_base::shell::Target;
 use quorate_base::types::Position;
@@ -202,7 +203,7 @@ fn open_directory(
     env: &Env,
     start_mode: &StartMode,
 ) -> anyhow::Result<(DataDir, Peers)> {
-    Ballast::new(env.disk.clone(), &config.data_dir.join("member")).release_if_full();
+    Ballast::new(env.disk.clone(), &config.data_dir.join(Layout::Member)).release_if_full();
     let (cluster, node) = start_mode.identity();
     let data_dir = DataDir::open(
         &config.data_dir,
@@ -270,7 +271,7 @@ impl OpenMember {
             election: config.election_timeout,
         };
         let closer = env.threads.worker("close")?;
-        let log_dir = data_dir.member_dir.join("log");
+        let log_dir = data_dir.member_dir.join(Layout::Log);
         let budget = Budget::of(&config, &env);
         if let Some(bytes) = budget.limit {
             tracing::info!(bytes, "sizing caches and queues for the memory limit");
@@ -333,7 +334,7 @@ impl OpenMember {
         self.progress.set_stage("replaying the log");
         let hub = Arc::new(Hub::within(&self.memory));
         let snapshots = state.snapshots.clone();
-        let mark = data_dir.member_dir.join(commit_mark::FILE);
+        let mark = data_dir.member_dir.join(Layout::Committed);
         // With a damaged state, ignore the commit mark, so that the log is replayed only after startup. Only then can
         // the member pause at an entry that it can't apply, and keep running.
         let committed = commit_mark::read(self.env.disk.as_ref(), &mark)
@@ -395,7 +396,7 @@ impl OpenMember {
         tasks.spawn(commit_mark::keep(
             consensus.clone(),
             disk.clone(),
-            dir.join(commit_mark::FILE),
+            dir.join(Layout::Committed),
             self.closer.clone(),
         ));
         tasks.spawn(own_history::keep(
@@ -588,7 +589,7 @@ impl OpenMember {
             !self.log.is_pristine() || is_new,
             "the Raft log in {} is missing: this member has voted in elections and cannot safely \
              vote again without it; restore the log or replace the member",
-            data_dir.member_dir.join("log").display()
+            data_dir.member_dir.join(Layout::Log).display()
         );
         Ok(())
     }

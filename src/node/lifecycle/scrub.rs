@@ -5,6 +5,7 @@ use super::progress::Progress;
 use super::repair_time::{self, Quorum, Remedy};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Disk, Worker};
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_directory::data_dir::DataDir;
@@ -219,7 +220,10 @@ impl Scrubber {
     /// snapshot could replace the intact one and would share the damage.
     async fn can_replay(&self) -> bool {
         let current = self.snapshots.current();
-        let (disk, log_dir) = (self.disk.clone(), self.data_dir.member_dir.join("log"));
+        let (disk, log_dir) = (
+            self.disk.clone(),
+            self.data_dir.member_dir.join(Layout::Log),
+        );
         // Purged entries count too, for as long as their segments remain.
         let has_first_segment = self.consensus.log().segment_numbers().first() == Some(&1);
         let check = move || {

@@ -6,6 +6,7 @@ use anyhow::{Context, bail};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Env, process};
 use quorate_base::knob::Knob;
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
 use quorate_base::memory::Budget;
 use quorate_directory::data_dir::DataDir;
@@ -106,7 +107,7 @@ pub(super) fn state_dir(
 
 pub(super) fn open_snapshots(env: &Env, member_dir: &Path) -> anyhow::Result<Snapshots> {
     Snapshots::open(
-        member_dir.join("snapshot"),
+        member_dir.join(Layout::Snapshots),
         env.disk.clone(),
         env.randomness.clone(),
         env.threads.worker("snapshot")?,

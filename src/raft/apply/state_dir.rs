@@ -7,6 +7,7 @@
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::env::{Disk, LostFile};
+use quorate_base::layout::Layout;
 use quorate_base::types::Position;
 use quorate_base::witness::{self, Fact, Promise};
 use quorate_store::mvcc::Store;
@@ -15,7 +16,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const CURRENT: &str = "state.current";
+const CURRENT: &str = Layout::CurrentState.name();
 
 pub struct StateDir {
     member_dir: PathBuf,
@@ -148,7 +149,7 @@ impl StateDir {
         }
         let (name, applied) = (self.unused_name(&open)?, store.applied());
         // A start removes this directory if the copy is interrupted.
-        let dir = self.member_dir.join("snapshot/tmp-saving");
+        let dir = self.member_dir.join(Layout::Snapshots).join("tmp-saving");
         if let Err(error) = store.copy_rows(&dir) {
             self.disk.remove_dir_all(&dir).ok();
             return Err(io::Error::other(error));
@@ -238,9 +239,9 @@ impl StateDir {
 }
 
 fn state_name(number: u64) -> String {
-    format!("state-{number:06}")
+    format!("{}{number:06}", Layout::State.name())
 }
 
 fn state_number(name: &str) -> Option<u64> {
-    name.strip_prefix("state-")?.parse().ok()
+    name.strip_prefix(Layout::State.name())?.parse().ok()
 }

@@ -13,14 +13,15 @@ use super::segment::Sequence;
 use parking_lot::Mutex;
 use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::env::{Disk, DiskFile};
+use quorate_base::layout::Layout;
 use quorate_base::types::Position;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const VOTE: &str = "vote";
-const TORN: &str = "torn";
-const SEAL: &str = "seal";
+const VOTE: &str = Layout::Vote.name();
+const TORN: &str = Layout::Torn.name();
+const SEAL: &str = Layout::Seal.name();
 /// The vote file has the same record in two blocks.
 const SECOND_SLOT_AT: usize = 4096;
 

@@ -1,11 +1,12 @@
 //! `member/fetched-DONOR`: a copy of another member's state that waits for a repair.
 
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use quorate_base::types::NodeId;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const PREFIX: &str = "fetched-";
+const PREFIX: &str = Layout::Fetched.name();
 
 /// Moves the directory `state` to `member/fetched-DONOR`, replacing any earlier copy. Blocks.
 pub(super) fn keep(

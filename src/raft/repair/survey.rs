@@ -10,6 +10,7 @@ use crate::type_config::Membership;
 use crate::wire::{COMMANDS_MAX, MEMBERSHIP, decode_membership};
 use bytes::Bytes;
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use quorate_base::types::{NodeId, Position};
 use quorate_store::history::{Account, History};
 use quorate_store::mvcc;
@@ -48,7 +49,7 @@ pub(super) struct IntactState {
 impl Survey {
     /// `has_lost_end` says that the log is known to be incomplete. Blocks.
     pub fn of(member_dir: &Path, disk: &Arc<dyn Disk>, has_lost_end: bool) -> io::Result<Self> {
-        let log = SalvagedLog::read(&**disk, &member_dir.join("log"), has_lost_end)?;
+        let log = SalvagedLog::read(&**disk, &member_dir.join(Layout::Log), has_lost_end)?;
         let dirs = StateDir::new(member_dir.to_owned(), disk.clone(), StateOptions::default());
         let current = dirs.current_or_first()?;
         let (mut state, mut state_damage) = match IntactState::verify(&current)? {
@@ -64,7 +65,7 @@ impl Survey {
         let described = stored.as_ref().map(History::of_checkpoint);
         let mut memberships = vec![stored.and_then(|it| it.membership), logged_membership(&log)];
         let mut state_dirs = vec![current.clone()];
-        for (dir, membership) in snapshots_in(&**disk, &member_dir.join("snapshot"))? {
+        for (dir, membership) in snapshots_in(&**disk, &member_dir.join(Layout::Snapshots))? {
             memberships.push(membership);
             state_dirs.push(dir.clone());
             if state_damage.is_some()
@@ -195,7 +196,7 @@ pub fn state_damage(dir: &Path) -> io::Result<Option<String>> {
 /// Whether the log shows that the member has run: it has commands, or has been purged. An interrupted first start
 /// leaves only a vote and entries without commands. Blocks.
 pub fn has_served(disk: &dyn Disk, member_dir: &Path) -> bool {
-    SalvagedLog::read(disk, &member_dir.join("log"), false).is_ok_and(|log| {
+    SalvagedLog::read(disk, &member_dir.join(Layout::Log), false).is_ok_and(|log| {
         matches!(log.purged, Fact::Known(Some(purged)) if purged.index > 0)
             || (0..=COMMANDS_MAX).any(|kind| log.last_of_kind(kind).is_some())
     })

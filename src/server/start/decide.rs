@@ -30,6 +30,7 @@ use super::{Start, discovery, from_etcd, join, stateful_set};
 use anyhow::{Context, bail, ensure};
 use quorate_base::config::{ClusterState, Config};
 use quorate_base::env::{Env, Listener};
+use quorate_base::layout::Layout;
 use quorate_base::types::{ClusterId, HexId, NodeId, Revision};
 use quorate_directory::data_dir::{self, Contents};
 use quorate_directory::restore;
@@ -109,7 +110,7 @@ pub async fn decide(
 fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Result<bool> {
     let identity = data_dir::read_identity(
         start.env.disk.as_ref(),
-        &start.config.data_dir.join("member"),
+        &start.config.data_dir.join(Layout::Member),
     )?;
     Ok(restored.members.len() > 2
         && start.snapshot.is_none()
@@ -122,7 +123,7 @@ fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Resu
 /// Fails with that rejection, `refused`, if this pod brings data of its own, because joining would discard the data.
 pub async fn prepare_to_join(start: &Start<'_>, refused: anyhow::Error) -> anyhow::Result<()> {
     let (dir, disk) = (&start.config.data_dir, start.env.disk.as_ref());
-    let member_dir = dir.join("member");
+    let member_dir = dir.join(Layout::Member);
     let identity = data_dir::read_identity(disk, &member_dir)?;
     let restored = identity.filter(|identity| identity.origin != 0);
     if let Some(identity) = &restored {
@@ -139,7 +140,7 @@ pub async fn prepare_to_join(start: &Start<'_>, refused: anyhow::Error) -> anyho
     } else if restored.is_some() {
         tracing::info!("discarding the restored snapshot, because the cluster is already running");
         // If the process is killed after the rename, the next start discards it as an unfinished restore.
-        disk.rename(&member_dir, &dir.join(data_dir::RESTORING))?;
+        disk.rename(&member_dir, &dir.join(Layout::Restoring))?;
         disk.sync_dir(dir)?;
         let staging = Staging::open(dir, start.env)?;
         start.worker.run(move || staging.discard()).await??;

@@ -5,6 +5,7 @@
 
 use super::Start;
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use quorate_directory::data_dir::read_identity;
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub struct DirectoryId {
 impl DirectoryId {
     /// Returns `None` if the directory or its identity can't be read. Blocking.
     pub fn of(disk: &dyn Disk, data_dir: &Path) -> Option<Self> {
-        let member_dir = data_dir.join("member");
+        let member_dir = data_dir.join(Layout::Member);
         Some(Self {
             file: disk.file_id(&member_dir).ok()?,
             incarnation: read_identity(disk, &member_dir).ok()??.incarnation,

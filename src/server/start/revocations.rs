@@ -6,6 +6,7 @@ use super::Start;
 use anyhow::Context;
 use futures_util::future::join_all;
 use quorate_base::env::{Disk, disk};
+use quorate_base::layout::Layout;
 use quorate_diagnosis::Certificates;
 use quorate_node::StartMode;
 use quorate_proto::peer::{RevocationRecord, RevocationRecordsRequest};
@@ -120,6 +121,6 @@ fn replaced(disk: &dyn Disk, data_dir: &Path) -> Vec<PathBuf> {
         let suffix = name.strip_prefix(&*own);
         name.starts_with("old-") || suffix.is_some_and(|it| it.starts_with(['.', '-', '_']))
     };
-    found.extend((list(parent).filter(is_old)).map(|it| parent.join(it).join("member")));
+    found.extend((list(parent).filter(is_old)).map(|it| parent.join(it).join(Layout::Member)));
     found
 }

@@ -8,6 +8,7 @@ use super::{Engine, Error};
 use quorate_base::disk_space::CATCH_UP_MARGIN_BYTES;
 use quorate_base::env::Disk;
 use quorate_base::env::disk::is_full;
+use quorate_base::layout::Layout;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, io};
@@ -36,7 +37,7 @@ impl Ballast {
         Self {
             disk,
             member_dir: member_dir.to_owned(),
-            path: member_dir.join("ballast"),
+            path: member_dir.join(Layout::Ballast),
         }
     }
 

@@ -4,6 +4,7 @@ use quorate_archive::ArchiveLine;
 use quorate_archive::origin::hash_peer_url;
 use quorate_archive::succession::{OwnData, Reach};
 use quorate_base::env::Disk;
+use quorate_base::layout::Layout;
 use quorate_base::types::Position;
 use quorate_directory::commit_mark;
 use quorate_directory::data_dir::DataDir;
@@ -45,7 +46,7 @@ impl Files<'_> {
             .applied()
             .unwrap_or(Position { term: 0, index: 0 });
         let last = self.log.state().last.filter(|it| it.index > applied.index);
-        let marked = commit_mark::read(disk, &self.data_dir.member_dir.join(commit_mark::FILE));
+        let marked = commit_mark::read(disk, &self.data_dir.member_dir.join(Layout::Committed));
         Reach {
             last: last.unwrap_or(applied),
             committed: marked.map_or(0, |it| it.index).max(applied.index),

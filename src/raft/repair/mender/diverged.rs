@@ -3,6 +3,7 @@
 use super::Mender;
 use crate::apply::state_dir::StateDir;
 use crate::repair::plan;
+use quorate_base::layout::Layout;
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_store::state_machine::StateOptions;
@@ -32,7 +33,7 @@ impl Mender {
                 if disk.exists(&aside)? {
                     disk.remove_dir_all(&aside)?;
                 }
-                let member = aside.join("member");
+                let member = aside.join(Layout::Member);
                 let first = StateDir::new(member, disk.clone(), StateOptions::default()).first()?;
                 state.copy_to(&*disk, &first, true)?;
                 aside

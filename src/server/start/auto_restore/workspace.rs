@@ -8,18 +8,17 @@ use crate::start::Start;
 use anyhow::ensure;
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Disk, Env, Worker};
+use quorate_base::layout::Layout;
 use quorate_base::types::Revision;
 use quorate_directory::NewCluster;
-use quorate_directory::data_dir::{Contents, IDENTITY, LOCK, RESTORING, may_be_data, sync_parent};
+use quorate_directory::data_dir::{Contents, may_be_data, sync_parent};
 use quorate_directory::from_archive::Reached;
 use quorate_directory::staging::{Filled, Staging};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The plan's file. It is empty until there is a plan, and stays in the member's directory after the restore.
-const PLAN: &str = "auto-restore.json";
-const MEMBER: &str = "member";
+const PLAN: &str = Layout::RestorePlan.name();
 
 fn names(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<String>> {
     match disk.exists(dir)? {
@@ -33,8 +32,9 @@ pub(super) fn is_empty(disk: &dyn Disk, data_dir: &Path) -> anyhow::Result<bool>
     Ok(match Contents::of(data_dir, disk)? {
         // A member that has lost only its identity file still has data.
         Contents::Nothing { incarnation: 0 } | Contents::UnfinishedRestore => {
-            let names = names(disk, &data_dir.join(MEMBER))?;
-            (names.iter()).all(|name| !may_be_data(name) || name.starts_with(IDENTITY))
+            let names = names(disk, &data_dir.join(Layout::Member))?;
+            (names.iter())
+                .all(|name| !may_be_data(name) || name.starts_with(Layout::Identity.name()))
         }
         Contents::Nothing { .. } => true,
         Contents::Member { .. } | Contents::Restored(_) | Contents::Etcd => false,
@@ -42,12 +42,13 @@ pub(super) fn is_empty(disk: &dyn Disk, data_dir: &Path) -> anyhow::Result<bool>
 }
 
 pub(super) fn has_manual_restore(disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
-    let names = names(disk, &data_dir.join(RESTORING))?;
-    Ok(names.iter().any(|name| name != LOCK) && !names.iter().any(|name| name.starts_with(PLAN)))
+    let names = names(disk, &data_dir.join(Layout::Restoring))?;
+    Ok(names.iter().any(|name| name != Layout::Lock.name())
+        && !names.iter().any(|name| name.starts_with(PLAN)))
 }
 
 pub(super) fn is_installed(disk: &dyn Disk, data_dir: &Path) -> bool {
-    let plan = data_dir.join(MEMBER).join(PLAN);
+    let plan = data_dir.join(Layout::Member).join(PLAN);
     disk.exists(&plan).unwrap_or(false)
 }
 
@@ -90,7 +91,10 @@ impl Workspace {
     }
 
     fn exists(&self) -> io::Result<bool> {
-        Ok(self.env.disk.exists(&self.data_dir.join(RESTORING))?
+        Ok(self
+            .env
+            .disk
+            .exists(&self.data_dir.join(Layout::Restoring))?
             && !has_manual_restore(self.env.disk.as_ref(), &self.data_dir)?)
     }
 
@@ -113,7 +117,7 @@ impl Workspace {
         }
         let me = me.clone();
         let read = self.with(move |staging, disk, data_dir| {
-            let json = read_file(disk, &data_dir.join(RESTORING).join(PLAN))?;
+            let json = read_file(disk, &data_dir.join(Layout::Restoring).join(PLAN))?;
             let plan = json.and_then(|json| serde_json::from_slice::<Plan>(&json).ok());
             let Some((identity, _)) = staging.sealed()? else {
                 return Ok(None);
@@ -133,7 +137,7 @@ impl Workspace {
     /// Returns an empty state directory.
     pub(super) async fn begin(&mut self) -> anyhow::Result<PathBuf> {
         self.with(|staging, disk, data_dir| {
-            write_file_durably(disk, &data_dir.join(RESTORING).join(PLAN), b"")?;
+            write_file_durably(disk, &data_dir.join(Layout::Restoring).join(PLAN), b"")?;
             disk.sync_dir(data_dir)?;
             sync_parent(disk, data_dir)?;
             Ok(staging.start_over_keeping(PLAN)?)
@@ -151,7 +155,7 @@ impl Workspace {
     ) -> anyhow::Result<Revision> {
         let (json, bump) = (serde_json::to_vec_pretty(plan)?, plan.bump);
         self.with(move |staging, disk, data_dir| {
-            write_file_durably(disk, &data_dir.join(RESTORING).join(PLAN), &json)?;
+            write_file_durably(disk, &data_dir.join(Layout::Restoring).join(PLAN), &json)?;
             let made = staging.finish(&state, &new_cluster, bump, None, filled)?;
             Ok(made.revision)
         })
@@ -163,8 +167,8 @@ impl Workspace {
             ensure!(is_empty(disk, data_dir)?, "the data directory is not empty");
             // Rename an unfinished first start before deleting it, so that a crash cannot leave half of it behind.
             let (member, unused) = (
-                data_dir.join(MEMBER),
-                data_dir.join(RESTORING).join("unused"),
+                data_dir.join(Layout::Member),
+                data_dir.join(Layout::Restoring).join("unused"),
             );
             if disk.exists(&member)? {
                 disk.rename(&member, &unused)?;

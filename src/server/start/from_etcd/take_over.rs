@@ -11,9 +11,9 @@ use super::protocol::{TakeoverPeer, TakeoverServer, TakeoverStatus};
 use crate::start::Start;
 use anyhow::ensure;
 use quorate_base::env::{Env, Listener};
+use quorate_base::layout::Layout;
 use quorate_base::types::HexId;
 use quorate_directory::NewCluster;
-use quorate_directory::data_dir::{IDENTITY, RESTORING};
 use quorate_directory::from_etcd::EtcdDataDir;
 use quorate_directory::staging::Staging;
 use std::cmp::Reverse;
@@ -22,8 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Where etcd's files are kept, untouched.
-const ETCD_DIR: &str = "member.etcd";
 const TASK: &str = "taking over etcd's data";
 /// The pause between two rounds of polling.
 const RETRY: Duration = Duration::from_millis(100);
@@ -34,7 +32,7 @@ pub(in crate::start) async fn take_over(
     peers: &mut [Box<dyn Listener>],
 ) -> anyhow::Result<()> {
     let (data_dir, disk) = (&start.config.data_dir, &start.env.disk);
-    let kept = data_dir.join(ETCD_DIR);
+    let kept = Layout::Etcd.under(data_dir);
     ensure!(
         !disk.exists(&kept)?,
         "cannot move etcd's files to {} because it already exists: move it elsewhere",
@@ -83,15 +81,16 @@ pub(in crate::start) async fn take_over(
         agreed = takeover.agree() => agreed?,
         never = crate::start::peer_http::serve(peers, takeover.server.clone()) => match never {},
     }
-    disk.rename(&data_dir.join("member"), &kept)?;
+    disk.rename(&data_dir.join(Layout::Member), &kept)?;
     disk.sync_dir(data_dir)?;
     Ok(takeover.staging.install()?)
 }
 
 /// Completes a takeover that was killed between its two renames.
 pub(in crate::start) fn finish_take_over(data_dir: &Path, env: &Env) -> anyhow::Result<()> {
-    let has = |name: &str| env.disk.exists(&data_dir.join(name));
-    if has(ETCD_DIR)? && !has("member")? && has(&format!("{RESTORING}/{IDENTITY}"))? {
+    let has = |part: Layout| env.disk.exists(&part.under(data_dir));
+    let sealed = Layout::Restoring.under(data_dir).join(Layout::Identity);
+    if has(Layout::Etcd)? && !has(Layout::Member)? && env.disk.exists(&sealed)? {
         Staging::open(data_dir, env)?.install()?;
     }
     Ok(())
@@ -202,7 +201,8 @@ impl Takeover<'_> {
             revision,
             keys,
             hash_kv,
-            "took over etcd's data; its files are kept in {ETCD_DIR}"
+            "took over etcd's data; its files are kept in {}",
+            Layout::Etcd.name()
         );
         self.offer_staged()
     }
