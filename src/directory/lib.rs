@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`data_dir`] | the identity, the lock, and what a directory holds |
 //! | `new_cluster` | the IDs of a new cluster and its initial members |
+//! | `deployment` | what differs between pods and members that are run by hand |
 //! | `mix_ups` | a member's files in the wrong place |
 //! | [`commit_mark`] [`own_history`] | how much of the log is committed; the history, while consensus isn't running |
 //! | [`times`] [`upgrade_notes`] | the timestamps of revisions; the wait before the feature level rises |
@@ -17,6 +18,7 @@
 
 pub mod commit_mark;
 pub mod data_dir;
+mod deployment;
 pub mod from_archive;
 pub mod from_etcd;
 mod mix_ups;
@@ -30,5 +32,6 @@ pub mod staging;
 pub mod times;
 pub mod upgrade_notes;
 
+pub use deployment::Deployment;
 pub use mix_ups::check_nothing_is_misplaced;
 pub use new_cluster::{DEFAULT_TOKEN, InitialCluster, NewCluster, NewClusterFlags, first_eight};

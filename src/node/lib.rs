@@ -9,7 +9,6 @@
 //! | module | contents |
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
-//! | [`deployment`] | what differs between pods and members that are run by hand |
 //! | [`accounts`] [`pacing`] | what each client uses; slows down a flood of requests |
 //! | [`coalesce`] | joins small messages on the client port and the peer port, so that they keep up beside a list |
 //! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
@@ -50,7 +49,6 @@ mod background;
 mod barrier;
 mod coalesce;
 mod conflict;
-mod deployment;
 mod disk_budget;
 mod error;
 mod handle;
@@ -85,7 +83,6 @@ pub use availability::{Availability, AvailabilityWatch};
 pub use background::{BackgroundTasks, wait_for_room};
 pub use coalesce::Coalesced;
 pub use conflict::conflict_text;
-pub use deployment::Deployment;
 pub use disk_budget::delete_space::SpaceClaim;
 pub use error::NodeError;
 pub use handle::Node;
@@ -103,6 +100,7 @@ pub use meters::NodeMeters;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};
 pub use propose::{Requester, Ticket, Writes};
 pub use queues::QueueLevel;
+pub use quorate_directory::Deployment;
 pub use read::{
     Admission, Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level,
     MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads,
