@@ -4,10 +4,8 @@ use super::availability::{Availability, AvailabilityWatch};
 use super::conflict;
 use super::leases::Leases;
 use super::lifecycle::Running;
-use super::mtu_check::MtuCheck;
 use super::replica::Replica;
 use futures_util::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
 use quorate_base::commit;
 use quorate_base::config::QUORATE_VERSION;
 use quorate_base::env::tasks::TaskSet;
@@ -17,16 +15,15 @@ use quorate_proto::peer::{
     BundlePartRequest, CertificateUse, ClientUseRequest, ClientUseResponse, Condition,
     DroppedHistory, HistoryConflict, InspectRequest, InspectResponse, RevocationRecord,
 };
-use quorate_raft::{Client, DiskSpace, InspectSource, Links, RepairStatus, position_to_proto};
+use quorate_raft::{
+    Client, DiskSpace, InspectSource, Links, RepairStatus, Report, position_to_proto,
+};
 use quorate_store::watch::Hub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
-use tokio::time::{Instant, timeout, timeout_at};
-use tonic::{Request, Status};
-
-/// How long to wait for a member's report. It is generous because a late report is still useful.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
 
 /// The reports that the server adds.
 pub trait Reporter: Send + Sync {
@@ -45,7 +42,7 @@ pub trait Reporter: Send + Sync {
 /// The unanswered calls of [`Inspector::ask_others`], at most one per member.
 #[derive(Default)]
 pub struct PendingInspections {
-    calls: TaskSet<(Observation, Duration)>,
+    calls: TaskSet<(NodeId, Option<Report>)>,
     members: BTreeSet<NodeId>,
 }
 
@@ -69,7 +66,6 @@ pub struct Inspector {
     /// Separate connections for reports, so that a large report on a bad link can't delay a request or cause a
     /// handover.
     links: Links,
-    mtu_checks: Mutex<BTreeMap<NodeId, MtuCheck>>,
     reporter: OnceLock<Weak<dyn Reporter>>,
     /// In milliseconds since 1970.
     started_ms: u64,
@@ -133,8 +129,7 @@ impl Inspector {
             leases: leases.clone(),
             hub: running.hub.clone(),
             availability: availability.clone(),
-            links: running.links.separate(),
-            mtu_checks: Mutex::default(),
+            links: running.report_links.clone(),
             reporter: OnceLock::new(),
             repairs: running.peers.donor().status.clone(),
             started_ms: availability.replica.unix_ms(),
@@ -177,15 +172,17 @@ impl Inspector {
 
     fn condition(&self) -> Option<Condition> {
         let heartbeat = self.replica.consensus.timers().heartbeat;
-        let link = |(id, _)| self.links.peers().of(id).link_condition(id, heartbeat);
+        let mut peers = self.links.peers().all();
+        peers.retain(|(id, _)| self.links.peers().is_watched(*id));
+        let links = peers.iter();
+        let links = links.filter_map(|(id, peer)| peer.link_condition(*id, heartbeat));
         let service = match self.availability.now() {
             Availability::Serving => Service::Serving,
             Availability::Starting | Availability::Stranded => Service::Starting,
             Availability::Relaying => Service::Relaying,
             Availability::CutOff => Service::CutOff,
         };
-        let checks = self.mtu_checks.lock();
-        let losing = checks.iter().filter(|(_, it)| it.loses_large_packets());
+        let losing = peers.iter().filter(|(_, it)| it.large_packets().are_lost());
         Some(Condition {
             history_conflict: self.history_conflict(),
             clock_ms: self.replica.unix_ms(),
@@ -193,7 +190,7 @@ impl Inspector {
             losing_large_packets: losing.map(|(id, _)| *id).collect(),
             service: service.into(),
             is_starved: self.availability.is_starved(),
-            links: self.replica.others().into_iter().filter_map(link).collect(),
+            links: links.collect(),
             ..self.reporter()?.condition()
         })
     }
@@ -217,8 +214,44 @@ impl Inspector {
         }
     }
 
+    /// Gives the other members a new report of this one. They fetch it within a second.
+    pub fn share(&self, report: InspectResponse) {
+        self.links.peers().share(report);
+    }
+
+    /// A counter that rises when a report is shared or arrives, or a member starts or stops responding.
+    pub fn news(&self) -> u64 {
+        self.links.peers().news()
+    }
+
+    /// The other members' last reports, without any call. A member has none while it is silent.
+    pub fn observe_others(&self) -> Vec<Observation> {
+        let complete = |probed: Observation| match self.links.peers().report_of(probed.member) {
+            Some(report) => Observation {
+                round_trip: probed.round_trip.or(Some(report.took)),
+                ..self.observation(probed.member, &report)
+            },
+            None => probed,
+        };
+        self.probed().into_iter().map(complete).collect()
+    }
+
+    fn observation(&self, member: NodeId, report: &Report) -> Observation {
+        let (response, now_ms) = (report.response(), self.replica.unix_ms());
+        let took_ms = u64::try_from(report.took.as_millis() + 1).unwrap_or(u64::MAX);
+        let own = |theirs: u64| theirs.clamp(now_ms.saturating_sub(took_ms), now_ms);
+        let clock = response.condition.as_ref().map(|it| it.clock_ms);
+        Observation {
+            member,
+            round_trip: Some(report.took),
+            clock_offset_ms: (clock.filter(|it| *it > 0))
+                .and_then(|it| it.checked_signed_diff(own(it))),
+            response: Some(response),
+        }
+    }
+
     /// What is known about the other members from the probes that run every second.
-    fn observe_others(&self) -> Vec<Observation> {
+    fn probed(&self) -> Vec<Observation> {
         let status = self.replica.consensus.status();
         let leader = status.leader.unwrap_or(0);
         let peers = self.replica.consensus.peers();
@@ -240,7 +273,10 @@ impl Inspector {
             Observation {
                 member: id,
                 clock_offset_ms: None,
-                round_trip: last_probe.as_ref().and_then(|probe| probe.round_trip),
+                round_trip: match peers.is_watched(id) {
+                    true => last_probe.as_ref().and_then(|probe| probe.round_trip),
+                    false => peers.report_of(id).map(|it| it.took),
+                },
                 response: Some(InspectResponse {
                     member_id: id,
                     name: member.name,
@@ -265,65 +301,37 @@ impl Inspector {
         pending: &mut PendingInspections,
         time_limit: Duration,
     ) -> Vec<Observation> {
-        let (mut answers, others) = (Vec::new(), self.replica.others());
-        while let Some(Ok(late)) = pending.calls.try_join_next() {
-            answers.extend(self.finish_poll(pending, late));
+        let mut answers = BTreeMap::new();
+        while let Some(Ok((member, late))) = pending.calls.try_join_next() {
+            pending.members.remove(&member);
+            answers.insert(member, late);
         }
-        self.mtu_checks
-            .lock()
-            .retain(|id, _| others.iter().any(|it| it.0 == *id));
-        for (member, address) in others {
-            if let Ok(links) = self.links.to(member, &address)
-                && pending.members.insert(member)
-            {
-                let mut checks = self.mtu_checks.lock();
-                let check = checks.entry(member).or_default();
-                check.note_applied(*self.replica.consensus.applied().borrow());
-                let is_padded = check.pads();
-                pending
-                    .calls
-                    .spawn(poll(self.replica.clone(), member, links.control, is_padded));
+        for (member, _) in self.replica.others() {
+            if pending.members.insert(member) {
+                let links = self.links.clone();
+                let call = async move { (member, links.inspect(member).await) };
+                pending.calls.spawn(call);
             }
         }
         let deadline = Instant::now() + time_limit;
-        while let Ok(Some(Ok(answer))) = timeout_at(deadline, pending.calls.join_next()).await {
-            answers.extend(self.finish_poll(pending, answer));
+        while let Ok(Some(Ok((member, answer)))) =
+            timeout_at(deadline, pending.calls.join_next()).await
+        {
+            pending.members.remove(&member);
+            answers.insert(member, answer);
         }
-        let complete =
-            |probed: Observation| match answers.iter().rposition(|it| it.member == probed.member) {
-                Some(newest) => self.combine(probed, answers.remove(newest)),
-                None => probed,
-            };
-        self.observe_others().into_iter().map(complete).collect()
-    }
-
-    /// Returns `None` for a lost padded poll, which doesn't show that the member is down.
-    fn finish_poll(
-        &self,
-        pending: &mut PendingInspections,
-        (answer, took): (Observation, Duration),
-    ) -> Option<Observation> {
-        pending.members.remove(&answer.member);
-        let mut checks = self.mtu_checks.lock();
-        let is_lost = checks
-            .get_mut(&answer.member)?
-            .record(answer.response.is_some(), took);
-        (!is_lost).then_some(answer)
-    }
-
-    fn combine(&self, probed: Observation, answer: Observation) -> Observation {
-        let expected = (self.replica.identity.cluster_id, probed.member);
-        let Some(response) = &answer.response else {
-            // The poll failed. If the other connections to the member have failed too, report the failure now.
-            // Otherwise use the last probe's result.
-            let is_reachable = self.links.peers().of(probed.member).is_reachable();
-            return if is_reachable { probed } else { answer };
+        let peers = self.links.peers();
+        let complete = |probed: Observation| match answers.get(&probed.member) {
+            Some(Some(report)) => self.observation(probed.member, report),
+            // The other connections to the member have failed too, so report the failure before the next probe does.
+            Some(None) if !peers.of(probed.member).is_reachable() => Observation {
+                round_trip: None,
+                response: None,
+                ..probed
+            },
+            Some(None) | None => probed,
         };
-        // Check who answered. `Inspect` verifies no identities, so any process at the member's address can answer it.
-        if (response.cluster_id, response.member_id) != expected {
-            return probed;
-        }
-        answer
+        self.probed().into_iter().map(complete).collect()
     }
 
     /// Each member's part of a bug report, or why it is missing.
@@ -398,40 +406,4 @@ impl Inspector {
         answers.push((self.replica.identity.member_id, own));
         answers
     }
-}
-
-/// Asks one member for its report. Also returns how long that took, even if it failed.
-async fn poll(
-    replica: Arc<Replica>,
-    member: NodeId,
-    mut client: Client,
-    is_padded: bool,
-) -> (Observation, Duration) {
-    let request = match is_padded {
-        true => quorate_raft::padded(InspectRequest::default()),
-        false => Request::new(InspectRequest::default()),
-    };
-    let (begun, begun_ms) = (Instant::now(), replica.unix_ms());
-    let answer = timeout(INSPECT_TIMEOUT, client.inspect(request)).await;
-    let (response, took) = (
-        answer.ok().and_then(|it| Some(it.ok()?.into_inner())),
-        begun.elapsed(),
-    );
-    let round_trip = response.is_some().then_some(took);
-    let clock = response
-        .as_ref()
-        .and_then(|it| it.condition.as_ref())
-        .map(|it| it.clock_ms)
-        .filter(|it| *it > 0);
-    let clock_offset_ms =
-        clock.and_then(|it| it.checked_signed_diff(it.max(begun_ms).min(replica.unix_ms())));
-    (
-        Observation {
-            clock_offset_ms,
-            member,
-            round_trip,
-            response,
-        },
-        took,
-    )
 }

@@ -23,7 +23,7 @@
 //! | [`watch`](mod@watch) | streams of watchers |
 //! | [`membership`] | membership changes and leadership transfer |
 //! | [`upgrade`] | raises the feature level, a week after an upgrade |
-//! | [`times`] [`archive_monitor`] [`inspection`] [`mtu_check`] | revision timestamps; archive lag; data for the status page |
+//! | [`times`] [`archive_monitor`] [`inspection`] | revision timestamps; archive lag; data for the status page |
 //! | [`upkeep`] | maintenance on Raft's runtime: snapshots, purging the log, freeing space |
 //! | [`lifecycle`] | the first start, joining; consensus from start to close |
 //! | [`handle`] | [`Node`] |
@@ -59,7 +59,6 @@ mod majority;
 mod membership;
 mod meters;
 mod missed_leaders;
-mod mtu_check;
 mod pacing;
 mod prefix_quotas;
 mod propose;

@@ -25,7 +25,7 @@
 //! | entries of two histories never mix | [`peer::histories`], `consensus/history.rs`, [`describe`] |
 //! | a member with damaged files gets copies before it votes again | [`repair`], `peer/append/acknowledged.rs` |
 //! | election timers that stretch with slow disks and links | [`consensus::election`] |
-//! | heartbeats are answered without waiting for the disk | [`peer::append::heartbeat`] |
+//! | heartbeats bypass openraft, and are answered without waiting for the disk | [`consensus::election::heartbeats`], [`peer::append::heartbeat`] |
 //! | reads confirm leadership with their own quorum round | [`consensus::read_index`] |
 //! | an old snapshot is replaced before it is sent | [`snapshot::refresh`] |
 //! | a leader without a quorum isn't reported as leader | [`consensus::facade::Consensus::status`] |
@@ -77,6 +77,7 @@ pub use peer::histories::Conflict;
 pub use peer::identity::attempt::RestoreAttempt;
 pub use peer::identity::{MemberRegistry, Pins, REMOVED, SelfIdentity};
 pub use peer::inspect::InspectSource;
+pub use peer::large_packets::{LargePackets, Padded};
 pub use peer::levels::{UpgradeHandler, roster_request, supported_level};
 pub use peer::link_times::LinkTimes;
 pub use peer::links::{
@@ -85,9 +86,9 @@ pub use peer::links::{
 pub use peer::locator::{Location, Locator};
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerTable};
-pub use peer::padding::padded;
 pub use peer::prober::probe;
 pub use peer::reply_rule::ReplyRule;
+pub use peer::reports::Report;
 pub use peer::reversal::{Reversal, Reversed};
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use peer::survey::{Rejection, Seen, account_in, ask, inspect_history, survey};

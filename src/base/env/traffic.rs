@@ -1,9 +1,11 @@
 //! Counts the bytes that cross connections.
 
+use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Bytes sent to one peer and received from it, over all connections.
 #[derive(Debug, Default)]
@@ -30,6 +32,7 @@ pub struct ConnectionTraffic {
     unowned: Traffic,
     sent: AtomicU64,
     received: AtomicU64,
+    last_received: Mutex<Option<Instant>>,
     /// `arrival` is notified once `received` has reached this.
     awaited: AtomicU64,
     arrival: Notify,
@@ -64,6 +67,7 @@ impl ConnectionTraffic {
 
     pub fn received(&self, bytes: usize) {
         self.traffic().received.fetch_add(bytes as u64, Relaxed);
+        *self.last_received.lock() = Some(Instant::now());
         let total = self.received.fetch_add(bytes as u64, SeqCst) + bytes as u64;
         if total >= self.awaited.load(SeqCst) {
             self.awaited.store(u64::MAX, SeqCst);
@@ -81,6 +85,10 @@ impl ConnectionTraffic {
             }
             arrival.await;
         }
+    }
+
+    pub fn last_received(&self) -> Option<Instant> {
+        *self.last_received.lock()
     }
 
     /// The bytes sent on this connection only.

@@ -5,12 +5,11 @@
 
 use futures_util::future::join_all;
 use quorate_base::types::NodeId;
-use quorate_proto::peer::HelloRequest;
-use quorate_raft::{Consensus, Lane, Links, MemberNode, padded};
+use quorate_raft::{Consensus, Lane, Links};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 const TEST_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -19,7 +18,6 @@ pub(super) struct Detours {
     relays: Links,
     /// The peers to test. Empty while this member has a leader that works.
     candidates: watch::Sender<BTreeSet<NodeId>>,
-    open: parking_lot::Mutex<BTreeSet<NodeId>>,
 }
 
 impl Detours {
@@ -28,19 +26,22 @@ impl Detours {
             consensus,
             relays,
             candidates: watch::Sender::default(),
-            open: parking_lot::Mutex::default(),
         }
     }
 
     pub(super) fn set_candidates(&self, peers: BTreeSet<NodeId>) {
-        self.open.lock().retain(|peer| peers.contains(peer));
         if *self.candidates.borrow() != peers {
             self.candidates.send_replace(peers);
         }
     }
 
     pub(super) fn is_open(&self, peer: NodeId) -> bool {
-        self.open.lock().contains(&peer)
+        let (record, age_max) = (self.relays.peers().of(peer), TEST_INTERVAL + self.limit());
+        self.candidates.borrow().contains(&peer) && record.large_packets().pass_on_relay(age_max)
+    }
+
+    fn limit(&self) -> Duration {
+        self.consensus.election_timeout() * 4
     }
 
     /// Runs until it is dropped.
@@ -59,22 +60,8 @@ impl Detours {
 
     async fn keep_testing(&self, peer: NodeId) {
         loop {
-            let is_open = self.carries_large_calls(peer).await;
-            match is_open {
-                true => self.open.lock().insert(peer),
-                false => self.open.lock().remove(&peer),
-            };
+            (self.relays.send_padded(peer, Lane::Relay, self.limit())).await;
             sleep(TEST_INTERVAL).await;
         }
-    }
-
-    async fn carries_large_calls(&self, peer: NodeId) -> bool {
-        let Ok(links) = self.relays.to(peer, &MemberNode::default()) else {
-            return false;
-        };
-        let mut client = links.client(Lane::Relay);
-        let answer = client.hello(padded(HelloRequest::default()));
-        let answer = timeout(self.consensus.election_timeout() * 4, answer).await;
-        matches!(answer, Ok(Ok(_)))
     }
 }

@@ -172,10 +172,16 @@ impl Expiry {
         }
     }
 
-    /// Confirms leadership with a quorum. It uses the same code path as a renewal, so that the lease clock runs only
-    /// while renewals can succeed.
+    /// Confirms leadership with a quorum. The lease clock must run only while renewals can succeed. So this uses the
+    /// same code path as a renewal, unless a quorum has just answered the heartbeats and nothing is unapplied.
     async fn confirm(&self, term: u64) {
         let shared = &*self.shared;
+        if shared.consensus.leads(term)
+            && let Some(sent) = shared.consensus.current_as_of()
+            && shared.keeper.confirm_by_heartbeats(term, sent)
+        {
+            return;
+        }
         let pause = shared.consensus.timers().election / 3;
         // A leader without a quorum must stop sending these rounds, so that the other members can hold an election
         // (invariant 12).

@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 /// How often a quorum confirms the leader while there are leases.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+/// Heartbeats that are older than this can't stand in for a quorum round.
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_millis(100);
 /// If a loss of quorum stops the lease clock for at least this long, all lease timers restart. This is etcd's election
 /// timeout, after which its leader steps down. A shorter outage only pauses the timers, because otherwise a flapping
 /// quorum would keep abandoned leases alive forever.
@@ -308,6 +310,21 @@ impl Keeper {
             marks: term.clock.take_marks(term.confirmed_until, marks_max),
             next_round: term.next_round().map(|at| self.epoch + at),
         })
+    }
+
+    /// Counts the heartbeats that were sent at `sent`, and that a quorum has answered, as a round. Returns false if
+    /// they are too old, or if a lease has just expired.
+    pub(super) fn confirm_by_heartbeats(&self, term: u64, sent: Instant) -> bool {
+        let confirmed = self.in_term(Some(term), |term, now| {
+            let began = term.time.at(sent - self.epoch);
+            let next = term.clock.next().filter(|at| *at > term.confirmed_until);
+            let suffices = sent.elapsed() <= HEARTBEAT_AGE_MAX && next.is_none_or(|at| at > now);
+            if suffices {
+                term.confirm(began, self.real());
+            }
+            suffices
+        });
+        confirmed.unwrap_or(false)
     }
 
     /// Records that no quorum answers the leader of `term`.

@@ -37,7 +37,7 @@ const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Calling peers ping more often than this, and replace a dead connection themselves. The server's pings only serve to
 /// free dead connections.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause after a failed accept, which most likely means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 

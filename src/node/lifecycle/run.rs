@@ -67,6 +67,8 @@ pub struct Running {
     pub identity: MemberIdentity,
     pub consensus: Consensus,
     pub links: Links,
+    /// Separate connections for the members' reports.
+    pub report_links: Links,
     pub hub: Arc<Hub>,
     pub memory: Arc<Memory>,
     /// The peer port, for calls that the API's side answers.
@@ -353,7 +355,8 @@ impl OpenMember {
             &peers,
             halt,
         )?;
-        tasks.spawn(probe(consensus.clone(), self.peers.links.clone(), locator));
+        let report_links = self.peers.links.separate();
+        tasks.spawn(probe(consensus.clone(), report_links.clone(), locator));
         let watch = self.watch_directory(data_dir, &consensus);
         let member = Running {
             identity: MemberIdentity {
@@ -363,6 +366,7 @@ impl OpenMember {
             },
             consensus: consensus.clone(),
             links: self.peers.links.clone(),
+            report_links,
             hub: hub.clone(),
             memory: self.memory.clone(),
             upgrade_notes: self.upgrade_notes(data_dir, &peers),

@@ -7,7 +7,7 @@ use super::scheduler::{Opening, Scheduler};
 use crate::availability::AvailabilityWatch;
 use crate::replica::Replica;
 use parking_lot::Mutex;
-use quorate_raft::{FORWARDS_MAX, ForwardCall, LeaderWatch, Links};
+use quorate_raft::{FORWARDS_MAX, ForwardCall, LeaderHint, LeaderWatch, Links};
 use std::collections::VecDeque;
 use std::future::pending;
 use std::sync::Arc;
@@ -100,8 +100,9 @@ impl Batcher {
 
     fn observe(&mut self, now: Instant) {
         let (leader, term) = self.leaders.hint_and_term();
+        self.path.sends_in_turn =
+            matches!(leader, LeaderHint::Other(it, _) if self.router.sends_in_turn(it, term, now));
         self.in_flight.follow(leader);
-        self.path.sends_in_turn = self.router.sends_in_turn(term, now);
         if now - self.path_checked >= LEADER_CHECK {
             self.path_checked = now;
             self.path.distance = self.replica.consensus.write_distance();

@@ -5,7 +5,7 @@
 //! The spacing itself costs a millisecond or two, so the first light entries go without it.
 
 use super::batch::Batch;
-use super::lost_batch::TURN_WAIT;
+use super::link_check::TURN_WAIT;
 use super::scheduler::Opening;
 use quorate_base::env::tasks::TaskSet;
 use quorate_raft::LeaderHint;

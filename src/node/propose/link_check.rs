@@ -4,12 +4,14 @@
 //! batches, whose outcome would stay unknown. While the batches are unsent, their commands can still be rejected
 //! safely, so that clients try another member.
 
-use super::lost_batch::TURN_WAIT;
 use quorate_base::env::tasks::spawn;
-use quorate_proto::peer::HelloRequest;
-use quorate_raft::{Client, padded, was_never_sent};
+use quorate_raft::Padded;
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
+
+/// How long a batch waits for its turn before it checks the leader and its callers again.
+pub(super) const TURN_WAIT: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Default)]
 pub(super) struct LinkCheck(watch::Sender<State>);
@@ -23,13 +25,6 @@ enum State {
     Running(u64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Answered,
-    Lost,
-    NotSent,
-}
-
 impl LinkCheck {
     /// Called while this member leads.
     pub(super) fn require(&self) {
@@ -39,7 +34,7 @@ impl LinkCheck {
     /// Whether batches may go to the leader of `term`. If a check is due, this starts it, and waits for it briefly.
     pub(super) async fn is_done<Check>(&self, term: u64, check: impl FnOnce() -> Check) -> bool
     where
-        Check: Future<Output = Outcome> + Send + 'static,
+        Check: Future<Output = Padded> + Send + 'static,
     {
         if *self.0.borrow() == State::Done {
             return true;
@@ -51,8 +46,8 @@ impl LinkCheck {
             let (this, check) = (self.clone(), check());
             spawn(async move {
                 let next = match check.await {
-                    Outcome::Answered | Outcome::Lost => State::Done,
-                    Outcome::NotSent => State::Due,
+                    Padded::Answered | Padded::Lost => State::Done,
+                    Padded::NotSent => State::Due,
                 };
                 this.replace(|state| state == running, next);
             });
@@ -73,32 +68,23 @@ impl LinkCheck {
     }
 }
 
-/// Needs no timeout, because a silent connection is closed.
-pub(super) async fn send_padded_call(mut client: Client) -> Outcome {
-    match client.hello(padded(HelloRequest::default())).await {
-        Ok(_) => Outcome::Answered,
-        Err(status) if was_never_sent(&status) => Outcome::NotSent,
-        Err(_) => Outcome::Lost,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::future::{Ready, pending, ready};
     use tokio::sync::oneshot;
 
-    fn unexpected() -> Ready<Outcome> {
+    fn unexpected() -> Ready<Padded> {
         panic!("no check is due")
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_former_leader_waits_and_only_until_its_call_was_sent_and_has_ended() {
-        for outcome in [Outcome::Answered, Outcome::Lost] {
+        for outcome in [Padded::Answered, Padded::Lost] {
             let check = LinkCheck::default();
             assert!(check.is_done(1, unexpected).await);
             check.require();
-            assert!(!check.is_done(2, || ready(Outcome::NotSent)).await);
+            assert!(!check.is_done(2, || ready(Padded::NotSent)).await);
             let (end, ended) = oneshot::channel();
             assert!(!check.is_done(2, || async { ended.await.unwrap() }).await);
             assert!(!check.is_done(2, unexpected).await);
@@ -115,8 +101,8 @@ mod tests {
         let (end, ended) = oneshot::channel();
         assert!(!check.is_done(2, || async { ended.await.unwrap() }).await);
         assert!(!check.is_done(3, pending).await);
-        end.send(Outcome::Answered).unwrap();
+        end.send(Padded::Answered).unwrap();
         assert!(!check.is_done(3, unexpected).await);
-        assert!(check.is_done(4, || ready(Outcome::Answered)).await);
+        assert!(check.is_done(4, || ready(Padded::Answered)).await);
     }
 }

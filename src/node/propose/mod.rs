@@ -28,7 +28,7 @@
 //! | [`scheduler`] | whose command goes next, and whose is rejected |
 //! | [`batcher`] [`batch`] | the task that forms batches; one batch and its callers |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
-//! | [`link_check`] [`lost_batch`] | when a former leader sends no batch yet; when a follower sends only one at a time |
+//! | [`link_check`] | when a former leader sends no batch yet |
 //! | [`ticket`] | how a member that only relays a write learns that it was applied |
 
 mod alarms;
@@ -39,7 +39,6 @@ mod command_size;
 mod in_flight;
 mod key_length;
 mod link_check;
-mod lost_batch;
 mod proposer;
 mod router;
 mod scheduler;

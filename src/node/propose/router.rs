@@ -1,8 +1,7 @@
 //! Delivers a batch to the leader, either locally or over the peer port, so that it takes effect at most once.
 
 use super::batch::{Batch, Unanswered};
-use super::link_check::{LinkCheck, Outcome, send_padded_call};
-use super::lost_batch::{LostBatch, PACKET_BYTES_MAX, TURN_WAIT};
+use super::link_check::{LinkCheck, TURN_WAIT};
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::missed_leaders::MissedLeaders;
@@ -16,7 +15,7 @@ use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{
-    AppliedBatch, Awaiting, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode,
+    AppliedBatch, Awaiting, Consensus, Fate, Lane, LeaderHint, Links, MemberNode, Padded,
     PeerLinks, ProposeFailure, Receipt, position_from_proto,
 };
 use quorate_store::state_machine::Reply;
@@ -43,7 +42,6 @@ pub(super) struct Router {
     /// After a batch was lost, batches take this lock and go out one at a time. Those that wait for it are unsent, so
     /// they can still be rejected safely.
     turn: Arc<tokio::sync::Mutex<()>>,
-    lost: Arc<Mutex<LostBatch>>,
     /// The leader that batches can't be sent to, and when that first and last happened.
     blocked: Arc<Mutex<Option<(NodeId, Instant, Instant)>>>,
 }
@@ -56,7 +54,6 @@ impl Router {
             links,
             link_check: LinkCheck::default(),
             turn: Arc::default(),
-            lost: Arc::default(),
             blocked: Arc::default(),
         }
     }
@@ -230,8 +227,9 @@ impl Router {
     }
 
     /// Whether batches for the leader of `term` go one at a time.
-    pub(super) fn sends_in_turn(&self, term: u64, now: Instant) -> bool {
-        self.lost.lock().is_recent(term, now)
+    pub(super) fn sends_in_turn(&self, leader: NodeId, term: u64, now: Instant) -> bool {
+        let peer = self.links.peers().of(leader);
+        peer.large_packets().has_lost_batch(term, now)
     }
 
     fn pacing(&self) -> &Pacing {
@@ -279,12 +277,13 @@ impl Router {
         Attempt::NotTaken
     }
 
-    async fn check_link(self, term: u64, client: Client) -> Outcome {
-        let outcome = send_padded_call(client).await;
-        if outcome == Outcome::Lost {
-            self.lost
-                .lock()
-                .note_loss(term, PACKET_BYTES_MAX, Instant::now());
+    async fn check_link(self, leader: NodeId, term: u64) -> Padded {
+        // The call needs no timeout, because a silent connection is closed.
+        let call = self.links.send_padded(leader, Lane::Entries, Duration::MAX);
+        let outcome = call.await;
+        if outcome == Padded::Lost {
+            let (peer, now) = (self.links.peers().of(leader), Instant::now());
+            peer.large_packets().note_lost_batch(term, usize::MAX, now);
         }
         outcome
     }
@@ -300,11 +299,12 @@ impl Router {
         let Ok(links) = self.links.to(leader, member) else {
             return Attempt::NotTaken;
         };
-        let check = || self.clone().check_link(term, links.entries.clone());
+        let check = || self.clone().check_link(leader, term);
         if !self.link_check.is_done(term, check).await {
             return self.held_back(leader, batch);
         }
-        let goes_alone = self.sends_in_turn(term, Instant::now());
+        let peer = self.links.peers().of(leader);
+        let goes_alone = peer.large_packets().has_lost_batch(term, Instant::now());
         let turn = match goes_alone {
             true => timeout(TURN_WAIT, self.turn.lock()).await.ok(),
             false => None,
@@ -328,7 +328,7 @@ impl Router {
             biased;
             sent = timeout_at(batch.deadline, &mut call) => {
                 if matches!(sent, Ok(Attempt::Unknown)) {
-                    self.lost.lock().note_loss(term, bytes, Instant::now());
+                    peer.large_packets().note_lost_batch(term, bytes, Instant::now());
                 }
                 sent.unwrap_or(Attempt::Overdue(NodeError::TimeoutConnectionLost, None))
             }
@@ -341,7 +341,7 @@ impl Router {
         };
         drop(turn);
         if let Attempt::Applied(done) = &attempt {
-            self.lost.lock().note_delivery(bytes);
+            peer.large_packets().note_delivered_batch(bytes);
             if !done.replies.iter().any(Reply::is_omitted) {
                 // This member needn't compute the replies again.
                 *receipt = None;

@@ -108,14 +108,15 @@ impl TimeKeeper {
     }
 }
 
-/// Notes the current revision after a read barrier has confirmed it. Heartbeats alone don't prove that a member is up
-/// to date, because a slow disk or link can keep it far behind.
+/// Notes the current revision once a quorum has confirmed it. That takes a read barrier, unless the heartbeats prove
+/// that this member is up to date.
 async fn confirmed_note(reads: &Reads) -> Option<Note> {
     let asked_ms = reads.replica.unix_ms();
-    reads
-        .barrier(Instant::now() + CONFIRMATION_MAX)
-        .await
-        .ok()?;
+    let current = reads.replica.consensus.current_as_of();
+    if current.is_none_or(|at| at.elapsed() > CONFIRMATION_MAX * 3 / 5) {
+        let deadline = Instant::now() + CONFIRMATION_MAX;
+        reads.barrier(deadline).await.ok()?;
+    }
     let note = Note {
         revision: reads.replica.revision(),
         unix_ms: reads.replica.unix_ms(),

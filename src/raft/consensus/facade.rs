@@ -9,7 +9,7 @@ use super::leader_watch::{LeaderWatch, announce_changes};
 use super::log_store::LogStore;
 use super::openraft_config;
 use super::quorum_round::AskingOrder;
-use super::status::{Role, Status};
+use super::status::Status;
 use super::stop_reason;
 use crate::apply::applier::Applier;
 use crate::apply::audience::{Audience, Audiences, Awaiting};
@@ -23,7 +23,7 @@ use crate::peer::append::read_ahead::ReadAhead;
 use crate::peer::identity::Pins;
 use crate::peer::links::Links;
 use crate::peer::meters::PeerTable;
-use crate::peer::network_factory::{PeerNetworks, StreamResets};
+use crate::peer::network_factory::PeerNetworks;
 use crate::snapshot::refresh::Refresher;
 use crate::ticker::Ticker;
 use crate::type_config::{
@@ -121,7 +121,6 @@ pub(super) struct Inner {
     store_is_slow: Arc<AtomicBool>,
     key_counter: KeyCounter,
     slow_applies: Arc<Counter>,
-    stream_resets: StreamResets,
     phase: ApplyPhase,
     failure: FirstFailure,
     pub(super) links: Links,
@@ -149,7 +148,7 @@ impl Consensus {
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
         let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
         let (audiences, phase, failure) = (applier.audiences(), applier.phase(), applier.failure());
-        let (stream_resets, hub) = (StreamResets::default(), applier.hub());
+        let hub = applier.hub();
         let vote = log.state().vote;
         let stored_term = vote.map_or(0, |vote| vote.term);
         let was_leader = vote.is_some_and(|it| it.committed && it.node == pins.me().node);
@@ -160,19 +159,16 @@ impl Consensus {
             log.clone(),
             parts.snapshot_entries,
         );
-        let (resets, progress) = (stream_resets.clone(), applied.clone());
-        let read_ahead = ReadAhead {
-            log: log.clone(),
-            worker: parts.log_reader,
-        };
-        let networks = PeerNetworks::new(
-            links.clone(),
-            election.clone(),
-            progress,
-            resets,
+        let networks = PeerNetworks {
+            links: links.clone(),
+            election: election.clone(),
+            applied: applied.clone(),
             refresher,
-            read_ahead,
-        );
+            read_ahead: ReadAhead {
+                log: log.clone(),
+                worker: parts.log_reader,
+            },
+        };
         let log_store = LogStore::new(log.clone(), committed, election.clone(), failure.clone());
         let (me, config) = (pins.me().node, Arc::new(config));
         let raft = Raft::new(me, config, networks, log_store, applier);
@@ -194,7 +190,6 @@ impl Consensus {
             store_is_slow,
             key_counter,
             slow_applies,
-            stream_resets,
             phase,
             failure,
             links,
@@ -426,7 +421,8 @@ impl Consensus {
     /// Ends the stream of entries to a peer, so that the log can be purged past the entries in flight. The peer then
     /// gets a snapshot.
     pub fn reset_stream(&self, node: NodeId) {
-        self.inner.stream_resets.reset(node);
+        // `notify_one` would be wrong here: if no stream is open, it would end the next one.
+        self.peers().of(node).stream_reset.notify_waiters();
     }
 
     /// Checks that this member still has every entry up to `acknowledged`, the last one that it acknowledged to
@@ -505,22 +501,7 @@ impl Consensus {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let mut status = Status::from_metrics(&metrics);
-        let newer = self.election().leader_after(status.term);
-        let may_name = match status.role {
-            Role::Stopped => false,
-            _ if let Some((leader, term)) = newer => {
-                (status.leader, status.leader_term) = (Some(leader), term);
-                self.is_leader_active(leader, term)
-            }
-            // A leader that has had no response from a quorum for an election timeout may have been deposed.
-            Role::Leader => self.is_answered(&metrics),
-            _ => status
-                .leader
-                .is_some_and(|it| self.is_leader_active(it, status.term)),
-        };
-        if !may_name {
-            status.leader = None;
-        }
+        (status.leader, status.leader_term) = self.active_leader(&metrics);
         status
     }
 

@@ -25,7 +25,7 @@ pub(super) fn of(timers: Timers) -> Config {
     Config {
         cluster_name: "quorate".to_owned(),
         heartbeat_interval: ms(timers.heartbeat).max(1),
-        // `election` also sends the heartbeats.
+        // `election` sends the heartbeats, and asks for openraft's.
         enable_heartbeat: false,
         election_timeout_min: longest / 2,
         election_timeout_max: longest,

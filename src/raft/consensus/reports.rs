@@ -6,8 +6,7 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer::MemberReport;
 use std::time::Duration;
 
-/// How long a report stays valid. Followers get each other's reports only from the prober, which can be delayed by
-/// waiting for a third member.
+/// How long a report stays valid. Followers get each other's reports only once a second, from their probes.
 pub(super) const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 /// A member whose log writes take this long is as useless to a quorum as an offline one.
 pub const HUNG_AFTER: Duration = Duration::from_secs(3);
@@ -15,17 +14,12 @@ pub const HUNG_AFTER: Duration = Duration::from_secs(3);
 impl Consensus {
     /// This member's own report.
     pub fn report(&self) -> MemberReport {
-        let links = self.links();
-        let peers = links.member_ids().into_iter();
-        let peers = peers.filter(|node| *node != links.me().node);
         let write_delay = self.log().write_delay();
         MemberReport {
-            unreachable: peers
-                .filter(|node| !links.peers().of(*node).is_reachable())
-                .collect(),
+            unreachable: self.peers().unreachable(),
             write_delay_ms: u32::try_from(write_delay.as_millis()).unwrap_or(u32::MAX),
             applied: *self.applied().borrow(),
-            has_leader: self.status().leader.is_some(),
+            has_leader: self.has_leader(),
             has_unusable_state: self.is_stuck(),
             is_unwatched: !self.inner.hub.has_watchers(),
             // The peer service fills in this field.

@@ -18,6 +18,7 @@ use quorate_store::mvcc::Lineage;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tonic::Status;
 
 const PAUSE: Duration = Duration::from_millis(500);
@@ -31,9 +32,9 @@ pub struct Conflict {
     pub fork: Fork,
 }
 
-/// Clones share it.
+/// What is known, and a signal that there is a member to ask. Clones share both.
 #[derive(Clone, Default)]
-pub(super) struct Histories(Arc<Mutex<Known>>);
+pub(super) struct Histories(Arc<Mutex<Known>>, Arc<Notify>);
 
 #[derive(Default)]
 struct Known {
@@ -58,6 +59,7 @@ impl Links {
     /// Schedules a request for the history of `node`.
     pub(crate) fn suspect(&self, node: NodeId) {
         self.histories().0.lock().suspects.insert(node);
+        self.histories().1.notify_one();
     }
 
     /// The error for a call that would mix two histories.
@@ -121,7 +123,12 @@ impl Links {
                 None => known.forks.remove(&node),
             };
         }
-        known.forks.contains_key(&node)
+        let has_forked = known.forks.contains_key(&node);
+        if has_forked {
+            // Keep asking, to notice when the conflict ends.
+            self.histories().1.notify_one();
+        }
+        has_forked
     }
 
     async fn account_of(&self, node: NodeId) -> Option<(u64, Account)> {
@@ -156,6 +163,7 @@ impl Links {
     /// Runs until it is dropped.
     pub(super) async fn watch_histories(self) {
         loop {
+            self.histories().1.notified().await;
             self.ticker().tick(PAUSE).await;
             let members = self.member_ids();
             let asked = {

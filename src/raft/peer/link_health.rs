@@ -1,7 +1,9 @@
 //! Whether one of the connections to a peer works.
 
+use futures_util::task::AtomicWaker;
 use quorate_base::telemetry::metrics::Gauge;
-use std::sync::atomic::{AtomicU8, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
+use std::task::Waker;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LinkState {
@@ -18,6 +20,8 @@ pub(super) struct LinkHealth {
     state: AtomicU8,
     /// The forwarded batches whose outcome would be unknown if the connection were closed now.
     pub(super) batches: Gauge,
+    is_doubted: AtomicBool,
+    watchdog: AtomicWaker,
 }
 
 impl LinkHealth {
@@ -31,6 +35,18 @@ impl LinkHealth {
 
     pub(super) fn set(&self, state: LinkState) {
         self.state.store(state as u8, Relaxed);
+    }
+
+    /// Makes the watchdog test the connection, even if it is unused.
+    pub(super) fn doubt(&self) {
+        self.is_doubted.store(true, Relaxed);
+        self.watchdog.wake();
+    }
+
+    /// Whether there was a doubt since the last call. The next one wakes `watchdog`.
+    pub(super) fn take_doubt(&self, watchdog: &Waker) -> bool {
+        self.watchdog.register(watchdog);
+        self.is_doubted.swap(false, Relaxed)
     }
 
     /// Marks a silent connection as down when it is closed. Otherwise it would keep calls from dialing a new one.

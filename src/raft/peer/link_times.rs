@@ -14,7 +14,7 @@ pub struct LinkTimes {
     election: Duration,
     /// How long a call waits for a connection.
     pub connect_timeout: Duration,
-    /// A connection that has received nothing for this long sends a ping.
+    /// A connection in use that has received nothing for this long sends a ping.
     pub keep_alive_interval: Duration,
 }
 

@@ -229,7 +229,7 @@ impl Links {
         self.inner.ticker
     }
 
-    pub(super) fn changes(&self) -> watch::Receiver<()> {
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
         self.inner.changes.subscribe()
     }
 
@@ -294,9 +294,27 @@ impl Links {
             .collect()
     }
 
-    /// Like [`Self::to_all`], but while this member is joining, it adds the peers that it has called.
+    /// The connections to a member, if it has an address.
+    pub(crate) fn to_member(&self, node: NodeId) -> Option<PeerLinks> {
+        self.to(node, &MemberNode::default()).ok()
+    }
+
+    /// Closes the connections to the peers that aren't watched, once their calls have ended. A joining member keeps
+    /// them, because it may not know its leader from the membership.
+    pub(super) fn close_unwatched(&self) {
+        if self.registered_urls(self.me().node).is_some() {
+            let mut open = self.inner.open.lock();
+            open.retain(|node, _| self.peers().is_watched(*node));
+        }
+        self.inner.changes.send_replace(());
+    }
+
+    /// The connections to the watched peers. While this member is joining, it adds the peers that it has called.
     pub(super) fn to_keep_open(&self) -> BTreeMap<NodeId, PeerLinks> {
-        let mut peers = self.to_all();
+        let watched = self.member_ids().into_iter();
+        let watched = watched.filter(|node| self.peers().is_watched(*node));
+        let mut peers =
+            BTreeMap::from_iter(watched.filter_map(|node| Some((node, self.to_member(node)?))));
         if self.registered_urls(self.me().node).is_none() {
             let open = self.inner.open.lock();
             peers.extend(open.iter().map(|(node, (_, links))| (*node, links.clone())));
@@ -437,10 +455,6 @@ impl Links {
         let channel = |lane: Lane, windows| {
             let (meter, health) = (meter.clone(), health[lane as usize].clone());
             let (is_watched, ticker) = (self.is_main(lane), inner.ticker);
-            let carries_clients_writes = lane == Lane::Relay;
-            let endpoint = endpoint(windows)
-                .http2_keep_alive_interval(times.keep_alive_interval)
-                .keep_alive_timeout(LinkTimes::PING_TIMEOUT);
             let failed = {
                 let (meter, health) = (meter.clone(), health.clone());
                 move |error: &io::Error| {
@@ -450,14 +464,14 @@ impl Links {
                     }
                 }
             };
-            let channel = channel(&endpoint, dialler.clone(), failed, move |stream| {
+            let channel = channel(&endpoint(windows), dialler.clone(), failed, move |stream| {
                 Watchdog::new(
                     stream,
                     times,
                     ticker,
                     meter.clone(),
                     health.clone(),
-                    carries_clients_writes,
+                    lane,
                     is_watched,
                 )
             });
@@ -493,6 +507,7 @@ pub fn anonymous_client(
     let dialler = Dialler::new(network, addresses, times.connect_timeout, &Arc::default());
     // This client's calls are small, so a keep-alive ping never waits behind a large message.
     let endpoint = endpoint(WINDOWS)
+        .keep_alive_while_idle(true)
         .http2_keep_alive_interval(times.keep_alive_interval)
         .keep_alive_timeout(times.keep_alive_interval * 2);
     PeerClient::new(channel(&endpoint, dialler, |_| {}, |stream| stream))
@@ -501,7 +516,6 @@ pub fn anonymous_client(
 fn endpoint(windows: (u32, u32)) -> Endpoint {
     // The URI only fills the `:authority` header. The connector chooses the address.
     Endpoint::from_static("http://peer.quorate")
-        .keep_alive_while_idle(true)
         // By default, the connection closes after 1,024 responses to calls that were already canceled.
         .http2_max_local_error_reset_streams(None)
         .initial_stream_window_size(windows.0)

@@ -453,7 +453,8 @@ impl Locator {
             self.links.ticker().tick(SEARCH_INTERVAL).await;
             let (others, peers) = (self.others(), self.links.peers());
             self.peers.lock().retain(|node, _| others.contains(node));
-            let (present, silent): (Vec<_>, Vec<_>) = others.into_iter().partition(|node| {
+            let watched = others.into_iter().filter(|node| peers.is_watched(*node));
+            let (present, silent): (Vec<_>, Vec<_>) = watched.partition(|node| {
                 peers.is_responding(*node) && self.reversal().connected_to(*node).is_none()
             });
             if silent.is_empty() {

@@ -1,9 +1,12 @@
 //! The table of peers. It holds each peer's metrics and [state](super::state), combined over all connections to that
 //! peer.
 
+use super::append::acknowledged::Acknowledged;
+use super::large_packets::LargePackets;
+use super::reports::Held;
 use super::state::{LastProbe, PeerState};
 use crate::snapshot::transfer_meter::TransferMeter;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use quorate_base::env::Traffic;
 use quorate_base::telemetry::metrics::{Buckets, Counter, Durations, Gauge};
 use quorate_base::types::NodeId;
@@ -11,7 +14,9 @@ use quorate_proto::peer::hello_response::Disk;
 use quorate_proto::peer::{HelloResponse, LinkCondition, MemberReport};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// etcd's buckets: 0.1 ms to 3.3 s.
@@ -31,6 +36,9 @@ pub struct PeerMeter {
     pub heartbeat_failures: Counter,
     pub snapshots_sent: TransferMeter,
     pub snapshots_received: TransferMeter,
+    /// Ends the stream of entries when the log must be purged past the entries in flight.
+    pub(crate) stream_reset: Notify,
+    pub(super) acknowledged: Acknowledged,
     pub(super) state: Mutex<PeerState>,
 }
 
@@ -43,6 +51,8 @@ impl PeerMeter {
             heartbeat_failures: Counter::new(),
             snapshots_sent: TransferMeter::default(),
             snapshots_received: TransferMeter::default(),
+            stream_reset: Notify::new(),
+            acknowledged: Acknowledged::default(),
             state: Mutex::new(PeerState::new(gap)),
         }
     }
@@ -59,6 +69,34 @@ impl PeerMeter {
     /// Whether all connections that are kept open work.
     pub fn is_reachable(&self) -> bool {
         self.state.lock().is_reachable()
+    }
+
+    /// Tests the connections that are kept open, even the unused ones.
+    pub(crate) fn doubt(&self) {
+        self.state.lock().doubt();
+    }
+
+    pub fn large_packets(&self) -> MappedMutexGuard<'_, LargePackets> {
+        MutexGuard::map(self.state.lock(), |it| &mut it.large_packets)
+    }
+
+    /// Records the response to a heartbeat. `followed` has its term and sending time, if the peer has accepted it.
+    pub(crate) fn record_heartbeat(
+        &self,
+        took: Duration,
+        report: Option<MemberReport>,
+        followed: Option<(u64, Instant)>,
+    ) {
+        let (mut state, now) = (self.state.lock(), Instant::now());
+        state.measured(took, report, now);
+        state.answered(now);
+        state.followed = state.followed.max(followed);
+    }
+
+    /// When this member sent the last heartbeat of `term` that the peer has accepted.
+    pub(crate) fn followed(&self, term: u64) -> Option<Instant> {
+        let followed = self.state.lock().followed;
+        followed.filter(|it| it.0 == term).map(|it| it.1)
     }
 
     /// Records a heartbeat or a request for a vote.
@@ -119,6 +157,8 @@ pub struct PeerTable {
     gap: Duration,
     /// Batches that peers have forwarded to this member and that still await a response.
     pub forwarded: Arc<Gauge>,
+    pub(super) own_report: Arc<Mutex<Held>>,
+    news: Arc<AtomicU64>,
 }
 
 impl PeerTable {
@@ -144,6 +184,27 @@ impl PeerTable {
         known
             .get(&node)
             .map_or_else(T::default, |it| read(&it.state.lock(), Instant::now()))
+    }
+
+    /// Whether this member probes the peer. If not, it knows only the peer's [report](Self::report_of).
+    pub fn is_watched(&self, node: NodeId) -> bool {
+        self.read(node, |it, _| it.is_watched())
+    }
+
+    /// A counter that rises when a member's [report](Self::report_of) changes, or a peer starts or stops responding.
+    pub fn news(&self) -> u64 {
+        self.news.load(Relaxed)
+    }
+
+    pub(super) fn add_news(&self) -> u64 {
+        self.news.fetch_add(1, Relaxed) + 1
+    }
+
+    /// The watched peers to which one of the connections doesn't work.
+    pub(crate) fn unreachable(&self) -> Vec<NodeId> {
+        let known = self.known.lock();
+        let broken = known.iter().filter(|(_, peer)| !peer.is_reachable());
+        broken.map(|(node, _)| *node).collect()
     }
 
     pub fn is_responding(&self, node: NodeId) -> bool {

@@ -13,13 +13,14 @@
 //! | supported feature levels | [`levels`] | [`service`] |
 //! | hashes that members compare | [`hashes`] | [`hashes`] |
 //! | copies for a repair | [`crate::repair::fetch`] | [`crate::repair::donor`] |
+//! | members' reports for the diagnosis | [`reports`] | [`reports`] |
 //! | inspection by tests and operators | `cluster-tests`, `node` | [`inspect`] |
 //!
 //! [`address_book`] knows where to dial, [`dialler`] dials, and [`locator`] finds members that have moved.
 //! [`reversal`] gets connections from peers that can't be dialed.
 //! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
 //! [`state`] holds what is known about one peer, and [`meters`] is the table of all peers. [`prober`],
-//! [`recent_probes`] and [`round_trip`] measure the links, and [`link_times`] derives the timeouts.
+//! [`recent_probes`], [`large_packets`] and [`round_trip`] measure the links, and [`link_times`] derives the timeouts.
 //! [`retry_delay`] spaces out attempts at a follower that fails.
 
 pub(super) mod address_book;
@@ -31,6 +32,7 @@ pub(super) mod hashes;
 pub(super) mod histories;
 pub(super) mod identity;
 pub(super) mod inspect;
+pub(super) mod large_packets;
 pub(crate) mod levels;
 mod link_health;
 pub(super) mod link_times;
@@ -40,11 +42,11 @@ pub(super) mod members;
 pub(super) mod meters;
 pub(super) mod network;
 pub(super) mod network_factory;
-pub(super) mod padding;
 pub(super) mod prober;
 mod pulse;
 mod recent_probes;
 pub(super) mod reply_rule;
+pub(super) mod reports;
 mod retry_delay;
 pub(super) mod reversal;
 mod round_trip;

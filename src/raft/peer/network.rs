@@ -6,7 +6,6 @@
 //!   sooner.
 //! * `pre_vote` is a real call. openraft's default implementation grants it without asking.
 
-use super::append::acknowledged::Acknowledged;
 use super::append::read_ahead::ReadAhead;
 use super::links::{Links, PeerLinks};
 use super::meters::PeerMeter;
@@ -31,7 +30,7 @@ use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 /// The timeout for heartbeats, votes and leadership transfers.
@@ -50,11 +49,6 @@ pub(crate) struct PeerNetwork {
     /// This member's last applied index.
     pub(super) applied: watch::Receiver<u64>,
     pub(super) heartbeat: bool,
-    /// The last heartbeat's round trip, or `None` if it got no response.
-    pub(super) round_trip: Option<Duration>,
-    /// Ends the stream of entries when housekeeping must purge the log past the entries in flight.
-    pub(super) reset: Arc<Notify>,
-    pub(super) acknowledged: Acknowledged,
     pub(super) refresher: Refresher,
     pub(super) read_ahead: ReadAhead,
     /// The next snapshot to send was just built. It isn't refreshed again, however much the log has grown since.
@@ -197,7 +191,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
             sent = transfer => match sent {
                 Ok(answered) => {
                     if answered == vote {
-                        self.acknowledged.matched(&vote, last);
+                        self.meter.acknowledged.matched(&vote, last);
                     }
                     Ok(SnapshotResponse::new(answered))
                 }

@@ -1,6 +1,5 @@
 //! Creates the [`PeerNetwork`]s that openraft asks for, one per peer and purpose.
 
-use super::append::acknowledged::AcknowledgedByPeer;
 use super::append::read_ahead::ReadAhead;
 use super::links::Links;
 use super::network::PeerNetwork;
@@ -8,59 +7,19 @@ use crate::consensus::election::state::ElectionState;
 use crate::snapshot::refresh::Refresher;
 use crate::type_config::{MemberNode, TypeConfig};
 use openraft::RaftNetworkFactory;
-use parking_lot::Mutex;
 use quorate_base::types::NodeId;
-use std::collections::HashMap;
 use std::sync::Arc;
-use tokio::sync::{Notify, watch};
-
-/// Ends the stream of entries to a peer on demand.
-#[derive(Clone, Default)]
-pub(crate) struct StreamResets {
-    signals: Arc<Mutex<HashMap<NodeId, Arc<Notify>>>>,
-}
-
-impl StreamResets {
-    fn signal(&self, node: NodeId) -> Arc<Notify> {
-        self.signals.lock().entry(node).or_default().clone()
-    }
-
-    pub(crate) fn reset(&self, node: NodeId) {
-        // `notify_one` would be wrong here: if no stream is open, it would end the next one.
-        self.signal(node).notify_waiters();
-    }
-}
+use tokio::sync::watch;
 
 pub(crate) struct PeerNetworks {
-    links: Links,
-    election: Arc<ElectionState>,
-    applied: watch::Receiver<u64>,
-    resets: StreamResets,
-    acknowledged: AcknowledgedByPeer,
-    refresher: Refresher,
-    read_ahead: ReadAhead,
+    pub(crate) links: Links,
+    pub(crate) election: Arc<ElectionState>,
+    pub(crate) applied: watch::Receiver<u64>,
+    pub(crate) refresher: Refresher,
+    pub(crate) read_ahead: ReadAhead,
 }
 
 impl PeerNetworks {
-    pub(crate) fn new(
-        links: Links,
-        election: Arc<ElectionState>,
-        applied: watch::Receiver<u64>,
-        resets: StreamResets,
-        refresher: Refresher,
-        read_ahead: ReadAhead,
-    ) -> Self {
-        Self {
-            links,
-            election,
-            applied,
-            resets,
-            acknowledged: AcknowledgedByPeer::default(),
-            refresher,
-            read_ahead,
-        }
-    }
-
     fn network(&self, target: NodeId, member: &MemberNode, heartbeat: bool) -> PeerNetwork {
         PeerNetwork {
             node: target,
@@ -70,9 +29,6 @@ impl PeerNetworks {
             election: self.election.clone(),
             applied: self.applied.clone(),
             heartbeat,
-            round_trip: None,
-            reset: self.resets.signal(target),
-            acknowledged: self.acknowledged.of(target),
             refresher: self.refresher.clone(),
             read_ahead: self.read_ahead.clone(),
             is_snapshot_fresh: false,

@@ -1,23 +1,33 @@
-//! Periodically calls every other member, on leaders and followers alike. The probes measure the round trip, update
-//! [`super::state`], and log when a member stops or resumes responding.
+//! Watches peers: every member watches the voters, and the leader also watches the members without a vote. So a
+//! cluster's idle traffic grows only in proportion to its replicas.
+//!
+//! Each watched peer has one task, which makes all periodic calls to it but the heartbeats. It probes the peer once a
+//! second, on the same tick as a heartbeat, so that both share a packet. The probes measure the round trip, update
+//! [`super::state`], and show when to fetch a [report](super::reports).
 
+use super::large_packets::Padded;
 use super::links::{Lane, Links};
 use super::locator::Locator;
+use super::reports::FETCH_TIMEOUT;
 use super::survey::{Rejection, Seen, ask};
 use crate::consensus::facade::Consensus;
+use crate::consensus::leader_watch::LeaderHint;
 use crate::consensus::membership::Member;
 use crate::stopwatch::timed;
 use futures_util::future::join_all;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for a probe. It is long enough to tolerate the delays on a heavily loaded machine.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection to a peer that isn't watched can stay open after a call.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// The announcement of a stop must not delay it much.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long to wait before reporting a member that has never responded. Initial members start one after another.
@@ -27,64 +37,123 @@ const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
 /// This many slow probes in a row indicate a high-latency link rather than a brief load spike.
 const SLOW_PROBES: u32 = 5;
 
-/// Runs until it is dropped.
-pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
-    let mut reachability: HashMap<NodeId, Reachability> = HashMap::new();
-    let mut ticks = links.ticker().interval(PROBE_INTERVAL);
-    // Probe concurrently. A silent peer must not delay the probes of other peers, whose reports show a route around it.
-    let (mut probes, mut awaited) = (TaskSet::new(), HashSet::new());
-    ticks.tick().await;
+/// Runs until it is dropped. `separate` has the connections for reports.
+pub async fn probe(consensus: Consensus, separate: Links, locator: Locator) {
+    let (links, mut leaders) = (consensus.links(), consensus.leader_watch());
+    let (mut tasks, mut passed_on) = (BTreeMap::new(), BTreeSet::new());
     loop {
-        let membership = consensus.effective_membership().membership;
-        reachability.retain(|node, _| membership.get_node(node).is_some());
-        for (node, member) in membership.nodes() {
-            let node = *node;
-            if node == links.me().node || !awaited.insert(node) {
-                continue;
+        let (leader, membership) = (leaders.hint(), consensus.effective_membership().membership);
+        let others = membership.nodes().filter(|it| *it.0 != links.me().node);
+        let (voters, rest): (Vec<_>, Vec<_>) = others.partition(|(node, member)| {
+            member.votes
+                || membership.voter_ids().any(|it| it == **node)
+                || matches!(leader, LeaderHint::Other(it, _) if it == **node)
+        });
+        let rest = rest.into_iter().filter(|_| leader == LeaderHint::Me);
+        let rest = BTreeSet::from_iter(rest.map(|it| *it.0));
+        let watched = &BTreeSet::from_iter(voters.into_iter().map(|it| *it.0)) | &rest;
+        if !tasks.keys().eq(&watched) || rest != passed_on {
+            tasks.retain(|node, _| watched.contains(node));
+            for &node in &watched {
+                tasks.entry(node).or_insert_with(|| {
+                    // Add the record now, so that the loop below finds it.
+                    links.peers().of(node);
+                    let mut task = TaskSet::new();
+                    let (consensus, separate) = (consensus.clone(), separate.clone());
+                    task.spawn(watch_peer(consensus, separate, locator.clone(), node));
+                    task
+                });
             }
-            let meter = links.peers().of(node);
-            let peer = links.to(node, member);
-            let (consensus, locator) = (consensus.clone(), locator.clone());
-            probes.spawn(async move {
-                let answer = async {
-                    let peer = peer.map_err(|error| error.to_string())?;
-                    let call = peer.call(Lane::Control, peer::HelloRequest::default());
-                    let seen = ask(PROBE_TIMEOUT, call).await;
-                    match &seen {
-                        Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
-                            consensus.membership_doubts().notify_one();
-                        }
-                        Seen::Rejected(..) => consensus.links().suspect(node),
-                        Seen::Answered(_) | Seen::Failed(_) | Seen::Late(_) => {}
-                    }
-                    seen.into_result()
-                };
-                let (answer, round_trip) = timed(answer).await;
-                meter.record_probe(&answer, round_trip);
-                if let Ok(answer) = &answer {
-                    locator.record_probe(node, answer);
-                }
-                (node, answer.err(), round_trip)
-            });
+            for (node, peer) in links.peers().all() {
+                peer.state.lock().set_watched(watched.contains(&node));
+            }
+            passed_on = rest;
+            links.peers().pass_on(|node| passed_on.contains(&node));
         }
+        links.close_unwatched();
+        separate.close_unwatched();
+        leaders.changed(SWEEP_INTERVAL).await;
+    }
+}
+
+async fn watch_peer(consensus: Consensus, separate: Links, locator: Locator, node: NodeId) {
+    let (links, peer) = (consensus.links(), consensus.peers().of(node));
+    let (offers, offered) = watch::channel(None);
+    let probes = async {
+        let mut ticks = links.ticker().interval(PROBE_INTERVAL);
+        let mut reachability = Reachability::new(Instant::now());
         loop {
-            let probed = tokio::select! {
-                biased;
-                Some(probed) = probes.join_next() => probed,
-                _ = ticks.tick() => break,
-            };
-            let Ok((node, failure, round_trip)) = probed else {
-                continue;
-            };
-            awaited.remove(&node);
-            if round_trip >= PROBE_INTERVAL {
-                // This probe overran the interval, so the peer missed a round. Start the next round now.
-                ticks.reset_immediately();
+            ticks.tick().await;
+            let (answer, round_trip) = timed(send_probe(&consensus, node)).await;
+            let was_active = peer.is_active();
+            peer.record_probe(&answer, round_trip);
+            if was_active != answer.is_ok() {
+                links.peers().add_news();
             }
-            let known = reachability.entry(node);
-            let known = known.or_insert_with(|| Reachability::new(Instant::now()));
-            log_probe(&consensus, node, known, failure, round_trip);
+            match &answer {
+                Ok(answer) => locator.record_probe(node, answer),
+                Err(_) if was_active => links.peers().hold(node, None),
+                Err(_) => {}
+            }
+            offers.send_replace(
+                answer
+                    .as_ref()
+                    .ok()
+                    .map(|it| (it.process, it.reports_version)),
+            );
+            log_probe(
+                &consensus,
+                node,
+                &mut reachability,
+                answer.err(),
+                round_trip,
+            );
         }
+    };
+    // A report or a padded call can take seconds, and the probes must go on meanwhile.
+    tokio::join!(probes, poll(&consensus, &separate, node, offered));
+}
+
+async fn send_probe(consensus: &Consensus, node: NodeId) -> Result<peer::HelloResponse, String> {
+    let links = consensus.links();
+    let peer = links.to_member(node).ok_or("it has no dialable peer URL")?;
+    let call = peer.call(Lane::Control, peer::HelloRequest::default());
+    let seen = ask(PROBE_TIMEOUT, call).await;
+    match &seen {
+        Seen::Rejected(Rejection::Removed | Rejection::Duplicate, _) => {
+            consensus.membership_doubts().notify_one();
+        }
+        Seen::Rejected(..) => links.suspect(node),
+        Seen::Answered(_) | Seen::Failed(_) | Seen::Late(_) => {}
+    }
+    seen.into_result()
+}
+
+/// After each probe, fetches the reports that have changed, and sends a padded call if [one is due](super::large_packets).
+async fn poll(
+    consensus: &Consensus,
+    links: &Links,
+    node: NodeId,
+    mut offers: watch::Receiver<Option<(u64, u64)>>,
+) {
+    let peer = links.peers().of(node);
+    while offers.changed().await.is_ok() {
+        let offered = *offers.borrow_and_update();
+        let is_fetched = links.fetch(node, offered).await;
+        let (is_padded, has_losses) = {
+            let mut large = peer.large_packets();
+            large.note_applied(*consensus.applied().borrow());
+            (large.pads(), large.has_losses())
+        };
+        let begun = Instant::now();
+        let is_answered = match is_fetched {
+            _ if is_padded => {
+                links.send_padded(node, Lane::Control, FETCH_TIMEOUT).await == Padded::Answered
+            }
+            None if has_losses => links.inspect(node).await.is_some(),
+            _ => is_fetched.unwrap_or(true),
+        };
+        peer.large_packets().record(is_answered, begun.elapsed());
     }
 }
 

@@ -1,11 +1,12 @@
-//! Keeps the connections to all peers open, and makes their progress visible.
+//! Keeps the connections to the watched peers open, and makes their progress visible.
 //!
 //! A connection that is opened only when a failover needs it can fail just then: a certificate has expired, or a name
 //! server is down. So every connection carries one endless call, `Pulse`, which is repeated whenever it ends.
 //!
 //! The receiver sends a message on that call whenever more bytes have reached it. The sender of a large entry receives
 //! nothing else until the entry has arrived, so its [watchdog](super::watchdog) would otherwise mistake a slow link for
-//! a dead one. One of these calls also carries the peer's orders for [reversed connections](super::reversal).
+//! a dead one. The control connection has no large messages. Its call carries the peer's orders for
+//! [reversed connections](super::reversal) instead.
 
 use super::dialler::Dialler;
 use super::links::{Lane, Links, PeerLinks};
@@ -19,12 +20,14 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer::{PulseRequest, PulseResponse};
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::future::ready;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 const LANES: [Lane; 3] = [Lane::Control, Lane::Entries, Lane::Relay];
@@ -36,7 +39,8 @@ const PULSE_BYTES_MIN: u64 = 256;
 const REDIAL_INTERVAL: Duration = Duration::from_millis(250);
 /// The retry interval after a peer has rejected the call. The connection stays open anyway.
 const REJECTED_INTERVAL: Duration = Duration::from_secs(2);
-/// Orders are dropped after this long without incoming data. A working connection receives a probe every second.
+/// Orders are dropped after this long without incoming data. A working control connection receives a probe or a ping
+/// about every second.
 const QUIET_MAX: Duration = Duration::from_millis(1200);
 
 type Pulses = BoxStream<'static, Result<PulseResponse, Status>>;
@@ -61,43 +65,25 @@ pub(super) fn pulses(connection: Arc<ConnectionTraffic>, ticker: Ticker) -> Puls
     ))
 }
 
-/// Adds the orders for reversed connections to the stream of pulses. The call ends when `orders` closes, so that the
+/// Sends the orders for reversed connections. The call ends when `orders` closes, so that the
 /// caller makes a new offer.
 ///
 /// Orders are dropped while nothing arrives on the connection. The caller's watchdog would mistake them for signs of
 /// life, and keep a connection that works in one direction only.
-pub(super) fn with_orders(
-    pulses: Pulses,
+pub(super) fn orders(
     orders: mpsc::Receiver<PulseResponse>,
     connection: Arc<ConnectionTraffic>,
-    ticker: Ticker,
 ) -> Pulses {
-    let start = (orders, connection.bytes_received(), Instant::now());
-    let orders = stream::unfold(start, move |(mut orders, mut seen, mut since)| {
-        let connection = connection.clone();
-        async move {
-            loop {
-                let order = timeout_at(ticker.next(PULSE_INTERVAL), orders.recv()).await;
-                let received = connection.bytes_received();
-                if std::mem::replace(&mut seen, received) != received {
-                    since = Instant::now();
-                }
-                match order {
-                    Ok(None) => return None,
-                    Ok(Some(order)) if since.elapsed() < QUIET_MAX => {
-                        return Some((Ok(order), (orders, seen, since)));
-                    }
-                    Ok(Some(_)) | Err(_) => {}
-                }
-            }
-        }
+    let orders = ReceiverStream::new(orders).filter(move |_| {
+        let received = connection.last_received();
+        ready(received.is_some_and(|at| at.elapsed() < QUIET_MAX))
     });
     let end = stream::iter([Err(Status::aborted("the offer was replaced"))]);
-    Box::pin(stream::select(pulses, orders.chain(end)))
+    Box::pin(orders.map(Ok).chain(end))
 }
 
 impl Links {
-    /// Keeps the connections to every member open, until it is dropped.
+    /// Keeps the connections to the watched members open, until it is dropped.
     pub async fn keep_open(self) {
         let mut kept: BTreeMap<NodeId, (PeerLinks, TaskSet<()>, TaskSet<()>)> = BTreeMap::new();
         let mut draining = TaskSet::new();

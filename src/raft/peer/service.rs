@@ -403,7 +403,7 @@ impl Peer for PeerService {
         let meter = self.shared.meters.of(caller.node);
         meter.note_call();
         if let Some(report) = report {
-            consensus.election().note_leader_applied(report.applied);
+            consensus.election().note_leader_report(&request, report);
             if let Some(millis) = report.round_trip_ms {
                 meter
                     .state
@@ -425,18 +425,15 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::PulseStream>, Status> {
         let caller = self.caller(&request).await?;
         let connection = connection_of(&request).cloned().unwrap_or_default();
-        let ticker = self.shared.locator.links().ticker();
-        let mut pulses = pulse::pulses(connection.clone(), ticker);
-        if request.get_ref().offers_reversal {
-            let process = Source::of(request.metadata()).process;
-            let orders = self.shared.locator.accept_offer(
-                caller.node,
-                process,
-                request.extensions().get().copied(),
-            )?;
-            pulses = pulse::with_orders(pulses, orders, connection, ticker);
+        let locator = &self.shared.locator;
+        if !request.get_ref().offers_reversal {
+            let ticker = locator.links().ticker();
+            return Ok(Response::new(pulse::pulses(connection, ticker)));
         }
-        Ok(Response::new(pulses))
+        let process = Source::of(request.metadata()).process;
+        let host = request.extensions().get().copied();
+        let orders = locator.accept_offer(caller.node, process, host)?;
+        Ok(Response::new(pulse::orders(orders, connection)))
     }
 
     async fn calls(
@@ -652,8 +649,9 @@ impl Peer for PeerService {
             process: self.shared.pins.process(),
             moved: self.shared.locator.moved(),
             report: consensus.map(|it| self.report(it)),
+            reports_version: self.shared.meters.reports_version(),
         });
-        Ok(super::padding::echo(&request, response))
+        Ok(super::large_packets::echo(&request, response))
     }
 
     async fn marks(
@@ -770,6 +768,15 @@ impl Peer for PeerService {
         let report = handler.exchange(request.into_inner()).await;
         let report = report.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(report))
+    }
+
+    async fn reports(
+        &self,
+        request: Request<peer::ReportsRequest>,
+    ) -> Result<Response<peer::ReportsResponse>, Status> {
+        self.caller(&request).await?;
+        let (me, since) = (self.shared.pins.me().node, request.get_ref().since);
+        Ok(Response::new(self.shared.meters.reports(me, since)))
     }
 
     async fn bundle_part(

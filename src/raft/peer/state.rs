@@ -7,11 +7,13 @@
 //! | reachable | all connections that are kept open to it work |
 //! | gone | it has closed its connection and then refused a new one, and has shown no sign of life since |
 //!
-//! Every member probes all others every second ([`super::prober`]), so a new leader knows as much as its predecessor
-//! did. A short silence doesn't count as a disconnect, because the peer might just be paused or busy.
+//! Every member probes the voters every second ([`super::prober`]), so a new leader knows as much about them as its
+//! predecessor did. A short silence doesn't count as a disconnect, because the peer might just be paused or busy.
 
+use super::large_packets::LargePackets;
 use super::link_health::{LinkHealth, LinkState};
 use super::recent_probes::RecentProbes;
+use super::reports::Held;
 use super::round_trip::RoundTrip;
 use quorate_proto::peer::hello_response::Disk;
 use quorate_proto::peer::{HelloResponse, MemberReport, Position};
@@ -27,7 +29,11 @@ pub(super) struct PeerState {
     /// How long the peer can be silent before it counts as not responding. This is long enough for a busy machine to
     /// miss several heartbeats.
     gap: Duration,
+    /// Whether this member probes the peer, and keeps connections to it open.
+    is_watched: bool,
     contact: Option<Contact>,
+    /// The term and the sending time of the last heartbeat that the peer has accepted.
+    pub(super) followed: Option<(u64, Instant)>,
     presence: Presence,
     /// The peer's last report, and when it arrived.
     report: Option<(MemberReport, Instant)>,
@@ -39,6 +45,8 @@ pub(super) struct PeerState {
     pub(super) last_probe: Option<LastProbe>,
     pub(super) probes: RecentProbes,
     pub(super) round_trip: RoundTrip,
+    pub(super) large_packets: LargePackets,
+    pub(super) held: Held,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,6 +79,18 @@ impl PeerState {
         Self {
             gap: gap.max(Duration::from_secs(1)),
             ..Self::default()
+        }
+    }
+
+    pub(super) fn is_watched(&self) -> bool {
+        self.is_watched
+    }
+
+    /// What the probes have found is forgotten when they end, because nothing would update it.
+    pub(super) fn set_watched(&mut self, is_watched: bool) {
+        if std::mem::replace(&mut self.is_watched, is_watched) && !is_watched {
+            (self.contact, self.last_probe, self.stopping) = (None, None, None);
+            (self.probes, self.large_packets) = Default::default();
         }
     }
 
@@ -170,6 +190,11 @@ impl PeerState {
     pub(super) fn exclude(&mut self, connection: &Arc<LinkHealth>) {
         self.kept_open
             .retain(|it| it.as_ptr() != Arc::as_ptr(connection));
+    }
+
+    pub(super) fn doubt(&self) {
+        let kept = self.kept_open.iter().filter_map(Weak::upgrade);
+        kept.for_each(|health| health.doubt());
     }
 
     pub(super) fn is_responding(&self, now: Instant) -> bool {

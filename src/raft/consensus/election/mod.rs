@@ -11,11 +11,13 @@
 //! | whom to vote for if a disk may have been rolled back | [`rollback`] |
 //! | whether a leader still has a majority, and so accepts writes | [`Consensus::has_quorum`] |
 //!
-//! A leader sends its heartbeats from the same checks, which saves a wake-up for each.
+//! The checks need no wake-ups of their own. A leader sends its [`heartbeats`] from them, and a follower runs one
+//! whenever a heartbeat arrives.
 //!
 //! With intact files, none of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
 //! date. Reads are confirmed by their own quorum round.
 
+pub(crate) mod heartbeats;
 mod rollback;
 pub(crate) mod state;
 mod timer;
@@ -28,6 +30,7 @@ use super::quorum_round::is_quorum;
 use crate::peer::link_times::STRETCH_MAX;
 use crate::stopwatch::LATENESS_MAX;
 use crate::type_config::{TypeConfig, Vote, log_id_of, vote_of};
+use heartbeats::Heartbeats;
 use openraft::alias::InstantOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{Fatal, RaftError};
@@ -44,7 +47,7 @@ use std::time::Duration;
 use timer::Timeouts;
 use tokio::time::{Instant, timeout_at};
 
-/// How many times a member that doesn't lead checks the election timer per election timeout.
+/// How many times a member that hears no leader checks the election timer per election timeout.
 const CHECKS: u32 = 6;
 /// The check interval in a single-member cluster. Leadership can't be lost there, so checks only track disk speed.
 const SOLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,7 +99,13 @@ impl Consensus {
             return true;
         }
         let answers = metrics.heartbeat.iter().flatten().filter(|(node, at)| {
-            at.is_some_and(|at| at.into_inner().elapsed() < self.links().election_timeout(**node))
+            if **node == metrics.id {
+                return false;
+            }
+            let followed = self.peers().of(**node).followed(metrics.current_term);
+            let is_recent = |age| age < self.links().election_timeout(**node);
+            followed.is_some_and(|at| is_recent(at.elapsed()))
+                || at.is_some_and(|at| is_recent(at.into_inner().elapsed()))
         });
         let followers = answers.map(|(node, _)| *node).chain([metrics.id]).collect();
         let membership = metrics.membership_config.membership();
@@ -111,16 +120,40 @@ impl Consensus {
         metrics.state == ServerState::Leader && !self.has_quorum(&metrics)
     }
 
+    /// The leader, unless it has been silent for too long, and its term.
+    pub(super) fn active_leader(&self, metrics: &RaftMetrics<TypeConfig>) -> (Option<NodeId>, u64) {
+        let newer = self.election().leader_after(metrics.current_term);
+        let (leader, term) = match newer {
+            _ if metrics.running_state.is_err() || metrics.state == ServerState::Shutdown => {
+                return (None, metrics.current_term);
+            }
+            Some((leader, term)) => (Some(leader), term),
+            None => (metrics.current_leader, metrics.current_term),
+        };
+        let is_active = |leader: &NodeId| match newer.is_none() && metrics.state.is_leader() {
+            // A leader that has had no response from a quorum for an election timeout may have been deposed.
+            true => self.is_answered(metrics),
+            false => self.is_leader_active(*leader, term),
+        };
+        (leader.filter(is_active), term)
+    }
+
+    /// Whether [`Self::status`] would name a leader. This is much cheaper.
+    pub fn has_leader(&self) -> bool {
+        let metrics = self.raft().metrics();
+        self.active_leader(&metrics.borrow_watched()).0.is_some()
+    }
+
     /// Whether this leader can keep reporting itself as the leader. Unlike the quorum check for writes, this doesn't
     /// count time in which the process was paused, which is harmless for a status report. Otherwise a member that is
     /// often paused would conclude that it is partitioned.
-    pub(super) fn is_answered(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+    fn is_answered(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         self.election().is_answered.load(Relaxed) || self.has_quorum(metrics)
     }
 
     /// Whether a follower has heard from the leader of `term` recently enough to report it as the leader. After a
     /// longer silence, the follower is campaigning.
-    pub(super) fn is_leader_active(&self, leader: NodeId, term: u64) -> bool {
+    fn is_leader_active(&self, leader: NodeId, term: u64) -> bool {
         let configured = self.timers().election;
         let awake_until = *self.election().next_check.lock() + LATENESS_MAX;
         let now = Instant::now().min(awake_until);
@@ -196,7 +229,8 @@ impl Consensus {
     }
 }
 
-type Acked = InstantOf<TypeConfig>;
+/// The sending times of the last calls that a majority has answered: openraft's, and the [`heartbeats`].
+type Acked = (Option<InstantOf<TypeConfig>>, Option<Instant>);
 
 /// The task that checks the election timer and starts a campaign when it expires.
 pub(super) struct ElectionTask {
@@ -205,7 +239,8 @@ pub(super) struct ElectionTask {
     per_mille: u32,
     drawn_for: Option<u64>,
     /// While this member leads: the time of a majority's last response, and how long the process has run since then.
-    answered: Option<(Option<Acked>, Duration)>,
+    answered: Option<(Acked, Duration)>,
+    heartbeats: Heartbeats,
     /// The last leadership that this member has tried to end after a failed handover.
     given_up: Option<Vote>,
 }
@@ -218,9 +253,11 @@ impl ElectionTask {
             per_mille: 1000,
             drawn_for: None,
             answered: None,
+            heartbeats: Heartbeats::default(),
             given_up: None,
         };
-        let Some(mut leaders) = consensus.upgrade().map(|it| it.leader_watch()) else {
+        let handles = |it: Consensus| (it.leader_watch(), it.election().clone());
+        let Some((mut leaders, state)) = consensus.upgrade().map(handles) else {
             return;
         };
         let mut due = Instant::now();
@@ -228,15 +265,19 @@ impl ElectionTask {
             leaders.hint();
             let now = Instant::now();
             if now - due > LATENESS_MAX {
-                running.election().timer.lock().discount(now - due, now);
+                state.timer.lock().discount(now - due, now);
             }
             let Some(next) = task.check(&running).await else {
                 return;
             };
-            *running.election().next_check.lock() = next;
+            *state.next_check.lock() = next;
             drop(running);
             due = next;
-            leaders.changed(due - Instant::now()).await;
+            tokio::select! {
+                biased;
+                () = state.heartbeat.notified() => {}
+                () = leaders.changed(due - Instant::now()) => {}
+            }
         }
     }
 
@@ -251,7 +292,8 @@ impl ElectionTask {
             let leads = metrics.state == ServerState::Leader;
             let is_sole = leads && membership.nodes().all(|(node, _)| *node == metrics.id);
             let acked = metrics.last_quorum_acked.map(SerdeInstant::into_inner);
-            (metrics.vote, voters, leads.then_some(acked), is_sole)
+            let acked = leads.then(|| (acked, consensus.quorum_answered(&metrics)));
+            (metrics.vote, voters, acked, is_sole)
         };
         let (state, timeouts, now) = (
             consensus.election(),
@@ -263,17 +305,11 @@ impl ElectionTask {
             None => timeouts.configured / CHECKS,
         };
         let interval = interval.max(Duration::from_millis(1));
-        let next = consensus.ticker().next(match acked {
-            _ if is_sole => SOLE_INTERVAL,
-            // The leader was heard from just now, so skip one check. Even if it exits right away, no campaign is due
-            // within two intervals.
-            None if state.timer.lock().follows(2 * interval, now) => 2 * interval,
-            _ => interval,
-        });
+        let next = (consensus.ticker()).next(if is_sole { SOLE_INTERVAL } else { interval });
         self.note_answers(state, acked, interval, timeouts.network);
         if acked.is_some() {
             state.renew(&vote);
-            if !is_sole {
+            if self.heartbeats.send(consensus) && !is_sole {
                 let sent = timeout_at(next, consensus.raft().trigger().heartbeat()).await;
                 sent.unwrap_or(Ok(())).ok()?;
             }
@@ -294,7 +330,9 @@ impl ElectionTask {
             }
             return Some(next);
         }
-        state.renew_while_receiving();
+        self.heartbeats = Heartbeats::default();
+        let votes = voters.contains(&consensus.links().me().node);
+        let next = follow(consensus, votes).map_or(next, |calm| calm.max(next));
         let log = consensus.log().state();
         if consensus.is_below_floor(log.last.or(log.purged)) {
             return Some(next);
@@ -325,7 +363,7 @@ impl ElectionTask {
     fn note_answers(
         &mut self,
         state: &ElectionState,
-        acked: Option<Option<Acked>>,
+        acked: Option<Acked>,
         interval: Duration,
         timeout: Duration,
     ) {
@@ -334,8 +372,24 @@ impl ElectionTask {
             _ => (acked, Duration::ZERO),
         });
         let (acked, silence) = self.answered.unwrap_or_default();
-        let is_answered = acked.is_some() && silence + interval < timeout;
+        let is_answered = acked != (None, None) && silence + interval < timeout;
         state.is_answered.store(is_answered, Relaxed);
         state.lacks_quorum.store(silence > timeout, Relaxed);
     }
+}
+
+/// A follower's part of a check. If the leader has been heard recently, returns until when no other check is needed.
+fn follow(consensus: &Consensus, votes: bool) -> Option<Instant> {
+    let (state, timeout) = (consensus.election(), consensus.timers().election);
+    let is_receiving = state.renew_while_receiving();
+    let heard = state.timer.lock().heard();
+    if heard.is_none_or(|at| at.elapsed() >= timeout) {
+        // An election or a detour may soon need the unused connections.
+        let peers = consensus.peers().all();
+        peers.iter().for_each(|(_, peer)| peer.doubt());
+    }
+    // Even if the leader has exited, no campaign is due within half a timeout. A member without a vote gets its
+    // heartbeats only that often.
+    let calm = if votes { timeout / 2 } else { timeout };
+    heard.filter(|_| !is_receiving).map(|at| at + calm)
 }

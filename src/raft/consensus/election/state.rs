@@ -1,10 +1,13 @@
 //! The state that the election task shares with the log and the peer port.
 
+use super::heartbeats::Heard;
 use super::timer::ElectionTimer;
-use crate::type_config::Vote;
+use crate::type_config::{TypeConfig, Vote};
+use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use quorate_base::env::ConnectionTraffic;
 use quorate_base::types::{NodeId, Position};
+use quorate_proto::peer::LeaderReport;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -21,6 +24,9 @@ pub(crate) struct ElectionState {
     led_term: AtomicU64,
     /// Notified when `led_term` grows.
     pub(in crate::consensus) new_leader: Notify,
+    /// Notified when a heartbeat arrives.
+    pub(super) heartbeat: Notify,
+    pub(super) heard: Mutex<Heard>,
     /// Each member's newest stream of entries. A deposed leader can open one after the current leader has.
     incoming: Mutex<BTreeMap<NodeId, Incoming>>,
     /// This member leads, and a majority has responded within an election timeout, not counting pauses of this process.
@@ -58,6 +64,8 @@ impl ElectionState {
             timer: Mutex::new(ElectionTimer::new(term, Instant::now())),
             led_term: AtomicU64::new(0),
             new_leader: Notify::new(),
+            heartbeat: Notify::new(),
+            heard: Mutex::default(),
             incoming: Mutex::default(),
             is_answered: AtomicBool::new(false),
             lacks_quorum: AtomicBool::new(false),
@@ -88,6 +96,11 @@ impl ElectionState {
             self.led_term.fetch_max(term, Relaxed);
             self.new_leader.notify_one();
         }
+    }
+
+    pub(crate) fn note_heartbeat(&self, leader: &Vote) {
+        self.renew(leader);
+        self.heartbeat.notify_one();
     }
 
     /// The leader of a term later than `term`, and that leader's term. openraft reports a new leader only after saving
@@ -125,8 +138,16 @@ impl ElectionState {
         self.lacks_quorum.load(Relaxed)
     }
 
-    pub(crate) fn note_leader_applied(&self, index: u64) {
-        self.leader_applied.store(index, Relaxed);
+    pub(crate) fn note_leader_report(
+        &self,
+        heartbeat: &AppendEntriesRequest<TypeConfig>,
+        report: LeaderReport,
+    ) {
+        self.leader_applied.store(report.applied, Relaxed);
+        // A deposed leader's heartbeat has lost its commit position, and confirms nothing.
+        let commit = heartbeat.leader_commit.map_or(u64::MAX, |it| it.index);
+        let mut heard = self.heard.lock();
+        heard.note(&heartbeat.vote, commit, report, Instant::now());
     }
 
     /// A member has opened a stream of entries on this connection.
@@ -140,8 +161,9 @@ impl ElectionState {
     }
 
     /// Treats the arrival of part of a large entry as a heartbeat, because on a slow link the real heartbeats are
-    /// queued behind that entry.
-    pub(super) fn renew_while_receiving(&self) {
+    /// queued behind that entry. Returns whether anything has arrived.
+    pub(super) fn renew_while_receiving(&self) -> bool {
+        let mut is_receiving = false;
         for (from, incoming) in &mut *self.incoming.lock() {
             let received = incoming.connection.bytes_received();
             let new_bytes = received - std::mem::replace(&mut incoming.received, received);
@@ -150,8 +172,10 @@ impl ElectionState {
                 self.arrivals.fetch_add(1, Relaxed);
                 let term = timer.term();
                 timer.renew(term, *from, Instant::now());
+                is_receiving = true;
             }
         }
+        is_receiving
     }
 }
 

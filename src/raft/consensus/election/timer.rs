@@ -97,6 +97,11 @@ impl ElectionTimer {
         self.lease.map(|(leader, _)| leader)
     }
 
+    /// When the leader's last heartbeat or entries arrived.
+    pub(super) fn heard(&self) -> Option<Instant> {
+        self.lease.map(|(_, at)| at)
+    }
+
     pub(super) fn candidate(&self) -> Option<NodeId> {
         self.candidate
     }

@@ -13,29 +13,14 @@
 use crate::type_config::{LogId, TypeConfig, Vote};
 use openraft::raft::AppendError;
 use parking_lot::Mutex;
-use quorate_base::types::NodeId;
-use std::collections::HashMap;
-use std::sync::Arc;
 
-/// One record per peer. Clones share them.
-#[derive(Clone, Default)]
-pub(in crate::peer) struct AcknowledgedByPeer {
-    peers: Arc<Mutex<HashMap<NodeId, Acknowledged>>>,
-}
-
-impl AcknowledgedByPeer {
-    pub(in crate::peer) fn of(&self, node: NodeId) -> Acknowledged {
-        self.peers.lock().entry(node).or_default().clone()
-    }
-}
-
-/// What one peer has acknowledged. Clones share it.
-#[derive(Clone, Default)]
-pub(in crate::peer) struct Acknowledged(Arc<Mutex<InTerm>>);
+/// What one peer has acknowledged.
+#[derive(Debug, Default)]
+pub(in crate::peer) struct Acknowledged(Mutex<InTerm>);
 
 /// A peer's acknowledgments in one term. They don't carry over, because another leader's log might lack this leader's
 /// entries.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct InTerm {
     term: u64,
     last: Option<LogId>,
@@ -109,7 +94,7 @@ mod tests {
 
     #[test]
     fn conflict_at_an_acknowledged_entry_reports_lost_entries() {
-        let acknowledged = AcknowledgedByPeer::default().of(2);
+        let acknowledged = Acknowledged::default();
         let vote = vote_of(4, 1, true);
         let conflict = |index| {
             Err(AppendError::Conflict {
@@ -134,7 +119,7 @@ mod tests {
 
     #[test]
     fn acknowledgments_do_not_carry_over_to_a_new_term() {
-        let acknowledged = AcknowledgedByPeer::default().of(2);
+        let acknowledged = Acknowledged::default();
         let (old, new) = (vote_of(4, 1, true), vote_of(6, 1, true));
         acknowledged.matched(&old, Some(at(4, 50)));
         assert_eq!(acknowledged.last(&new), None, "a new term starts empty");

@@ -4,13 +4,11 @@
 //! would not be faster. It ends when its connection is [dead](crate::peer::watchdog), or when housekeeping must purge
 //! the entries in flight.
 
-use super::acknowledged::Acknowledged;
 use super::commit_notices::NoticeFilter;
 use crate::peer::identity::OpensEntries;
-use crate::peer::links::Lane;
+use crate::peer::links::{Lane, PeerLinks};
 use crate::peer::meters::PeerMeter;
 use crate::peer::network::{CALL_TIMEOUT, PeerNetwork, RpcResult, unreachable};
-use crate::stopwatch::timed;
 use crate::type_config::{TypeConfig, Vote};
 use crate::wire;
 use futures_util::{Stream, StreamExt, stream};
@@ -22,8 +20,6 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::time::Instant;
 use tokio::time::timeout;
 
 /// After this long without a report, a follower is assumed to have watchers.
@@ -50,58 +46,53 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
     }
 }
 
-impl PeerNetwork {
-    /// Each heartbeat is a separate call on the control connection.
-    fn send_heartbeats<S>(&mut self, input: S) -> BoxStream<'_, Answer>
-    where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
-    {
-        Box::pin(stream::unfold(
-            (self, input),
-            |(network, mut input)| async move {
-                let answer = network.send_heartbeat(input.next().await?).await;
-                if answer.is_err() {
-                    network.meter.heartbeat_failures.increment();
-                    network.meter.send_failures.increment();
-                }
-                Some((answer, (network, input)))
-            },
-        ))
-    }
-
-    async fn send_heartbeat(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Answer {
-        let links = self.links()?;
-        let (vote, is_first) = (request.vote, request.prev_log_id.is_none());
-        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        let report = peer::LeaderReport {
-            round_trip_ms: self.round_trip.take().map(millis),
-            lacks_quorum: self.election.lacks_quorum(),
-            applied: *self.applied.borrow(),
+/// Sends a heartbeat on the control connection. The follower reports only if the leader does.
+pub(crate) async fn send_heartbeat(
+    links: &PeerLinks,
+    meter: &PeerMeter,
+    request: &AppendEntriesRequest<TypeConfig>,
+    report: Option<peer::LeaderReport>,
+) -> RpcResult<(AppendResult<TypeConfig>, Option<peer::MemberReport>)> {
+    let exchange = async {
+        let call = peer::AppendRequest {
+            only_asks: report.is_some_and(|it| it.lacks_quorum),
+            report,
+            ..wire::append_to_proto(request, meter.acknowledged.last(&request.vote))
         };
-        let request = peer::AppendRequest {
-            only_asks: report.lacks_quorum,
-            report: Some(report),
-            ..wire::append_to_proto(&request, self.acknowledged.last(&vote))
-        };
-        let call = links.call(Lane::Control, request);
-        let (response, round_trip) = timed(timeout(CALL_TIMEOUT, call)).await;
+        let response = timeout(CALL_TIMEOUT, links.call(Lane::Control, call)).await;
         let response = response.map_err(unreachable)?.map_err(unreachable)?;
-        let mut response = response.into_inner();
-        self.round_trip = Some(round_trip);
-        let (state, now) = (&self.meter.state, Instant::now());
-        state
-            .lock()
-            .measured(round_trip, response.report.take(), now);
+        let response = response.into_inner();
         let answer = wire::answer_from_proto(&response).map_err(unreachable)?;
-        if is_first && matches!(answer, Err(AppendError::Conflict { .. })) {
+        if request.prev_log_id.is_none() && matches!(answer, Err(AppendError::Conflict { .. })) {
             return Err(unreachable(
                 "the peer reported a conflict for a request without a previous entry",
             ));
         }
-        let checked = self.acknowledged.answered(&vote, &answer);
+        let checked = meter.acknowledged.answered(&request.vote, &answer);
         checked.map_err(unreachable)?;
-        state.lock().answered(now);
-        Ok(answer)
+        Ok((answer, response.report))
+    };
+    exchange.await.inspect_err(|_| {
+        meter.heartbeat_failures.increment();
+        meter.send_failures.increment();
+    })
+}
+
+impl PeerNetwork {
+    /// openraft's own heartbeats, which are rare. `consensus/election/heartbeats.rs` sends the others.
+    fn send_heartbeats<S>(&self, input: S) -> BoxStream<'_, Answer>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        Box::pin(input.then(move |request| async move {
+            let report = self.election.lacks_quorum().then(|| peer::LeaderReport {
+                lacks_quorum: true,
+                applied: *self.applied.borrow(),
+                ..peer::LeaderReport::default()
+            });
+            let (answer, _) = send_heartbeat(&self.links()?, &self.meter, &request, report).await?;
+            Ok(answer)
+        }))
     }
 
     async fn send_entries<'s, S>(&self, mut input: S) -> RpcResult<BoxStream<'s, Answer>>
@@ -119,7 +110,7 @@ impl PeerNetwork {
                 self.node
             )));
         }
-        let (vote, acknowledged) = (first.vote, self.acknowledged.clone());
+        let (vote, peer) = (first.vote, self.meter.clone());
         let all = self
             .read_ahead
             .clone()
@@ -132,8 +123,10 @@ impl PeerNetwork {
         };
         // HTTP/2 polls for more requests nine times per entry, mostly finding none, and each poll makes openraft check
         // four channels. `select_all` only polls a stream that has signaled a wakeup.
-        let requests = NoticeFilter::new(stream::select_all([all]), is_unwatched)
-            .map(move |request| wire::append_to_proto(&request, acknowledged.last(&request.vote)));
+        let requests =
+            NoticeFilter::new(stream::select_all([all]), is_unwatched).map(move |request| {
+                wire::append_to_proto(&request, peer.acknowledged.last(&request.vote))
+            });
         let mut call = tonic::Request::new(requests);
         call.extensions_mut().insert(OpensEntries);
         let answers = timeout(CALL_TIMEOUT, client.append(call)).await;
@@ -143,11 +136,9 @@ impl PeerNetwork {
             .into_inner();
         let session = Session {
             answers,
-            reset: self.reset.clone(),
             meter: self.meter.clone(),
             node: self.node,
             vote,
-            acknowledged: self.acknowledged.clone(),
         };
         Ok(Box::pin(
             stream::unfold(Some(session), Session::next).fuse(),
@@ -158,12 +149,10 @@ impl PeerNetwork {
 /// The response side of one stream of entries to a follower.
 struct Session {
     answers: tonic::Streaming<peer::AppendResponse>,
-    reset: Arc<Notify>,
     meter: Arc<PeerMeter>,
     node: NodeId,
     /// The leader's vote.
     vote: Vote,
-    acknowledged: Acknowledged,
 }
 
 impl Session {
@@ -186,7 +175,7 @@ impl Session {
     async fn answer(&mut self) -> RpcResult<Option<AppendResult<TypeConfig>>> {
         let answer = tokio::select! {
             answer = self.answers.message() => answer.map_err(unreachable)?,
-            () = self.reset.notified() => {
+            () = self.meter.stream_reset.notified() => {
                 let node = self.node;
                 return Err(unreachable(format!("the stream to {node:x} is blocking log truncation")));
             }
@@ -195,7 +184,7 @@ impl Session {
             return Ok(None);
         };
         let answer = wire::answer_from_proto(&answer).map_err(unreachable)?;
-        if let Err(lost) = self.acknowledged.answered(&self.vote, &answer) {
+        if let Err(lost) = self.meter.acknowledged.answered(&self.vote, &answer) {
             let peer = format!("{:x}", self.node);
             tracing::error!(peer, error = %lost, "member has lost part of its log");
             return Err(unreachable(lost));

@@ -3,10 +3,15 @@
 //! openraft responds only once the leader's vote is durable, so after an election a slow disk would look like a dead
 //! member. But a heartbeat acknowledges no entries. It only asks whether this member has voted in a later term, and
 //! such a vote is in the log before any other member sees it.
+//!
+//! A heartbeat that would tell openraft nothing new doesn't reach it.
 
+use crate::consensus::election::heartbeats::OPENRAFT_INTERVAL;
 use crate::consensus::facade::Consensus;
 use crate::peer::service::stopped;
 use crate::type_config::TypeConfig;
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 use quorate_base::canary::{Canary, planted};
 use std::pin::pin;
@@ -44,22 +49,35 @@ pub(in crate::peer) async fn answer(
         return append(consensus, request).await;
     }
     match purpose {
-        Purpose::Heartbeat => consensus.election().renew(&leader),
+        Purpose::Heartbeat => consensus.election().note_heartbeat(&leader),
         Purpose::Read => consensus.election().record_call(&leader),
         Purpose::Search => return Ok(Ok(None)),
     }
     let is_hung = || consensus.log().oldest_pending() > Some(HUNG_AFTER);
-    if (purpose == Purpose::Read && own == Some(leader)) || is_hung() {
+    let needs_no_more = || purpose == Purpose::Read || is_known(consensus, &request);
+    if (own == Some(leader) && needs_no_more()) || is_hung() {
         return Ok(Ok(None));
     }
     // openraft still needs the leader's vote and its commit index.
     let mut appended = pin!(append(consensus, request));
     match timeout(OPENRAFT_WAIT, &mut appended).await {
-        Ok(answer) => answer,
+        // The leader knows the position already, and a response without it can be shortened to a repeat.
+        Ok(answer) => Ok(answer?.map(|_| None)),
         // Planted bug: the heartbeat waits for the disk.
         Err(_) if planted(Canary::SlowIsDead) => appended.await,
         Err(_) => Ok(Ok(None)),
     }
+}
+
+/// Whether openraft has recently heard from this leader, and has committed everything that the heartbeat names.
+fn is_known(consensus: &Consensus, request: &Request) -> bool {
+    let metrics = consensus.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let contact = metrics.last_leader_contact;
+    metrics.vote == request.vote
+        && contact.is_some_and(|at| at.into_inner().elapsed() < OPENRAFT_INTERVAL)
+        && request.leader_commit <= metrics.cluster_committed
+        && request.leader_commit.max(request.prev_log_id) <= metrics.local_committed
 }
 
 async fn append(consensus: &Consensus, request: Request) -> HeartbeatResult {

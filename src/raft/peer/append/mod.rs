@@ -5,7 +5,7 @@
 //! one that has lost part of its log. [`read_ahead`] keeps Raft's thread from waiting for old entries.
 
 pub(super) mod acknowledged;
-pub(super) mod client;
+pub(crate) mod client;
 mod commit_notices;
 pub(crate) mod heartbeat;
 pub(crate) mod read_ahead;

@@ -1,6 +1,7 @@
 //! The caller's side: numbers the calls, and matches results to them.
 
 use super::Frequent;
+use super::repeats::Repeats;
 use crate::peer::identity::IdentityHeaders;
 use crate::peer::links::Client;
 use crate::peer::survey::root_cause;
@@ -23,7 +24,7 @@ const QUEUE_MAX: usize = 1024;
 type Answer = oneshot::Sender<Result<call_result::Response, Status>>;
 type Queued = (call::Request, Answer);
 /// The calls that were sent, by number. `None` once the stream has ended.
-type Sent = Arc<Mutex<Option<BTreeMap<u64, Answer>>>>;
+type Sent = Arc<Mutex<Option<(BTreeMap<u64, Answer>, Repeats)>>>;
 
 /// The queue of one connection's stream, while that is open.
 #[derive(Default)]
@@ -79,7 +80,7 @@ impl<'a> Session<'a> {
         headers: H,
     ) -> (Self, impl Stream<Item = Call> + use<H>) {
         let (queue, mut queued) = mpsc::channel::<Queued>(QUEUE_MAX);
-        let sent: Sent = Arc::new(Mutex::new(Some(BTreeMap::new())));
+        let sent: Sent = Arc::new(Mutex::new(Some(Default::default())));
         let session = Self {
             slot,
             queue,
@@ -90,7 +91,7 @@ impl<'a> Session<'a> {
         let calls = stream::poll_fn(move |context| {
             while let Some((request, answer)) = ready!(queued.poll_recv(context)) {
                 let mut sent = sent.lock();
-                let Some(sent) = sent.as_mut().filter(|_| !answer.is_closed()) else {
+                let Some((sent, repeats)) = sent.as_mut().filter(|_| !answer.is_closed()) else {
                     continue;
                 };
                 let abandoned = sent.extract_if(.., |_, answer| answer.is_closed());
@@ -99,12 +100,15 @@ impl<'a> Session<'a> {
                 sent.insert(number, answer);
                 let now = Some(headers());
                 let has_changed = std::mem::replace(&mut known, now.clone()) != now;
-                return Poll::Ready(Some(Call {
+                let mut call = Call {
                     number,
                     headers: now.filter(|_| has_changed),
                     cancelled,
                     request: Some(request),
-                }));
+                    ..Call::default()
+                };
+                repeats.shorten_call(&mut call);
+                return Poll::Ready(Some(call));
             }
             Poll::Ready(None)
         });
@@ -114,13 +118,18 @@ impl<'a> Session<'a> {
     async fn run(mut self, mut results: impl Stream<Item = Result<CallResult, Status>> + Unpin) {
         *self.slot.0.lock() = Some(self.queue.clone());
         while let Some(result) = results.next().await {
-            let CallResult { number, response } = match result {
+            let mut result = match result {
                 Ok(result) => result,
                 Err(status) => return self.reason = root_cause(&status),
             };
-            let answer = self.sent.lock().as_mut().and_then(|it| it.remove(&number));
+            let answer = self.sent.lock().as_mut().and_then(|(sent, repeats)| {
+                repeats.restore_result(&mut result);
+                sent.remove(&result.number)
+            });
             if let Some(answer) = answer {
-                let response = response.ok_or_else(|| Status::internal("unknown response"));
+                let response = result
+                    .response
+                    .ok_or_else(|| Status::internal("unknown response"));
                 // The caller may have left.
                 answer.send(response).ok();
             }
@@ -132,7 +141,7 @@ impl Drop for Session<'_> {
     /// The calls in flight fail as on a broken connection, and never as if the peer had rejected them: they may have run.
     fn drop(&mut self) {
         *self.slot.0.lock() = None;
-        for answer in self.sent.lock().take().unwrap_or_default().into_values() {
+        for answer in self.sent.lock().take().unwrap_or_default().0.into_values() {
             let mut status = Status::unavailable(self.reason.clone());
             status.set_source(Arc::new(io::Error::other(self.reason.clone())));
             answer.send(Err(status)).ok();

@@ -5,9 +5,10 @@
 //! them, and they don't wait for each other. Every result carries its call's number. So a leader that confirms a read
 //! needs no clock to know that a response was sent after its request.
 //!
-//! While no stream is open, each call is a separate gRPC call.
+//! An unchanged heartbeat or probe shrinks to its number ([`repeats`]). While no stream is open, each call is a separate gRPC call.
 
 mod client;
+mod repeats;
 mod server;
 
 pub(super) use client::{CallStream, carry};

@@ -1,8 +1,9 @@
 //! The receiver's side: runs a stream's calls at the same time, and returns each result as soon as it is ready.
 
+use super::repeats::Repeats;
 use crate::peer::identity::set_headers;
 use crate::peer::service::PeerService;
-use futures_util::future::{AbortHandle, Aborted, BoxFuture, abortable};
+use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
 use futures_util::{FutureExt, Stream, StreamExt};
 use quorate_proto::peer::{Call, CallError, CallResult, call, call_result};
@@ -32,20 +33,22 @@ pub(super) fn run(
     handle: impl Fn(MetadataMap, call::Request) -> BoxFuture<'static, Outcome>,
 ) -> impl Stream<Item = CallResult> {
     let (mut headers, mut calls) = (headers, calls);
+    let mut repeats = Repeats::default();
     let mut running = FuturesUnordered::new();
     let mut aborts: BTreeMap<u64, AbortHandle> = BTreeMap::new();
     stream::poll_fn(move |context| {
         loop {
             if let Poll::Ready(Some((number, outcome))) = running.poll_next_unpin(context) {
                 aborts.remove(&number);
-                match outcome {
-                    Ok(outcome) => return Poll::Ready(Some(result(number, outcome))),
-                    Err(Aborted) => continue,
-                }
+                let Ok(outcome) = outcome else { continue };
+                let mut result = result(number, outcome);
+                repeats.shorten_result(&mut result);
+                return Poll::Ready(Some(result));
             }
-            let Some(Ok(call)) = ready!(calls.poll_next_unpin(context)) else {
+            let Some(Ok(mut call)) = ready!(calls.poll_next_unpin(context)) else {
                 return Poll::Ready(None);
             };
+            repeats.restore_call(&mut call);
             let cancelled = call.cancelled.iter().filter_map(|it| aborts.get(it));
             cancelled.for_each(AbortHandle::abort);
             if let Some(changed) = &call.headers {
@@ -73,5 +76,6 @@ fn result(number: u64, outcome: Outcome) -> CallResult {
     CallResult {
         number,
         response: Some(response),
+        repeats: None,
     }
 }

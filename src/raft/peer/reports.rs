@@ -1,0 +1,208 @@
+//! Carries the members' full reports, for the diagnosis. No election or timeout depends on them.
+//!
+//! A probe's response has only the version of its sender's report. A report that has changed is then fetched on a
+//! separate connection, because on a link that loses large packets it would block the heartbeats.
+//!
+//! Only the leader watches the members without a vote, so it passes their reports on with its own.
+
+use super::links::{Client, Links};
+use super::meters::PeerTable;
+use quorate_base::types::NodeId;
+use quorate_proto::peer::{
+    InspectRequest, InspectResponse, ReportsRequest, ReportsResponse, SharedReport,
+};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// How long to wait for a member's report. It is generous because a late report is still useful.
+pub(super) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A member's report on itself.
+#[derive(Clone, Debug)]
+pub struct Report {
+    response: InspectResponse,
+    arrived: Instant,
+    /// How long it took to get here. The time on the member's clock is uncertain by this much.
+    pub took: Duration,
+}
+
+impl Report {
+    fn new(response: InspectResponse, took: Duration) -> Self {
+        Self {
+            response,
+            arrived: Instant::now(),
+            took,
+        }
+    }
+
+    /// The report, with the member's clock advanced to the present.
+    pub fn response(&self) -> InspectResponse {
+        let mut response = self.response.clone();
+        if let Some(it) = response.condition.as_mut().filter(|it| it.clock_ms > 0) {
+            let age = u64::try_from(self.arrived.elapsed().as_millis()).unwrap_or(u64::MAX);
+            it.clock_ms = it.clock_ms.saturating_add(age);
+        }
+        response
+    }
+}
+
+/// The report that this member holds of one member.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// `None` while the member is silent.
+    report: Option<Report>,
+    /// The value of [`PeerTable::news`] when `report` last changed.
+    version: u64,
+    /// Whether this member passes the report on.
+    is_passed_on: bool,
+    /// The process and the version of the member's last [`ReportsResponse`].
+    fetched: (u64, u64),
+}
+
+impl Held {
+    fn shared(&self, member: NodeId) -> SharedReport {
+        let took = self.report.as_ref().map_or(0, |it| it.took.as_micros());
+        SharedReport {
+            member,
+            report: self.report.as_ref().map(Report::response),
+            took_us: u64::try_from(took).unwrap_or(u64::MAX),
+        }
+    }
+}
+
+impl PeerTable {
+    /// Replaces the report that the other members get from this one.
+    pub fn share(&self, report: InspectResponse) {
+        let mut own = self.own_report.lock();
+        own.report = Some(Report::new(report, Duration::ZERO));
+        own.version = self.add_news();
+    }
+
+    /// A peer's last report, unless that peer has fallen silent.
+    pub fn report_of(&self, node: NodeId) -> Option<Report> {
+        self.of(node).state.lock().held.report.clone()
+    }
+
+    pub(super) fn hold(&self, node: NodeId, report: Option<Report>) {
+        let peer = self.of(node);
+        let held = &mut peer.state.lock().held;
+        if report.is_some() || held.report.is_some() {
+            (held.report, held.version) = (report, self.add_news());
+        }
+        if held.report.is_none() {
+            held.fetched = (0, 0);
+        }
+    }
+
+    /// Sets whose reports this member passes on. Everything is fetched again, because it can come from another source.
+    pub(super) fn pass_on(&self, is_passed_on: impl Fn(NodeId) -> bool) {
+        for (node, peer) in self.all() {
+            let held = &mut peer.state.lock().held;
+            (held.is_passed_on, held.fetched) = (is_passed_on(node), (0, 0));
+            held.version = self.add_news();
+        }
+    }
+
+    /// The version of all that [`Self::reports`] returns, or 0 until this member has shared a report.
+    pub(super) fn reports_version(&self) -> u64 {
+        let own = self.own_report.lock().version;
+        let passed_on = self.all().into_iter().filter_map(|(_, peer)| {
+            let held = &peer.state.lock().held;
+            (held.is_passed_on && own > 0).then_some(held.version)
+        });
+        passed_on.fold(own, u64::max)
+    }
+
+    /// This member's report, and those that it passes on and that have changed after the version `since`.
+    pub(super) fn reports(&self, me: NodeId, since: u64) -> ReportsResponse {
+        let version = self.reports_version();
+        let mut reports = vec![self.own_report.lock().shared(me)];
+        for (node, peer) in self.all() {
+            let held = &peer.state.lock().held;
+            if held.is_passed_on && held.version > since {
+                reports.push(held.shared(node));
+            }
+        }
+        ReportsResponse { version, reports }
+    }
+}
+
+impl Links {
+    fn client(&self, node: NodeId) -> Option<Client> {
+        Some(self.to_member(node)?.control)
+    }
+
+    /// Asks a member for a new report. It answers even while it starts, repairs its files or rejects other calls.
+    pub async fn inspect(&self, node: NodeId) -> Option<Report> {
+        let (mut client, begun) = (self.client(node)?, Instant::now());
+        let response = timeout(FETCH_TIMEOUT, client.inspect(InspectRequest::default())).await;
+        let response = response.ok()?.ok()?.into_inner();
+        // `Inspect` verifies no identities, so any process at the member's address can answer it.
+        let is_member = (response.cluster_id, response.member_id) == (self.me().cluster, node);
+        is_member.then(|| Report::new(response, begun.elapsed()))
+    }
+
+    /// Updates the reports from a peer. `offered` is the process and the version in the response to the last probe.
+    /// Returns whether the peer has answered, or `None` if no call was needed.
+    pub(super) async fn fetch(&self, node: NodeId, offered: Option<(u64, u64)>) -> Option<bool> {
+        let (peers, peer) = (self.peers(), self.peers().of(node));
+        let Some((process, version @ 1..)) = offered else {
+            let report = self.inspect(node).await;
+            let is_answered = report.is_some();
+            peer.state.lock().held.fetched = (0, 0);
+            peers.hold(node, report);
+            return Some(is_answered);
+        };
+        let (known, since) = peer.state.lock().held.fetched;
+        let since = if known == process { since } else { 0 };
+        if since >= version {
+            return None;
+        }
+        let (mut client, begun) = (self.client(node)?, Instant::now());
+        let call = timeout(FETCH_TIMEOUT, client.reports(ReportsRequest { since }));
+        let Ok(Ok(response)) = call.await else {
+            peers.hold(node, None);
+            return Some(false);
+        };
+        let (response, members) = (response.into_inner(), self.member_ids());
+        peer.state.lock().held.fetched = (process, response.version);
+        for shared in response.reports {
+            let member = shared.member;
+            let is_unwatched = member != self.me().node && !peers.is_watched(member);
+            if member == node || (is_unwatched && members.contains(&member)) {
+                let took = Duration::from_micros(shared.took_us).saturating_add(begun.elapsed());
+                peers.hold(member, shared.report.map(|it| Report::new(it, took)));
+            }
+        }
+        Some(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_changes_of_its_own_and_the_passed_on_reports_are_offered() {
+        let peers = PeerTable::default();
+        let report = || Some(Report::new(InspectResponse::default(), Duration::ZERO));
+        let sent = |since| {
+            let reports = peers.reports(1, since).reports.into_iter();
+            Vec::from_iter(reports.map(|it| (it.member, it.report.is_some())))
+        };
+        [2, 3, 4]
+            .into_iter()
+            .for_each(|it| peers.hold(it, report()));
+        peers.pass_on(|node| node > 2);
+        assert_eq!(peers.reports_version(), 0, "it must still be polled");
+        peers.share(InspectResponse::default());
+        assert_eq!(sent(0), [(1, true), (3, true), (4, true)]);
+
+        let version = peers.reports_version();
+        peers.hold(2, report());
+        assert_eq!(peers.reports_version(), version);
+        peers.hold(4, None);
+        assert!(peers.reports_version() > version);
+        assert_eq!(sent(version), [(1, true), (4, false)]);
+    }
+}
