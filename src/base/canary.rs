@@ -136,6 +136,15 @@ pub enum Canary {
     /// A retried Lock or Campaign that gives up leaves its key in the queue if there is no room for a put. Seen when it
     /// gives up under a full quota or the NOSPACE alarm.
     LeavingNeedsRoom,
+    /// A replica that asks for a read confirms the leader, as if it were a voter. Seen when a leader is cut off together
+    /// with a replica, whose clients then read stale data.
+    ReplicaConfirmsRead,
+    /// A swap's first entry, as stored and sent, both demotes the old voter and promotes the new one. Seen when only the
+    /// leader and the new voter have that entry, and both they and the other old voters elect a leader.
+    SwapInOneEntry,
+    /// A leader demotes a silent voter without asking whether the remaining voters answer. Seen when another voter has
+    /// just failed, as a cluster that stays down although the silent voter has returned.
+    SwapSkipsRollCall,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -227,6 +236,9 @@ mod choice {
         ("cleanup-hits-retry", Canary::CleanupHitsRetry),
         ("wins-without-key", Canary::WinsWithoutKey),
         ("leaving-needs-room", Canary::LeavingNeedsRoom),
+        ("replica-confirms-read", Canary::ReplicaConfirmsRead),
+        ("swap-in-one-entry", Canary::SwapInOneEntry),
+        ("swap-skips-roll-call", Canary::SwapSkipsRollCall),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

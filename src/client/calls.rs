@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::{
     self, LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse,
 };
 use quorate_proto::quorate::insight_client::InsightClient;
+use quorate_proto::quorate::members_client::MembersClient;
 use quorate_proto::quorate::teams_client::TeamsClient;
 use quorate_proto::quorate::upgrade_client::UpgradeClient;
 use quorate_proto::quorate::{TimesRequest, TimesResponse};
@@ -153,6 +154,10 @@ calls! {
     fill(FillRequest) -> FillResponse, WhileUnavailable;
 }
 
+fn members(channel: Channel) -> MembersClient<Channel> {
+    MembersClient::new(channel)
+}
+
 impl Client {
     /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Like a write, it is
     /// retried only if it was never sent or executed.
@@ -196,6 +201,61 @@ impl Client {
                 }
             },
         )
+        .await
+    }
+
+    /// Like [`Self::member_list`], but also says which learners are replicas, and which votes have moved. It works with
+    /// etcd and with older releases too, which have neither.
+    pub async fn member_roles(
+        &self,
+        request: etcdserverpb::MemberListRequest,
+    ) -> Result<quorate::RolesResponse, ClientError> {
+        let roles = self.call(
+            Repeat::WhileUnavailable,
+            request,
+            |channel, request| async move { members(channel).roles(request).await },
+        );
+        match roles.await {
+            Err(ClientError::Status(status)) if status.code() == Code::Unimplemented => {
+                Ok(quorate::RolesResponse {
+                    list: Some(self.member_list(request).await?),
+                    ..quorate::RolesResponse::default()
+                })
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// Adds a member that serves every call, but doesn't vote.
+    pub async fn member_add_replica(
+        &self,
+        request: quorate::AddReplicaRequest,
+    ) -> Result<etcdserverpb::MemberAddResponse, ClientError> {
+        self.call(Repeat::UnlessSent, request, |channel, request| async move {
+            members(channel).add_replica(request).await
+        })
+        .await
+    }
+
+    /// Makes a voter a replica.
+    pub async fn member_demote(
+        &self,
+        request: quorate::DemoteRequest,
+    ) -> Result<etcdserverpb::MemberListResponse, ClientError> {
+        self.call(Repeat::UnlessSent, request, |channel, request| async move {
+            members(channel).demote(request).await
+        })
+        .await
+    }
+
+    /// Gives a voter's vote to a replica, and makes that voter a replica.
+    pub async fn member_swap(
+        &self,
+        request: quorate::SwapRequest,
+    ) -> Result<etcdserverpb::MemberListResponse, ClientError> {
+        self.call(Repeat::UnlessSent, request, |channel, request| async move {
+            members(channel).swap(request).await
+        })
         .await
     }
 

@@ -78,6 +78,7 @@ impl NewCluster {
                 name: name.clone(),
                 peer_urls: urls.clone(),
                 votes: true,
+                ..MemberNode::default()
             };
             (member_id(urls, &flags.token), member)
         });

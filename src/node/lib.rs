@@ -92,8 +92,8 @@ pub use lifecycle::{
     run,
 };
 pub use membership::{
-    Member, Membership, MoveFailure, Reconfiguration, ReconfigureError, Reconfigurer, Refused,
-    Rules, has_outdated_urls, proof,
+    LostVote, Member, Membership, MoveFailure, REPLICAS_MAX, Reconfiguration, ReconfigureError,
+    Reconfigurer, Refused, Rules, Tolerance, has_outdated_urls, proof, tolerance,
 };
 pub use meters::NodeMeters;
 pub use prefix_quotas::{PrefixQuotas, QuotaError};

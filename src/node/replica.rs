@@ -57,6 +57,7 @@ pub struct NodeStatus {
     pub term: u64,
     pub committed_index: u64,
     pub applied_index: u64,
+    /// Also true for a replica, as in the member list.
     pub is_learner: bool,
     /// The size of this member's state, in files and in memory.
     pub bytes_on_disk: u64,
@@ -152,6 +153,7 @@ impl Replica {
                 name: member.name,
                 peer_urls: member.peer_urls,
                 votes: !member.is_learner,
+                ..MemberNode::default()
             };
             (member.id, node)
         });
@@ -311,7 +313,7 @@ impl Replica {
             term: status.term,
             committed_index: status.committed.map_or(0, |at| at.index),
             applied_index: store.applied().map_or(0, |at| at.index),
-            is_learner: self.is_learner(),
+            is_learner: self.is_learner() || self.consensus.is_replica(),
             bytes_on_disk: sizes.on_disk,
             bytes_in_use: sizes.logical_in_use,
             errors: no_leader

@@ -107,5 +107,5 @@ pub use snapshot::transfer_meter::TransferMeter;
 pub use snapshot::transfers::SnapshotTransfers;
 pub use stopwatch::Stopwatch;
 pub use ticker::Ticker;
-pub use type_config::{MemberNode, Membership};
+pub use type_config::{LostVote, MemberNode, Membership};
 pub use wire::{position_from_proto, position_to_proto};

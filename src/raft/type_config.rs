@@ -7,6 +7,7 @@ use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
 use quorate_base::types::{NodeId, Position};
 use quorate_store::state_machine::Reply;
+use serde::{Deserialize, Serialize};
 use std::fmt;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +63,19 @@ pub struct MemberNode {
     /// Whether clients see this member as a voter. In Raft, an initial member is a voter from the start, but a member
     /// that is added later becomes one only after it has caught up.
     pub votes: bool,
+    /// A replica is a learner in Raft, but serves clients like a follower.
+    pub is_replica: bool,
+    pub lost_vote: Option<LostVote>,
+}
+
+/// The last swap in which a member's vote went to a replica. The record stays if the member gets a vote again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LostVote {
+    pub to: NodeId,
+    /// The leader's time, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// False if an operator asked for the swap.
+    pub is_automatic: bool,
 }
 
 /// A responder that calls a closure: on the apply thread after a success, and on Raft's thread after a rejection. The

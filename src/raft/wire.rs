@@ -11,12 +11,13 @@
 
 use super::log::LogEntry;
 use super::type_config::{
-    Batch, Entry, LogId, MemberNode, Membership, StoredMembership, TypeConfig, Vote, log_id_of,
-    position_of, vote_of,
+    Batch, Entry, LogId, LostVote, MemberNode, Membership, StoredMembership, TypeConfig, Vote,
+    log_id_of, position_of, vote_of,
 };
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ConflictHint};
+use quorate_base::canary::{Canary, planted};
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use quorate_store::state_machine::{LEVELED_FORMAT_VERSION, codec};
@@ -25,7 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// The format version of memberships. A member rejects unknown versions.
-const MEMBERSHIP_FORMAT_VERSION: u8 = 1;
+const MEMBERSHIP_FORMAT_VERSION: u8 = 2;
+/// The version for a membership without replicas or swaps, which needs no feature level.
+const PLAIN_MEMBERSHIP_VERSION: u8 = 1;
 
 const BLANK: u8 = 0xf0;
 pub(crate) const MEMBERSHIP: u8 = 0xf1;
@@ -95,10 +98,14 @@ struct NodeForm {
     name: String,
     peer_urls: Vec<String>,
     votes: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_replica: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    lost_vote: Option<LostVote>,
 }
 
 pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
-    let form = MembershipForm {
+    let mut form = MembershipForm {
         voters: membership.get_joint_config().clone(),
         nodes: membership
             .nodes()
@@ -109,12 +116,23 @@ pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
                         name: node.name.clone(),
                         peer_urls: node.peer_urls.clone(),
                         votes: node.votes,
+                        is_replica: node.is_replica,
+                        lost_vote: node.lost_vote,
                     },
                 )
             })
             .collect(),
     };
-    let mut bytes = vec![MEMBERSHIP_FORMAT_VERSION];
+    if planted(Canary::SwapInOneEntry) {
+        let chosen = form.nodes.values().filter_map(|it| Some(it.lost_vote?.to));
+        let chosen = chosen.filter(|it| form.nodes.get(it).is_some_and(|it| it.votes));
+        form.voters[0].extend(chosen);
+    }
+    let is_plain = |node: &NodeForm| !node.is_replica && node.lost_vote.is_none();
+    let mut bytes = vec![match form.nodes.values().all(is_plain) {
+        true => PLAIN_MEMBERSHIP_VERSION,
+        false => MEMBERSHIP_FORMAT_VERSION,
+    }];
     serde_json::to_writer(&mut bytes, &form).expect("serializing plain data to memory cannot fail");
     bytes.into()
 }
@@ -123,7 +141,7 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
     let (&version, body) = bytes
         .split_first()
         .ok_or(WireError::Malformed("membership: empty"))?;
-    if version != MEMBERSHIP_FORMAT_VERSION {
+    if !(PLAIN_MEMBERSHIP_VERSION..=MEMBERSHIP_FORMAT_VERSION).contains(&version) {
         return Err(WireError::NewerFormat {
             found: version,
             known: MEMBERSHIP_FORMAT_VERSION,
@@ -141,6 +159,8 @@ pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
                     name: node.name,
                     peer_urls: node.peer_urls,
                     votes: node.votes,
+                    is_replica: node.is_replica,
+                    lost_vote: node.lost_vote,
                 },
             )
         })
@@ -316,6 +336,30 @@ mod tests {
         answer_from_proto(&answer_to_proto(&Err(error)))
             .unwrap()
             .unwrap_err()
+    }
+
+    #[test]
+    fn stored_membership_with_replicas_still_opens() {
+        let stored = include_bytes!("../../tests/data/membership-2.bin");
+        let membership = decode_membership(stored).unwrap();
+        assert_eq!(Vec::from_iter(membership.voter_ids()), [1, 2]);
+        let node = |id| membership.get_node(&id).unwrap();
+        let roles = [3, 4, 5].map(|id| (node(id).votes, node(id).is_replica));
+        assert_eq!(roles, [(false, true), (true, false), (false, true)]);
+        let lost = LostVote {
+            to: 4,
+            at_ms: 1_799_568_000_000,
+            is_automatic: true,
+        };
+        assert_eq!(node(3).lost_vote, Some(lost));
+        assert_eq!(encode_membership(&membership), stored[..]);
+    }
+
+    #[test]
+    fn membership_without_replicas_keeps_the_format_of_the_last_release() {
+        let stored = b"\x01{\"voters\":[[1]],\"nodes\":{\"1\":{\"name\":\"n1\",\"peer_urls\":[],\"votes\":true}}}";
+        let membership = decode_membership(stored).unwrap();
+        assert_eq!(encode_membership(&membership), stored[..]);
     }
 
     #[test]

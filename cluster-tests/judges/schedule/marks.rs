@@ -2,6 +2,7 @@
 
 /// Every mark in the product, in alphabetical order.
 pub const MARKS: &[&str] = &[
+    "added-voter-promoted",
     "applying-stops-at-damage",
     "archive-base-expired",
     "archive-base-uploaded",
@@ -78,6 +79,8 @@ pub const MARKS: &[&str] = &[
     "state-copied-while-voting",
     "undo-retention-enabled",
     "vote-saved",
+    "vote-swapped",
+    "vote-swapping",
     "vote-waits-for-longer-log",
     "write-acknowledged-before-apply",
     "write-answered-from-own-log",

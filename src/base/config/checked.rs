@@ -49,6 +49,7 @@ const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
 /// The shortest keepalive interval. As in gRPC, a shorter one is raised to this.
 const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const LEARNERS: u64 = 1;
+const REPLACE_AFTER: Duration = Duration::from_secs(60);
 /// etcd's default. A value of 0 also selects it.
 const AUTH_TOKEN_TTL: Duration = Duration::from_secs(300);
 /// About three years. Longer durations are capped, so that timers can handle them.
@@ -106,6 +107,7 @@ pub(super) fn config(
         quota_bytes: quota(given)?,
         memory_limit: memory_limit(given)?,
         leader_priority: given.number("leader-priority")?.unwrap_or(0),
+        replace_after: given.duration("replace-after")?.unwrap_or(REPLACE_AFTER),
         auto_compaction: auto_compaction(given)?,
         undo_retention: undo_retention(given)?,
         archive: archive::settings(given)?,

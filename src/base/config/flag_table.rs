@@ -271,6 +271,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { form: Duration, default: "24h", help: "how often this member reads all its files to find and repair damage; 0 disables", ..own("scrub-interval", "QUORATE_SCRUB_INTERVAL") },
     Flag { form: Integer, default: "0", help: "memory that caches, queues and responses must fit in, such as 512MiB; 0 means the cgroup's limit, -1 no limit", ..own("memory-limit-bytes", "QUORATE_MEMORY_LIMIT_BYTES") }.counting(Unit::Bytes),
     Flag { form: Integer, default: "0", help: "the leader hands over to a healthy member with a higher number; can be negative", ..own("leader-priority", "QUORATE_LEADER_PRIORITY") },
+    Flag { form: Duration, default: "1m", help: "how long a voter must be down before a replica takes its vote; 0 disables", ..own("replace-after", "QUORATE_REPLACE_AFTER") },
     Flag { help: "copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///; 'none' ends the archive", ..own("archive", "QUORATE_ARCHIVE") },
     Flag { form: Duration, default: "1s", help: "how often the leader sends new writes to the archive", ..own("archive-interval", "QUORATE_ARCHIVE_INTERVAL") },
     Flag { form: Duration, default: "30d", help: "how far back the archive can restore; 0 never deletes", ..own("archive-keep", "QUORATE_ARCHIVE_KEEP") },

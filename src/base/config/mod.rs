@@ -156,6 +156,8 @@ pub struct Config {
     pub quota_bytes: Option<u64>,
     pub memory_limit: MemoryLimit,
     pub leader_priority: i32,
+    /// How long a voter must be down before a replica takes its vote. Zero means never.
+    pub replace_after: Duration,
     pub auto_compaction: AutoCompaction,
     /// How long compacted history is retained for undo. It takes effect when this member is the leader. `None` means
     /// that the flag isn't set.

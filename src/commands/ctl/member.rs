@@ -1,4 +1,4 @@
-//! `member add|remove|update|promote|list`.
+//! `member add|remove|update|promote|demote|swap|list`.
 
 use super::options::MemberCommand;
 use super::outcome::{Done, Failure};
@@ -11,6 +11,8 @@ use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
+use quorate_proto::quorate::{AddReplicaRequest, DemoteRequest, SwapRequest};
+use std::slice;
 
 pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Done, Failure> {
     match command {
@@ -18,7 +20,8 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Do
             arguments,
             peer_urls,
             learner,
-        } => add(session, arguments, peer_urls, *learner).await,
+            replica,
+        } => add(session, arguments, peer_urls, *learner, *replica).await,
         MemberCommand::Remove { arguments } => {
             let id = member(session, arguments).await?;
             session.must_print(&Answer::MemberRemove(MemberRemoveResponse::default(), id))?;
@@ -44,6 +47,33 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Do
             let response = session.client().await?.member_promote(request).await?;
             session.print(&Answer::MemberPromote(response, id))
         }
+        MemberCommand::Demote { member: typed } => {
+            let id = member(session, slice::from_ref(typed)).await?;
+            session.must_print(&Answer::changed(None, ""))?;
+            let response = session
+                .client()
+                .await?
+                .member_demote(DemoteRequest { id })
+                .await?;
+            let name = session.names.borrow().label(id);
+            session.print(&Answer::changed(
+                response.header,
+                format!("Member {name} is a replica"),
+            ))
+        }
+        MemberCommand::Swap { old, new } => {
+            let old = member(session, slice::from_ref(old)).await?;
+            let new = member(session, slice::from_ref(new)).await?;
+            session.must_print(&Answer::changed(None, ""))?;
+            let response = session
+                .client()
+                .await?
+                .member_swap(SwapRequest { old, new })
+                .await?;
+            let [old, new] = [old, new].map(|it| session.names.borrow().label(it));
+            let sentence = format!("Member {new} is a voter, and {old} is a replica");
+            session.print(&Answer::changed(response.header, sentence))
+        }
         MemberCommand::List { consistency, .. } => {
             let is_local = kv::is_serializable(consistency)?;
             let client = session.client().await?;
@@ -51,6 +81,9 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Do
                 true => (client.member_list(roster::LOCAL).await?, None),
                 false => roster::list(session, client).await?,
             };
+            if response.members.iter().any(|it| it.is_learner) {
+                roster::learn_names(session, client).await;
+            }
             Ok(Done {
                 failure: error.map(Failure::from),
                 ..session.print(&Answer::Members(response))?
@@ -64,6 +97,7 @@ async fn add(
     arguments: &[String],
     peer_urls: &str,
     is_learner: bool,
+    is_replica: bool,
 ) -> Result<Done, Failure> {
     let name = match arguments {
         [name] => name,
@@ -80,11 +114,19 @@ async fn add(
     };
     let peer_ur_ls = urls(peer_urls)?;
     session.must_print(&Answer::MemberAdd(MemberAddResponse::default()))?;
-    let request = MemberAddRequest {
-        peer_ur_ls,
-        is_learner,
+    let client = session.client().await?;
+    let response = if is_replica {
+        let request = AddReplicaRequest {
+            peer_urls: peer_ur_ls,
+        };
+        client.member_add_replica(request).await?
+    } else {
+        let request = MemberAddRequest {
+            peer_ur_ls,
+            is_learner,
+        };
+        client.member_add(request).await?
     };
-    let response = session.client().await?.member_add(request).await?;
     let id = response.member.as_ref().map_or(0, |member| member.id);
     // Use the member list from this response. Another request could hang, because the cluster may have no quorum until
     // the new member starts.

@@ -37,12 +37,13 @@ pub(super) async fn list(
     Ok((response, Some(error)))
 }
 
-/// Fetches the members' names if the output will show them. If that fails, it shows only IDs.
+/// Fetches the members' names and roles if the output will show them. If that fails, it shows only IDs.
 pub(super) async fn learn_names(session: &Session, client: &Client) {
     if session.is_friendly()
-        && let Ok(response) = client.member_list(LOCAL).await
+        && let Ok(response) = client.member_roles(LOCAL).await
     {
-        session.names.replace(Names(response.members));
+        let members = response.list.unwrap_or_default().members;
+        session.names.replace(Names(members, response.replicas));
     }
 }
 
@@ -61,14 +62,17 @@ pub(super) async fn find(
                 [named] if members.iter().all(|it| it.id != id) => named,
                 _ => id,
             };
-            session.names.replace(Names(members));
+            session.names.replace(Names(members, Vec::new()));
             return Ok(meant);
         }
         // A script's unset variable must not match a member that has no name yet.
         Err(why) if typed.is_empty() => return Err(Failure::bad_arguments(invalid(why))),
         Err(why) => why,
     };
-    let names = Names(session.client().await?.member_list(CURRENT).await?.members);
+    let names = Names(
+        session.client().await?.member_list(CURRENT).await?.members,
+        Vec::new(),
+    );
     let text = match named(&names.0, typed)[..] {
         [id] => {
             session.names.replace(names);

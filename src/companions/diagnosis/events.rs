@@ -306,7 +306,7 @@ mod tests {
             name: format!("n{id}"),
             peer_urls: Vec::new(),
             client_urls: Vec::new(),
-            is_learner: false,
+            ..Member::default()
         };
         ids.iter().map(member).collect()
     }

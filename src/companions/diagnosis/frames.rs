@@ -510,7 +510,7 @@ mod tests {
             name: format!("n{id}"),
             peer_urls: Vec::new(),
             client_urls: Vec::new(),
-            is_learner: false,
+            ..Member::default()
         };
         frames.set_members(ids.iter().map(member).collect());
         frames

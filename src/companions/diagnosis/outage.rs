@@ -106,7 +106,7 @@ mod tests {
             name: format!("n{id}"),
             peer_urls: Vec::new(),
             client_urls: Vec::new(),
-            is_learner: false,
+            ..Member::default()
         });
         let (mut outages, mut frame, mut events) =
             (Outages::default(), Frame::default(), Vec::new());

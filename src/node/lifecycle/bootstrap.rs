@@ -242,6 +242,7 @@ mod tests {
                 name: format!("n{number}"),
                 peer_urls: vec![format!("http://10.0.0.{number}:2380")],
                 votes: true,
+                ..MemberNode::default()
             };
             (number, node)
         };

@@ -131,6 +131,7 @@ pub(super) async fn apply(
         name: config.name.clone(),
         peer_urls: config.advertise_peer_urls.clone(),
         votes: true,
+        ..MemberNode::default()
     };
     let node = data_dir.identity.node;
     let (disk, now_ms) = (env.disk.as_ref(), env.clock.unix_ms());

@@ -365,6 +365,7 @@ impl Repair<'_> {
             peer_urls: node.peer_urls.clone(),
             client_urls: Vec::new(),
             is_learner: !node.votes,
+            ..Member::default()
         }));
         let told = conflict::explain(&found, &members, &[links.me().node]);
         let text = format!(

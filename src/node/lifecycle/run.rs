@@ -16,7 +16,7 @@ use super::{evacuation, file_system, force_new_cluster, initial_check, lost_quor
 use crate::Deployment;
 use crate::availability::Relayed;
 use crate::disk_budget::DiskBudget;
-use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
+use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules, SpareCheck};
 use crate::replica::MemberIdentity;
 use crate::upkeep::{Compactor, Housekeeping, LogLimits};
 use anyhow::Context;
@@ -667,7 +667,12 @@ impl OpenMember {
             is_strict: self.config.strict_reconfig_check,
             learners_max: self.config.max_learners,
         };
-        let reconfigurer = Reconfigurer::new(consensus.clone(), self.me.node, rules);
+        let reconfigurer = Reconfigurer::new(
+            consensus.clone(),
+            self.me.node,
+            rules,
+            self.env.clock.clone(),
+        );
         let calls = PeerCalls {
             reconfigurer: reconfigurer.clone(),
             pods: PodAdmission::of(&self.config, self.env.clock.clone()),
@@ -686,6 +691,7 @@ impl OpenMember {
         halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<Compactor> {
         tasks.spawn(reconfigurer.clone().promote_when_ready());
+        tasks.spawn(SpareCheck::new(reconfigurer.clone(), self.config.replace_after).run());
         let snapshot_entries = self.config.snapshot_count;
         let capacity = self.env.disk.capacity_bytes(&self.config.data_dir);
         let log_limits = LogLimits::on_disk_of(capacity.unwrap_or(u64::MAX));

@@ -12,9 +12,12 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{Lane, LeaderHint, Links, MemberNode, RelayChannel};
 use std::sync::Arc;
-use tokio::time::{Instant, timeout, timeout_at};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-pub use quorate_raft::Member;
+pub use quorate_raft::{LostVote, Member};
+
+const SWAP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why the membership was not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -103,6 +106,8 @@ impl Membership {
         deadline: Instant,
     ) -> Result<Vec<Member>, ReconfigureError> {
         self.availability.can_serve().await?;
+        // The leader checks this too, but a leader of the last release wouldn't understand the request.
+        change.check_level(self.replica.store().level())?;
         let mut leaders = self.replica.consensus.leader_watch();
         let mut vetted = false;
         loop {
@@ -131,7 +136,21 @@ impl Membership {
                     // Wait until the change is applied here, so that the client sees it in this member's member list.
                     // The change has succeeded even if this wait times out.
                     let mut applied = self.replica.consensus.applied();
-                    let here = applied.wait_for(|applied| *applied >= at.index);
+                    let is_halfway = || match change {
+                        Reconfiguration::Swap { new, .. } => self
+                            .replica
+                            .raft_status()
+                            .added_voters()
+                            .any(|it| it == new),
+                        _ => false,
+                    };
+                    let here = async {
+                        applied.wait_for(|applied| *applied >= at.index).await.ok();
+                        // Also wait for a swap's second entry, so that the client can start the next swap.
+                        while is_halfway() {
+                            sleep(SWAP_POLL_INTERVAL).await;
+                        }
+                    };
                     timeout_at(deadline, here).await.ok();
                     return Ok(members);
                 }

@@ -9,6 +9,8 @@
 //! | [`rules`] | which changes are allowed |
 //! | [`mod@hand_over`] | a stopping leader transfers leadership to the most up-to-date voter |
 //! | [`reconfigurer`] | the leader's side of a change |
+//! | [`spares`] | when a replica takes a failed voter's vote, and how many failures a cluster survives |
+//! | [`spare_check`] | the leader applies that rule |
 //! | [`pod_join`] | admits a pod of a StatefulSet |
 //! | [`peer_calls`] | serves changes and pod admission on the peer port |
 //! | [`api`] [`move_leader`] | [`Membership`]: changes that clients request |
@@ -21,13 +23,17 @@ mod peer_calls;
 mod pod_join;
 mod reconfigurer;
 mod rules;
+mod spare_check;
+mod spares;
 
-pub use api::{Member, Membership, ReconfigureError};
+pub use api::{LostVote, Member, Membership, ReconfigureError};
 pub use move_leader::MoveFailure;
 pub use pod_join::{has_outdated_urls, proof};
 pub use reconfigurer::Reconfigurer;
-pub use rules::{Reconfiguration, Refused, Rules};
+pub use rules::{REPLICAS_MAX, Reconfiguration, Refused, Rules};
+pub use spares::{Tolerance, tolerance};
 
 pub(super) use hand_over::{hand_over, hand_over_to_intact, successor};
 pub(super) use peer_calls::PeerCalls;
 pub(super) use pod_join::PodAdmission;
+pub(super) use spare_check::SpareCheck;

@@ -61,6 +61,12 @@ fn from_wire(change: Option<WireChange>) -> Option<Reconfiguration> {
             peer_urls: update.peer_urls,
         },
         WireChange::Promote(id) => Reconfiguration::Promote { id },
+        WireChange::AddReplica(add) => Reconfiguration::AddReplica {
+            id: add.id,
+            peer_urls: add.peer_urls,
+        },
+        WireChange::Demote(id) => Reconfiguration::Demote { id },
+        WireChange::Swap(peer::SwapMembers { old, new }) => Reconfiguration::Swap { old, new },
     })
 }
 
@@ -80,6 +86,13 @@ pub(super) fn change_to_wire(change: Reconfiguration) -> WireChange {
             WireChange::Update(peer::UpdateMember { id, peer_urls })
         }
         Reconfiguration::Promote { id } => WireChange::Promote(id),
+        Reconfiguration::AddReplica { id, peer_urls } => WireChange::AddReplica(peer::AddMember {
+            id,
+            peer_urls,
+            is_learner: true,
+        }),
+        Reconfiguration::Demote { id } => WireChange::Demote(id),
+        Reconfiguration::Swap { old, new } => WireChange::Swap(peer::SwapMembers { old, new }),
     }
 }
 
@@ -99,6 +112,13 @@ fn to_wire(attempt: Attempt) -> Answer {
                 Refused::LearnerNotReady => Reason::LearnerNotReady,
                 Refused::NotEnoughStarted => Reason::NotEnoughStarted,
                 Refused::Unhealthy => Reason::Unhealthy,
+                Refused::NeedsUpgrade => Reason::NeedsUpgrade,
+                Refused::TooManyReplicas => Reason::TooManyReplicas,
+                Refused::NotVoter => Reason::NotVoter,
+                Refused::LastVoter => Reason::LastVoter,
+                Refused::NotReplica => Reason::NotReplica,
+                Refused::ReplicaNotReady => Reason::ReplicaNotReady,
+                Refused::SwapInProgress => Reason::SwapInProgress,
             };
             Answer::Refused(peer::ChangeRefused {
                 reason: reason.into(),
@@ -132,6 +152,13 @@ pub(super) fn attempt_from_wire(answer: Option<Answer>) -> Attempt {
             Reason::LearnerNotReady => Attempt::Refused(Refused::LearnerNotReady),
             Reason::NotEnoughStarted => Attempt::Refused(Refused::NotEnoughStarted),
             Reason::Unhealthy => Attempt::Refused(Refused::Unhealthy),
+            Reason::NeedsUpgrade => Attempt::Refused(Refused::NeedsUpgrade),
+            Reason::TooManyReplicas => Attempt::Refused(Refused::TooManyReplicas),
+            Reason::NotVoter => Attempt::Refused(Refused::NotVoter),
+            Reason::LastVoter => Attempt::Refused(Refused::LastVoter),
+            Reason::NotReplica => Attempt::Refused(Refused::NotReplica),
+            Reason::ReplicaNotReady => Attempt::Refused(Refused::ReplicaNotReady),
+            Reason::SwapInProgress => Attempt::Refused(Refused::SwapInProgress),
         },
         Some(Answer::NotTaken(not_taken)) if not_taken.handed_over => Attempt::HandedOver,
         Some(Answer::NotTaken(_)) => Attempt::NotTaken,

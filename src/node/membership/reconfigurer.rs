@@ -3,9 +3,13 @@
 
 use super::hand_over::hand_over;
 use super::rules::{Reconfiguration, Refused, Rules, Situation};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::env::Clock;
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
-use quorate_raft::{ChangeFailure, Consensus, Member, MemberNode, MembershipChange, Role, Status};
+use quorate_raft::{
+    ChangeFailure, Consensus, LostVote, Member, MemberNode, MembershipChange, Role, Status,
+};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
@@ -16,8 +20,8 @@ const TICK: Duration = Duration::from_millis(100);
 /// A member counts as caught up if it lacks at most this many entries. They take only a moment to send, so the cluster
 /// doesn't stall if it needs the new vote immediately.
 const CAUGHT_UP_ENTRIES: u64 = 1000;
-/// How long the leader waits for a promotion to commit before it checks again.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the leader waits for a promotion or a swap of its own before it checks again.
+const OWN_CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time that members get to answer before a change of the voters. It covers a heavily loaded machine, and leaves
 /// time for the refusal within etcdctl's five seconds.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -30,7 +34,7 @@ pub(super) enum Attempt {
     Refused(Refused),
     /// Not executed, for example because this member is not the leader. Safe to retry.
     NotTaken,
-    /// Not executed. The change is valid but removes this member, so it handed over leadership for its successor to
+    /// Not executed. The change is valid but takes this member's vote, so it handed over leadership for its successor to
     /// execute it.
     HandedOver,
     /// The change may or may not take effect.
@@ -43,15 +47,22 @@ pub struct Reconfigurer {
     pub(super) consensus: Consensus,
     pub(super) me: NodeId,
     rules: Rules,
+    pub(super) clock: Arc<dyn Clock>,
     one_at_a_time: Arc<Mutex<()>>,
 }
 
 impl Reconfigurer {
-    pub(crate) fn new(consensus: Consensus, me: NodeId, rules: Rules) -> Self {
+    pub(crate) fn new(
+        consensus: Consensus,
+        me: NodeId,
+        rules: Rules,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
         Self {
             consensus,
             me,
             rules,
+            clock,
             one_at_a_time: Arc::default(),
         }
     }
@@ -63,10 +74,29 @@ impl Reconfigurer {
         vetted: bool,
         deadline: Instant,
     ) -> Attempt {
+        self.run(change, vetted, false, deadline).await
+    }
+
+    /// Gives the vote of the failed voter `old` to the replica `new`.
+    pub(super) async fn replace(&self, old: NodeId, new: NodeId) -> Attempt {
+        let deadline =
+            Instant::now() + OWN_CHANGE_TIMEOUT.max(self.consensus.election_duration() * 4);
+        self.run(Reconfiguration::Swap { old, new }, false, true, deadline)
+            .await
+    }
+
+    async fn run(
+        &self,
+        change: Reconfiguration,
+        vetted: bool,
+        is_automatic: bool,
+        deadline: Instant,
+    ) -> Attempt {
+        let skips_calls = is_automatic && planted(Canary::SwapSkipsRollCall);
         let Ok(_turn) = timeout_at(deadline, self.one_at_a_time.lock()).await else {
             return Attempt::NotTaken;
         };
-        if timeout_at(deadline, self.leads_and_is_current()).await != Ok(true) {
+        if !skips_calls && timeout_at(deadline, self.leads_and_is_current()).await != Ok(true) {
             return Attempt::NotTaken;
         }
         let seen = self.consensus.effective_membership();
@@ -78,15 +108,24 @@ impl Reconfigurer {
         if let Err(refused) = self.check(&change, vetted) {
             return Attempt::Refused(refused);
         }
-        let called = timeout_at(deadline, self.call_roll(&change, &seen.membership)).await;
-        if let Err(attempt) = called.unwrap_or(Err(Attempt::NotTaken)) {
+        if !skips_calls
+            && let called = timeout_at(deadline, self.call_roll(&change, &seen.membership)).await
+            && let Err(attempt) = called.unwrap_or(Err(Attempt::NotTaken))
+        {
             return attempt;
         }
-        if change == (Reconfiguration::Remove { id: self.me }) {
+        if change.leaver() == Some(self.me) {
             hand_over(&self.consensus).await;
             return Attempt::HandedOver;
         }
-        let what = to_raft_change(&change, &seen.membership);
+        let what = self.to_raft_change(&change, &seen.membership, is_automatic);
+        let to = match &what {
+            MembershipChange::Swap(_, lost) => Some(self.consensus.name_of(lost.to)),
+            _ => None,
+        };
+        if to.is_some() {
+            reached("vote-swapping");
+        }
         let (verb, id, peer_urls) = describe(&change);
         // Look up the name now, because it is no longer known after a removal.
         let name = Some(self.consensus.name_of(id)).filter(|name| !name.is_empty());
@@ -94,7 +133,10 @@ impl Reconfigurer {
         match timeout_at(deadline, changed).await {
             Ok(Ok(at)) => {
                 reached("membership-changed");
-                tracing::info!(change = verb, member = %HexId(id), name, peer_urls, "membership changed");
+                if to.is_some() {
+                    reached("vote-swapped");
+                }
+                tracing::info!(change = verb, member = %HexId(id), name, to, peer_urls, "membership changed");
                 Attempt::Changed(self.consensus.members(), at)
             }
             Ok(Err(ChangeFailure::Rejected)) => Attempt::NotTaken,
@@ -103,6 +145,7 @@ impl Reconfigurer {
     }
 
     fn check(&self, change: &Reconfiguration, vetted: bool) -> Result<(), Refused> {
+        change.check_level(self.consensus.store().load().level())?;
         self.judge(|now| self.rules.check(change, now, vetted))
     }
 
@@ -113,10 +156,16 @@ impl Reconfigurer {
         membership: &quorate_raft::Membership,
     ) -> Result<(), Attempt> {
         let voters = membership.voter_ids().collect();
+        let limit = ROLL_CALL_TIMEOUT.max(self.consensus.election_timeout());
+        // Ask the replica first, so that the voters' answers are as recent as possible.
+        if let Reconfiguration::Swap { new, .. } = *change
+            && !self.consensus.is_followed_by([new].into(), 1, limit).await
+        {
+            return Err(Attempt::Refused(Refused::ReplicaNotReady));
+        }
         let Some(call) = self.judge(|now| self.rules.roll_call(change, voters, now)) else {
             return Ok(());
         };
-        let limit = ROLL_CALL_TIMEOUT.max(self.consensus.election_timeout());
         if self
             .consensus
             .is_followed_by(call.asked, call.needed, limit)
@@ -145,6 +194,8 @@ impl Reconfigurer {
             // Skip this member, because the query would add it to its own peer table, and so to the peer metrics.
             has_hung_disk: &|node| node != self.me && self.consensus.has_hung_disk(node),
             is_ready: &|node| is_ready(&status, node),
+            can_vote: &|node| self.is_fit_spare(&status, node),
+            added_voters: &Vec::from_iter(status.added_voters()),
         })
     }
 
@@ -165,51 +216,108 @@ impl Reconfigurer {
             self.consensus.ticker().tick(TICK).await;
             leaders.hint();
             let status = self.consensus.status();
-            if status.role != Role::Leader || added_voters(&status).next().is_none() {
+            if status.role != Role::Leader || status.added_voters().next().is_none() {
                 leaders.changed(Duration::MAX).await;
                 continue;
             }
-            let Some(node) = self.ready_to_vote(&status) else {
+            let Some(node) = status
+                .added_voters()
+                .find(|it| self.is_ready_to_vote(&status, *it))
+            else {
                 continue;
             };
             let _turn = self.one_at_a_time.lock().await;
             let seen = self.consensus.effective_membership();
-            // An earlier change may have removed it.
-            if seen.membership.get_node(&node).is_none() {
+            // An earlier change may have removed or demoted it.
+            if !seen.membership.get_node(&node).is_some_and(|it| it.votes) {
                 continue;
             }
             let promoted = self
                 .consensus
                 .change_membership(seen, MembershipChange::Promote(node));
-            let until = Instant::now() + PROMOTION_TIMEOUT;
+            let until = Instant::now() + OWN_CHANGE_TIMEOUT;
             if let Ok(Ok(at)) = timeout_at(until, promoted).await {
+                reached("added-voter-promoted");
                 let name = self.consensus.name_of(node);
                 tracing::info!(member = %HexId(node), name, %at, "new member has caught up and is now a voter");
             }
         }
     }
 
-    /// Finds an added voter that has claimed its id, responds, can write, and has caught up.
-    fn ready_to_vote(&self, status: &Status) -> Option<NodeId> {
+    /// Whether a member has claimed its id, responds, can write, and has caught up.
+    fn is_ready_to_vote(&self, status: &Status, node: NodeId) -> bool {
         let last = status.last_log_index.unwrap_or(0);
-        let roster = self.consensus.store().load().members();
-        let is_ready = |node: NodeId| {
-            let matched = status.matched.get(&node).copied().flatten();
-            let lacks = matched.map(|at| last.saturating_sub(at.index));
-            roster.claim(node).is_some()
-                && self.consensus.peers().is_responding(node)
-                && !self.consensus.has_hung_disk(node)
-                && lacks.is_some_and(|entries| entries <= CAUGHT_UP_ENTRIES)
-        };
-        added_voters(status).find(|node| is_ready(*node))
+        let matched = status.matched.get(&node).copied().flatten();
+        self.consensus
+            .store()
+            .load()
+            .members()
+            .claim(node)
+            .is_some()
+            && self.consensus.peers().is_responding(node)
+            && !self.consensus.has_hung_disk(node)
+            && matched.is_some_and(|at| last.saturating_sub(at.index) <= CAUGHT_UP_ENTRIES)
     }
-}
 
-/// The members that were added as voters, but are still learners in Raft.
-fn added_voters(status: &Status) -> impl Iterator<Item = NodeId> {
-    let members = status.membership.nodes();
-    let waiting = members.filter(|(id, node)| node.votes && !status.voters.contains(id));
-    waiting.map(|(id, _)| *id)
+    /// Whether a member is ready to vote, and shows no sign that it will fail soon.
+    pub(super) fn is_fit_spare(&self, status: &Status, node: NodeId) -> bool {
+        let (consensus, peers) = (&self.consensus, self.consensus.peers());
+        self.is_ready_to_vote(status, node)
+            && self.runs_consensus(node)
+            && peers.has_disk_space(node)
+            && !peers.is_stopping(node)
+            && !consensus.knows_damage(node)
+            && !consensus.has_unusable_state(node)
+    }
+
+    /// A member that is starting or repairing its files responds too, but sends no report.
+    pub(super) fn runs_consensus(&self, node: NodeId) -> bool {
+        self.consensus.write_delay_of(node).is_some()
+    }
+
+    /// Translates a client's change into Raft's.
+    fn to_raft_change(
+        &self,
+        change: &Reconfiguration,
+        now: &quorate_raft::Membership,
+        is_automatic: bool,
+    ) -> MembershipChange {
+        let at_urls = |peer_urls: &[String], rest| MemberNode {
+            peer_urls: peer_urls.to_vec(),
+            ..rest
+        };
+        match change {
+            Reconfiguration::Add {
+                id,
+                peer_urls,
+                is_learner,
+            } => {
+                let mut member = at_urls(peer_urls, MemberNode::default());
+                member.votes = !is_learner;
+                MembershipChange::Add(*id, member)
+            }
+            Reconfiguration::AddReplica { id, peer_urls } => {
+                let mut member = at_urls(peer_urls, MemberNode::default());
+                member.is_replica = true;
+                MembershipChange::Add(*id, member)
+            }
+            Reconfiguration::Remove { id } => MembershipChange::Remove(*id),
+            Reconfiguration::Update { id, peer_urls } => {
+                let before = now.get_node(id).cloned().unwrap_or_default();
+                MembershipChange::Update(*id, at_urls(peer_urls, before))
+            }
+            Reconfiguration::Promote { id } => MembershipChange::Promote(*id),
+            Reconfiguration::Demote { id } => MembershipChange::Demote(*id),
+            Reconfiguration::Swap { old, new } => {
+                let lost = LostVote {
+                    to: *new,
+                    at_ms: self.clock.unix_ms(),
+                    is_automatic,
+                };
+                MembershipChange::Swap(*old, lost)
+            }
+        }
+    }
 }
 
 /// etcd's criterion: the member has at least 90% of the leader's log.
@@ -233,33 +341,10 @@ fn describe(change: &Reconfiguration) -> (&'static str, NodeId, Option<String>) 
         Reconfiguration::Remove { id } => ("remove", *id, None),
         Reconfiguration::Update { id, peer_urls } => ("update", *id, Some(peer_urls.join(","))),
         Reconfiguration::Promote { id } => ("promote", *id, None),
-    }
-}
-
-/// Translates a client's change into Raft's.
-fn to_raft_change(change: &Reconfiguration, now: &quorate_raft::Membership) -> MembershipChange {
-    match change {
-        Reconfiguration::Add {
-            id,
-            peer_urls,
-            is_learner,
-        } => {
-            let member = MemberNode {
-                name: String::new(),
-                peer_urls: peer_urls.clone(),
-                votes: !is_learner,
-            };
-            MembershipChange::Add(*id, member)
+        Reconfiguration::AddReplica { id, peer_urls } => {
+            ("add-replica", *id, Some(peer_urls.join(",")))
         }
-        Reconfiguration::Remove { id } => MembershipChange::Remove(*id),
-        Reconfiguration::Update { id, peer_urls } => {
-            let before = now.get_node(id).cloned().unwrap_or_default();
-            let member = MemberNode {
-                peer_urls: peer_urls.clone(),
-                ..before
-            };
-            MembershipChange::Update(*id, member)
-        }
-        Reconfiguration::Promote { id } => MembershipChange::Promote(*id),
+        Reconfiguration::Demote { id } => ("demote", *id, None),
+        Reconfiguration::Swap { old, .. } => ("swap", *old, None),
     }
 }

@@ -6,14 +6,19 @@
 //! time before the leader was elected.
 //!
 //! A member that has just frozen still counts as connected. So a change of the voters also needs a [`RollCall`].
+//!
+//! Replicas are Quorate's own. A demotion is checked like a removal, and so is the first entry of a swap.
 
 use quorate_base::types::NodeId;
 use quorate_raft::Member;
+use quorate_store::mvcc::{FeatureLevel, feature_level};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A member counts as healthy once it has been connected for this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
+
+pub const REPLICAS_MAX: usize = 16;
 
 /// A change that a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +39,41 @@ pub enum Reconfiguration {
     Promote {
         id: NodeId,
     },
+    AddReplica {
+        id: NodeId,
+        peer_urls: Vec<String>,
+    },
+    /// Makes a voter a replica.
+    Demote {
+        id: NodeId,
+    },
+    /// Gives the vote of `old` to the replica `new`, and makes `old` a replica.
+    Swap {
+        old: NodeId,
+        new: NodeId,
+    },
+}
+
+impl Reconfiguration {
+    /// The member that has no vote after this change.
+    pub(super) fn leaver(&self) -> Option<NodeId> {
+        match *self {
+            Self::Remove { id } | Self::Demote { id } | Self::Swap { old: id, .. } => Some(id),
+            _ => None,
+        }
+    }
+
+    /// Fails if members at this feature level might not understand the change.
+    pub(super) fn check_level(&self, level: FeatureLevel) -> Result<(), Refused> {
+        match self {
+            Self::AddReplica { .. } | Self::Demote { .. } | Self::Swap { .. }
+                if level < feature_level::REPLICAS =>
+            {
+                Err(Refused::NeedsUpgrade)
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Why a change was rejected. The membership is unchanged.
@@ -55,6 +95,22 @@ pub enum Refused {
     NotEnoughStarted,
     #[error("unhealthy cluster")]
     Unhealthy,
+    #[error(
+        "replicas need feature level 16: upgrade all members, and then run `quorate upgrade finish`"
+    )]
+    NeedsUpgrade,
+    #[error("a cluster can have at most {REPLICAS_MAX} replicas: remove one first")]
+    TooManyReplicas,
+    #[error("the member is not a voter, so it has no vote to give up")]
+    NotVoter,
+    #[error("the only voter cannot give up its vote: promote a replica first")]
+    LastVoter,
+    #[error("only a replica can take over a vote")]
+    NotReplica,
+    #[error("the replica cannot take a vote until it is healthy and has caught up")]
+    ReplicaNotReady,
+    #[error("the last swap hasn't finished: wait for its new voter, or swap that member first")]
+    SwapInProgress,
 }
 
 /// The rules that flags can configure.
@@ -77,6 +133,10 @@ pub(super) struct Situation<'a> {
     pub has_hung_disk: &'a dyn Fn(NodeId) -> bool,
     /// Whether a learner has at least 90% of the leader's log.
     pub is_ready: &'a dyn Fn(NodeId) -> bool,
+    /// Whether a member is healthy and has caught up, so that a quorum could rely on it right now.
+    pub can_vote: &'a dyn Fn(NodeId) -> bool,
+    /// The members that clients see as voters, but that are still learners in Raft.
+    pub added_voters: &'a [NodeId],
 }
 
 /// The members that must answer the leader right before a change.
@@ -99,8 +159,14 @@ impl Rules {
         now: &Situation<'_>,
     ) -> Option<RollCall> {
         let refusal = match change {
+            // Nobody may be watching a swap, so no flag turns its roll call off.
+            Reconfiguration::Swap { old, .. } if voters.remove(old) => Refused::Unhealthy,
             _ if !self.is_strict => return None,
-            Reconfiguration::Remove { id } if voters.remove(id) => Refused::Unhealthy,
+            Reconfiguration::Remove { id } | Reconfiguration::Demote { id }
+                if voters.remove(id) =>
+            {
+                Refused::Unhealthy
+            }
             // If this roll call fails, blame the learner, because a majority of the current voters has just confirmed
             // the leader.
             Reconfiguration::Promote { id } if voters.insert(*id) => Refused::LearnerNotReady,
@@ -136,7 +202,10 @@ impl Rules {
                     return Err(Refused::IdExists);
                 }
                 now.urls_are_free(*id, peer_urls)?;
-                let learners = now.members.iter().filter(|member| member.is_learner);
+                let learners = now
+                    .members
+                    .iter()
+                    .filter(|it| it.is_learner && !it.is_replica);
                 if *is_learner && learners.count() >= self.learners_max {
                     return Err(Refused::TooManyLearners);
                 }
@@ -172,11 +241,34 @@ impl Rules {
                 }
                 Ok(())
             }
+            // A replica doesn't change the quorum, and is needed most while a voter is down.
+            Reconfiguration::AddReplica { id, peer_urls } => {
+                if now.member(*id).is_some() {
+                    return Err(Refused::IdExists);
+                }
+                now.urls_are_free(*id, peer_urls)?;
+                now.has_room_for_replica()
+            }
+            Reconfiguration::Demote { id } => {
+                now.can_lose_vote(*id)?;
+                now.has_room_for_replica()?;
+                match self.is_strict {
+                    true => now.may_remove(*id, vetted),
+                    false => Ok(()),
+                }
+            }
+            Reconfiguration::Swap { old, new } => now.may_swap(*old, *new),
         }
     }
 }
 
-fn quorum(voters: usize) -> usize {
+/// Whether `id` got its vote in a swap whose second entry is still missing.
+pub(super) fn awaits_swap(id: NodeId, members: &[Member], added_voters: &[NodeId]) -> bool {
+    let mut swaps = members.iter().filter_map(|it| it.lost_vote);
+    added_voters.contains(&id) && swaps.any(|it| it.to == id)
+}
+
+pub(super) fn quorum(voters: usize) -> usize {
     voters / 2 + 1
 }
 
@@ -250,6 +342,41 @@ impl Situation<'_> {
         Ok(())
     }
 
+    fn has_room_for_replica(&self) -> Result<(), Refused> {
+        match self.members.iter().filter(|it| it.is_replica).count() < REPLICAS_MAX {
+            true => Ok(()),
+            false => Err(Refused::TooManyReplicas),
+        }
+    }
+
+    fn can_lose_vote(&self, id: NodeId) -> Result<(), Refused> {
+        if self.member(id).ok_or(Refused::NotFound)?.is_learner {
+            return Err(Refused::NotVoter);
+        }
+        let stays = |it: &Member| it.id != id && !self.added_voters.contains(&it.id);
+        match self.voters().any(stays) {
+            true => Ok(()),
+            false => Err(Refused::LastVoter),
+        }
+    }
+
+    /// The roll call checks the remaining voters.
+    fn may_swap(&self, old: NodeId, new: NodeId) -> Result<(), Refused> {
+        self.can_lose_vote(old)?;
+        if !self.member(new).ok_or(Refused::NotFound)?.is_replica {
+            return Err(Refused::NotReplica);
+        }
+        // Each unfinished swap leaves Raft a voter short. Several would let a single disk acknowledge writes.
+        let is_awaited = |id: &NodeId| awaits_swap(*id, self.members, self.added_voters);
+        if !self.added_voters.contains(&old) && self.added_voters.iter().any(is_awaited) {
+            return Err(Refused::SwapInProgress);
+        }
+        match (self.can_vote)(new) {
+            true => Ok(()),
+            false => Err(Refused::ReplicaNotReady),
+        }
+    }
+
     fn urls_are_free(&self, id: NodeId, peer_urls: &[String]) -> Result<(), Refused> {
         let mut others = self.members.iter().filter(|member| member.id != id);
         let taken = others.any(|other| other.peer_urls.iter().any(|url| peer_urls.contains(url)));
@@ -284,8 +411,7 @@ mod tests {
                 String::new()
             },
             peer_urls: vec![format!("http://n{id}:2380")],
-            client_urls: Vec::new(),
-            is_learner: false,
+            ..Member::default()
         }
     }
 
@@ -314,6 +440,8 @@ mod tests {
             connected_for: &|id| connected.contains(&id).then_some(Duration::from_secs(60)),
             has_hung_disk: &|_| false,
             is_ready: &|id| id != 9,
+            can_vote: &|id| id != 9,
+            added_voters: &[],
         };
         rules.check(change, &situation, false)
     }
@@ -369,6 +497,8 @@ mod tests {
                 connected_for: &|_| Some(Duration::from_secs(seconds)),
                 has_hung_disk: &|_| false,
                 is_ready: &|_| true,
+                can_vote: &|id| id != 9,
+                added_voters: &[],
             };
             STRICT.check(&add(8, false), &situation, false)
         };
@@ -410,6 +540,8 @@ mod tests {
                 connected_for: &|_| Some(HEALTHY_AFTER),
                 has_hung_disk: &|id| id == 3,
                 is_ready: &|_| true,
+                can_vote: &|id| id != 9,
+                added_voters: &[],
             };
             STRICT.check(&change, &situation, false)
         };
@@ -431,6 +563,8 @@ mod tests {
                 connected_for: &|_| Some(HEALTHY_AFTER),
                 has_hung_disk: &|id| id == hung,
                 is_ready: &|_| true,
+                can_vote: &|id| id != 9,
+                added_voters: &[],
             };
             STRICT.check(&change, &situation, true)
         };
@@ -449,6 +583,8 @@ mod tests {
             connected_for: &|_| Some(HEALTHY_AFTER),
             has_hung_disk: &|id| id == 5,
             is_ready: &|_| true,
+            can_vote: &|id| id != 9,
+            added_voters: &[],
         };
         let roll_call = |rules: Rules, change| {
             let call = rules.roll_call(&change, (1..=5).collect(), &situation)?;
@@ -461,6 +597,87 @@ mod tests {
         assert_eq!(roll_call(STRICT, remove(6)), None, "6 doesn't vote yet");
         assert_eq!(roll_call(STRICT, add(8, false)), None);
         assert_eq!(roll_call(LOOSE, remove(1)), None);
+    }
+
+    fn replica(id: NodeId) -> Member {
+        Member {
+            is_replica: true,
+            ..learner(id)
+        }
+    }
+
+    #[test]
+    fn replicas_have_their_own_limit_and_can_be_added_while_a_voter_is_down() {
+        let mut all = members(3, 3);
+        all.extend((10..25).map(replica));
+        let add_replica = Reconfiguration::AddReplica {
+            id: 30,
+            peer_urls: vec!["http://n30:2380".to_owned()],
+        };
+        let demote = Reconfiguration::Demote { id: 3 };
+        assert_eq!(check(STRICT, &all, &[2], &add_replica), Ok(()));
+        assert_eq!(check(STRICT, &all, &[2], &demote), Ok(()));
+        assert_eq!(check(STRICT, &all, &[2, 3], &add(8, true)), Ok(()));
+        all.push(replica(25));
+        for change in [add_replica, demote] {
+            assert_eq!(
+                check(STRICT, &all, &[2], &change),
+                Err(Refused::TooManyReplicas)
+            );
+            assert_eq!(
+                change.check_level(feature_level::PREVIOUS),
+                Err(Refused::NeedsUpgrade)
+            );
+        }
+        let swap = Reconfiguration::Swap { old: 3, new: 10 };
+        assert_eq!(check(STRICT, &all, &[2], &swap), Ok(()));
+    }
+
+    #[test]
+    fn a_vote_moves_only_from_a_voter_to_a_ready_replica() {
+        let mut all = members(3, 3);
+        all.extend([learner(4), replica(5), replica(9)]);
+        let swap =
+            |all: &[Member], old, new| check(LOOSE, all, &[], &Reconfiguration::Swap { old, new });
+        assert_eq!(swap(&all, 3, 5), Ok(()));
+        assert_eq!(swap(&all, 5, 5), Err(Refused::NotVoter));
+        assert_eq!(swap(&all, 3, 3), Err(Refused::NotReplica));
+        assert_eq!(swap(&all, 3, 4), Err(Refused::NotReplica));
+        assert_eq!(swap(&all, 3, 7), Err(Refused::NotFound));
+        assert_eq!(swap(&all, 3, 9), Err(Refused::ReplicaNotReady));
+        assert_eq!(swap(&all[2..], 3, 5), Err(Refused::LastVoter));
+        let demote = Reconfiguration::Demote { id: 2 };
+        assert_eq!(check(STRICT, &all, &[2], &demote), Err(Refused::Unhealthy));
+    }
+
+    #[test]
+    fn swaps_run_one_at_a_time_and_always_call_the_roll() {
+        let mut all = members(3, 3);
+        all.extend([replica(4), replica(5)]);
+        all[3].lost_vote = Some(quorate_raft::LostVote {
+            to: 3,
+            at_ms: 0,
+            is_automatic: true,
+        });
+        let halfway = Situation {
+            members: &all,
+            me: 1,
+            connected_for: &|_| Some(HEALTHY_AFTER),
+            has_hung_disk: &|_| false,
+            is_ready: &|_| true,
+            can_vote: &|_| true,
+            added_voters: &[3],
+        };
+        let swap = |old| Reconfiguration::Swap { old, new: 5 };
+        assert_eq!(
+            LOOSE.check(&swap(2), &halfway, false),
+            Err(Refused::SwapInProgress)
+        );
+        assert_eq!(LOOSE.check(&swap(3), &halfway, false), Ok(()));
+        let call = LOOSE
+            .roll_call(&swap(3), (1..=3).collect(), &halfway)
+            .unwrap();
+        assert_eq!((Vec::from_iter(call.asked), call.needed), (vec![1, 2], 2));
     }
 
     #[test]

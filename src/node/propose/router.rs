@@ -521,6 +521,7 @@ mod tests {
             name: "leader".to_owned(),
             peer_urls: vec!["http://leader:2380".to_owned()],
             votes: true,
+            ..MemberNode::default()
         };
         links.to(LEADER, &member).unwrap()
     }

@@ -247,7 +247,11 @@ impl Upgrade {
     fn with_view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         let mut reports = self.reports.lock().clone();
         reports.insert(self.replica.identity.member_id, self.notes.report());
-        let members = self.replica.members().into_iter().map(|member| Polled {
+        // Nothing depends on a replica, so one that is gone must not hold the level back. If it returns with an older
+        // release, it stops with an error that says so.
+        let mut members = self.replica.members();
+        members.retain(|it| !it.is_replica || reports.contains_key(&it.id));
+        let members = members.into_iter().map(|member| Polled {
             name: member.label(),
             votes: !member.is_learner,
             report: reports.get(&member.id).copied(),

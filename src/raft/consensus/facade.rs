@@ -466,14 +466,21 @@ impl Consensus {
             && vote.leader_id.voted_for == metrics.id
     }
 
-    /// Whether clients see this member as a learner. A new voter that is still catching up is a learner in Raft, but
-    /// clients see it as a voter (see [`MemberNode::votes`]).
+    /// Whether this member is a learner in etcd's sense, which rejects most calls. A replica, and a new voter that is still
+    /// catching up (see [`MemberNode::votes`]), are learners only in Raft.
     pub fn is_learner(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        let waits = membership.get_node(&metrics.id).is_some_and(|me| me.votes);
-        metrics.state == ServerState::Learner && !waits
+        let me = membership.get_node(&metrics.id);
+        metrics.state == ServerState::Learner && !me.is_some_and(|me| me.votes || me.is_replica)
+    }
+
+    pub fn is_replica(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let me = metrics.membership_config.membership().get_node(&metrics.id);
+        me.is_some_and(|me| me.is_replica)
     }
 
     /// Waits until this member's state is as recent as it was before the restart: every entry now in its log has been

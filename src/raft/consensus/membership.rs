@@ -6,11 +6,15 @@
 //!
 //! In Raft, a new voter is a learner until it has caught up, but clients see it as a voter immediately
 //! ([`MemberNode::votes`]). So a member that never starts cannot cost the cluster its quorum.
+//!
+//! A swap takes two entries. The first makes the old voter a replica, and the chosen replica a new voter as above. The
+//! second is that voter's promotion. One entry for both would be unsafe, because a majority of the old voters and a
+//! majority of the new ones could then be disjoint.
 
 use super::facade::{Consensus, WeakConsensus};
 use crate::peer::identity::MemberRegistry;
 use crate::peer::members::notify_removed;
-use crate::type_config::{MemberNode, Membership, TypeConfig, log_id_of, position_of};
+use crate::type_config::{LostVote, MemberNode, Membership, TypeConfig, log_id_of, position_of};
 use crate::wire::{encode_membership, stored_membership};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -25,14 +29,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// A member of the cluster as clients see it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Member {
     pub id: NodeId,
     /// Empty until the member has started and published its name.
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
+    /// Whether the member has no vote. etcd's API shows a replica as a learner too.
     pub is_learner: bool,
+    pub is_replica: bool,
+    pub lost_vote: Option<LostVote>,
 }
 
 impl Member {
@@ -49,8 +56,12 @@ impl Member {
 pub enum MembershipChange {
     /// Adds a member, which doesn't vote yet.
     Add(NodeId, MemberNode),
-    /// Turns a learner into a voter.
+    /// Turns a learner or a replica into a voter.
     Promote(NodeId),
+    /// Turns a voter into a replica.
+    Demote(NodeId),
+    /// The first entry of a swap, in which this voter loses its vote.
+    Swap(NodeId, LostVote),
     Remove(NodeId),
     /// Changes a member's peer URLs.
     Update(NodeId, MemberNode),
@@ -156,6 +167,8 @@ impl Consensus {
                 peer_urls: node.peer_urls.clone(),
                 client_urls: published.map_or_else(Vec::new, |attrs| attrs.client_urls.clone()),
                 is_learner: !node.votes && !voters.contains(id),
+                is_replica: node.is_replica,
+                lost_vote: node.lost_vote,
             }
         };
         membership.nodes().map(member).collect()
@@ -189,19 +202,21 @@ impl Consensus {
             }
             _ => None,
         };
+        let next = next(&seen.membership, change).ok_or(ChangeFailure::Rejected)?;
+        let is_edited = |(id, node)| next.get_node(id).is_some_and(|it| it != node);
         let raft = self.raft();
-        let changed = match change {
-            MembershipChange::Update(node, member) => {
-                let update = ChangeMembers::SetNodes(BTreeMap::from([(node, member)]));
-                raft.change_membership_if(update, true, unchanged).await
-            }
-            other => {
-                let Some(next) = next(&seen.membership, other) else {
-                    return Err(ChangeFailure::Rejected);
-                };
-                raft.append_membership(next, EntryPayload::Blank, unchanged)
-                    .await
-            }
+        // `append_membership` rejects an edit of a member's record. The other call writes a single entry too, because at
+        // most one voter changes.
+        let changed = if seen.membership.nodes().any(is_edited) {
+            let nodes = next.nodes().map(|(id, node)| (*id, node.clone()));
+            let edits = ChangeMembers::Batch(vec![
+                ChangeMembers::ReplaceAllNodes(nodes.collect()),
+                ChangeMembers::ReplaceAllVoters(next.voter_ids().collect()),
+            ]);
+            raft.change_membership_if(edits, true, unchanged).await
+        } else {
+            raft.append_membership(next, EntryPayload::Blank, unchanged)
+                .await
         };
         let at = outcome(changed)?;
         if let Some(leaver) = leaver {
@@ -243,8 +258,8 @@ impl MemberRegistry for WeakConsensus {
     }
 }
 
-/// The membership after a change; `None` if it would have no voters.
-fn next(now: &Membership, change: MembershipChange) -> Option<Membership> {
+/// The membership after a change; `None` if it would have no voters, or if the change names an unknown member.
+pub(super) fn next(now: &Membership, change: MembershipChange) -> Option<Membership> {
     let before: BTreeSet<NodeId> = now.voter_ids().collect();
     let mut voters = before.clone();
     let mut nodes: BTreeMap<NodeId, MemberNode> =
@@ -254,7 +269,21 @@ fn next(now: &Membership, change: MembershipChange) -> Option<Membership> {
             nodes.insert(node, member);
         }
         MembershipChange::Promote(node) => {
+            let member = nodes.get_mut(&node)?;
+            member.votes |= std::mem::take(&mut member.is_replica);
             voters.insert(node);
+        }
+        MembershipChange::Demote(node) => {
+            let member = nodes.get_mut(&node)?;
+            (member.votes, member.is_replica) = (false, true);
+            voters.remove(&node);
+        }
+        MembershipChange::Swap(node, lost) => {
+            let old = nodes.get_mut(&node)?;
+            (old.votes, old.is_replica, old.lost_vote) = (false, true, Some(lost));
+            voters.remove(&node);
+            let new = nodes.get_mut(&lost.to)?;
+            (new.votes, new.is_replica) = (true, false);
         }
         MembershipChange::Remove(node) => {
             voters.remove(&node);

@@ -9,7 +9,7 @@
 //! follower may vote for another candidate before the leader picks the position, but that is harmless, because it sent
 //! this vote after its read began. Any newer leader that was elected before the read began has a vote from some member
 //! of every quorum, so the check would fail. And the read doesn't have to see writes that were acknowledged after it
-//! began.
+//! began. A replica's vote counts for nothing, because only the current voters make up a quorum.
 
 use super::facade::Consensus;
 use super::quorum_round::QuorumRound;
@@ -69,7 +69,15 @@ impl Consensus {
             let round = round.map_err(|_| ReadFailure::NoQuorum)??;
             let inner = &this.inner;
             // Planted bug: a member that was once the leader assumes that it still is.
-            if planted(Canary::LeaseReadWithoutBound) {
+            let is_replica = |it| {
+                round
+                    .membership
+                    .get_node(&it)
+                    .is_some_and(|it| it.is_replica)
+            };
+            if planted(Canary::LeaseReadWithoutBound)
+                || (planted(Canary::ReplicaConfirmsRead) && round.asker.is_some_and(is_replica))
+            {
                 let committed = inner.raft.metrics().borrow_watched().cluster_committed;
                 return committed
                     .as_ref()

@@ -43,7 +43,7 @@ pub async fn make_single_member(
     }
     let state = log.state();
     let mut node = node_in(&last_membership(log, machine)?, me).unwrap_or(unlisted);
-    node.votes = true;
+    (node.votes, node.is_replica) = (true, false);
     let terms = [
         state.last.map(|last| last.term),
         state.vote.map(|vote| vote.term),

@@ -54,6 +54,19 @@ pub struct Status {
 }
 
 impl Status {
+    pub fn is_replica(&self, node: NodeId) -> bool {
+        self.membership
+            .get_node(&node)
+            .is_some_and(|it| it.is_replica)
+    }
+
+    /// The members that clients see as voters, but that are still learners in Raft.
+    pub fn added_voters(&self) -> impl Iterator<Item = NodeId> {
+        let members = self.membership.nodes();
+        let waiting = members.filter(|(id, node)| node.votes && !self.voters.contains(id));
+        waiting.map(|(id, _)| *id)
+    }
+
     pub(super) fn from_metrics(metrics: &RaftMetrics<TypeConfig>) -> Self {
         let position = |log_id: &Option<LogId>| log_id.as_ref().map(position_of);
         let membership = metrics.membership_config.membership().clone();

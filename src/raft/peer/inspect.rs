@@ -71,6 +71,9 @@ fn fill(answer: &mut peer::InspectResponse, consensus: &Consensus) {
     answer.revision = store.revision();
     answer.compact_revision = store.compact_revision();
     answer.level = store.level();
+    answer.added_voters = status.added_voters().collect();
+    answer.replicas = status.learners.clone();
+    answer.replicas.retain(|it| status.is_replica(*it));
     answer.voters = status.voters;
     answer.learners = status.learners;
     answer.log_fsyncs = stats.fsyncs;

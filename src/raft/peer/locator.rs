@@ -199,6 +199,8 @@ impl Locator {
                             name: it.name,
                             peer_urls: it.peer_urls,
                             votes: !it.is_learner,
+                            is_replica: it.is_replica,
+                            lost_vote: None,
                         },
                     )
                 });

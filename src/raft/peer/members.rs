@@ -5,6 +5,7 @@ use super::links::Client;
 use crate::consensus::facade::Consensus;
 use crate::consensus::leader_watch::LeaderHint;
 use crate::consensus::membership::Member;
+use crate::type_config::LostVote;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_base::types::NodeId;
@@ -139,6 +140,12 @@ impl From<Member> for peer::RosterMember {
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,
             is_learner: member.is_learner,
+            is_replica: member.is_replica,
+            lost_vote: member.lost_vote.map(|it| peer::LostVote {
+                to: it.to,
+                at_ms: it.at_ms,
+                is_automatic: it.is_automatic,
+            }),
         }
     }
 }
@@ -151,6 +158,12 @@ impl From<peer::RosterMember> for Member {
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,
             is_learner: member.is_learner,
+            is_replica: member.is_replica,
+            lost_vote: member.lost_vote.map(|it| LostVote {
+                to: it.to,
+                at_ms: it.at_ms,
+                is_automatic: it.is_automatic,
+            }),
         }
     }
 }

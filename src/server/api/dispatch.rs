@@ -151,6 +151,11 @@ rpcs! {
     "/quorate.v1.Teams/QuotaList"   Unary teams::quota_list   Never  Named nothing [];
     "/quorate.v1.Teams/Limits"      Unary teams::limits       Never  Named nothing [];
 
+    "/quorate.v1.Members/Roles"      Unary cluster::roles       Never Named nothing     [];
+    "/quorate.v1.Members/AddReplica" Unary cluster::add_replica Never Root  new_replica [];
+    "/quorate.v1.Members/Demote"     Unary cluster::demote      Never Root  member      [];
+    "/quorate.v1.Members/Swap"       Unary cluster::swap        Never Root  swap        [];
+
     "/quorate.v1.Upgrade/UpgradeStatus"  Unary        upgrade::status    Itself Named     nothing [];
     "/quorate.v1.Upgrade/UpgradeHold"    Unary        upgrade::hold      Never  Root      nothing [];
     "/quorate.v1.Upgrade/UpgradeFinish"  Unary        upgrade::finish    Never  Root      nothing [];

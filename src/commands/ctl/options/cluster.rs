@@ -46,6 +46,9 @@ pub(crate) enum MemberCommand {
         /// Indicates if the new member is raft learner
         #[arg(long)]
         learner: bool,
+        /// Add a member that serves every call but doesn't vote, and takes over the vote of a failed voter
+        #[arg(long, conflicts_with = "learner")]
+        replica: bool,
     },
     /// Removes a member from the cluster
     Remove {
@@ -64,6 +67,18 @@ pub(crate) enum MemberCommand {
     Promote {
         /// <member name or ID>
         arguments: Vec<String>,
+    },
+    /// Makes a voter a replica, so that the cluster has one vote less
+    Demote {
+        /// The voter's name or ID
+        member: String,
+    },
+    /// Gives a voter's vote to a replica, and makes that voter a replica
+    Swap {
+        /// The voter's name or ID
+        old: String,
+        /// The replica's name or ID
+        new: String,
     },
     /// Lists all members in the cluster
     List {

@@ -6,9 +6,9 @@ use crate::terminal::{columns, word};
 use quorate_base::types::HexId;
 use quorate_proto::etcdserverpb::{AlarmMember, Member};
 
-/// The members whose names are known.
+/// The members whose names are known, and the IDs of the replicas.
 #[derive(Default)]
-pub(crate) struct Names(pub(crate) Vec<Member>);
+pub(crate) struct Names(pub(crate) Vec<Member>, pub(crate) Vec<u64>);
 
 impl Names {
     /// Empty for a member that is unknown, or has never started.
@@ -42,7 +42,8 @@ impl Names {
     pub(crate) fn render(&self, answer: &Answer) -> Option<String> {
         Some(match answer {
             Answer::Members(response) => {
-                let mut rows = Vec::from_iter(response.members.iter().map(member_row));
+                let mut rows =
+                    Vec::from_iter(response.members.iter().map(|it| member_row(it, &self.1)));
                 rows.sort();
                 columns(["NAME", "ID", "ROLE", "PEER URLS", "CLIENT URLS"], rows)
             }
@@ -85,6 +86,7 @@ impl Names {
     fn status_row(&self, of: &EndpointStatus) -> [String; 11] {
         let (status, header) = (&of.status, of.status.header.unwrap_or_default());
         let role = match status.is_learner {
+            true if self.1.contains(&header.member_id) => "replica",
             true => "learner",
             false if status.leader == header.member_id => "leader",
             false => "follower",
@@ -106,15 +108,15 @@ impl Names {
 }
 
 /// Leaves out etcdctl's "started", which people read as "running".
-fn member_row(member: &Member) -> [String; 5] {
+fn member_row(member: &Member, replicas: &[u64]) -> [String; 5] {
     let name = match member.name.as_str() {
         "" => "(never started)".to_owned(),
         name => word(name.as_bytes()),
     };
-    let role = if member.is_learner {
-        "learner"
-    } else {
-        "voter"
+    let role = match member.is_learner {
+        true if replicas.contains(&member.id) => "replica",
+        true => "learner",
+        false => "voter",
     };
     [
         name,
@@ -131,11 +133,14 @@ mod tests {
 
     #[test]
     fn alarms_in_a_status_name_their_member() {
-        let names = Names(vec![Member {
-            id: 255,
-            name: "n1".to_owned(),
-            ..Member::default()
-        }]);
+        let names = Names(
+            vec![Member {
+                id: 255,
+                name: "n1".to_owned(),
+                ..Member::default()
+            }],
+            Vec::new(),
+        );
         assert_eq!(
             names.error("memberID:255 alarm:NOSPACE "),
             "NOSPACE on n1 (ff)"

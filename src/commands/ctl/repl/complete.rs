@@ -95,9 +95,8 @@ fn expected(before: &[OsString], typed: &[u8]) -> Option<Expected> {
         (["get" | "put" | "del" | "ls" | "watch" | "history" | "diff" | "revert"], 0) => {
             Some(Expected::Key)
         }
-        (["member", "remove" | "update" | "promote"] | ["move-leader"], 0) => {
-            Some(Expected::Member)
-        }
+        (["member", "remove" | "update" | "promote" | "demote"] | ["move-leader"], 0)
+        | (["member", "swap"], 0 | 1) => Some(Expected::Member),
         _ => None,
     }
 }

@@ -63,7 +63,7 @@ mod tests {
             name: format!("n{id}"),
             peer_urls: vec![url.to_owned()],
             client_urls: vec![url.to_owned()],
-            is_learner: false,
+            ..Member::default()
         };
         (1..).zip(urls).map(member).collect()
     }

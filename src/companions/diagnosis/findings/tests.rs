@@ -19,7 +19,7 @@ fn members(count: u64) -> Vec<Member> {
         name: format!("n{id}"),
         peer_urls: vec![format!("http://n{id}:2380")],
         client_urls: Vec::new(),
-        is_learner: false,
+        ..Member::default()
     };
     (1..=count).map(member).collect()
 }

@@ -134,6 +134,7 @@ fn round_among(members: NodeId) -> QuorumRound {
                 name: String::new(),
                 peer_urls: vec![format!("http://{}", address(node))],
                 votes: true,
+                ..MemberNode::default()
             };
             (node, member)
         })

@@ -28,6 +28,7 @@ impl Rpc {
                     | "etcdserverpb.Cluster"
                     | "etcdserverpb.Lease"
                     | "quorate.adoption.v1.Adoption"
+                    | "quorate.v1.Members"
                     | "quorate.v1.Session"
                     | "quorate.v1.Upgrade"
                     | "grpc.health.v1.Health"

@@ -44,6 +44,14 @@ pub(in crate::api) fn new_member(it: &wire::MemberAddRequest) -> String {
     format!("peer_urls:{:?} learner:{}", it.peer_ur_ls, it.is_learner)
 }
 
+pub(in crate::api) fn new_replica(it: &quorate::AddReplicaRequest) -> String {
+    format!("peer_urls:{:?}", it.peer_urls)
+}
+
+pub(in crate::api) fn swap(it: &quorate::SwapRequest) -> String {
+    format!("old:{} new:{}", HexId(it.old), HexId(it.new))
+}
+
 pub(in crate::api) fn member_urls(it: &wire::MemberUpdateRequest) -> String {
     format!("member:{} peer_urls:{:?}", HexId(it.id), it.peer_ur_ls)
 }

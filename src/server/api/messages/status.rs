@@ -408,6 +408,15 @@ pub(in crate::api) fn not_reconfigured(error: ReconfigureError, deadline: Deadli
         | Refused::LearnerNotReady => Code::FailedPrecondition,
         Refused::NotEnoughStarted => Code::Unknown,
         Refused::Unhealthy => Code::Unavailable,
+        Refused::NeedsUpgrade
+        | Refused::TooManyReplicas
+        | Refused::NotVoter
+        | Refused::LastVoter
+        | Refused::NotReplica
+        | Refused::ReplicaNotReady
+        | Refused::SwapInProgress => {
+            return Status::failed_precondition(format!("quorate: {refused}"));
+        }
     };
     Status::new(code, format!("etcdserver: {refused}"))
 }

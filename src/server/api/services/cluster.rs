@@ -1,6 +1,6 @@
-//! `etcdserverpb.Cluster`: lists and changes the members.
+//! `etcdserverpb.Cluster`: lists and changes the members. Also `quorate.v1.Members`, which adds replicas.
 //!
-//! As in etcd, the header's revision is 0 in all responses of this service.
+//! As in etcd, the header's revision is 0 in all responses of these services.
 
 use crate::api::calls::Call;
 use crate::api::messages::{header, status};
@@ -11,6 +11,10 @@ use quorate_proto::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse,
 };
+use quorate_proto::quorate::{
+    AddReplicaRequest, DemoteRequest, RolesResponse, SwapRequest, VoteSwap,
+};
+use std::cmp::Reverse;
 use tonic::Status;
 
 /// Lists the members, sorted by ID.
@@ -18,16 +22,45 @@ pub(in crate::api) async fn member_list(
     call: Call,
     request: MemberListRequest,
 ) -> Result<MemberListResponse, Status> {
-    let members = if request.linearizable {
-        let members = call.node().reads.members(call.deadline.at).await;
-        members.map_err(|error| status::failed(error, call.deadline))?
-    } else {
-        call.node().replica.members()
+    let members = members(&call, request.linearizable).await?;
+    Ok(list(&call, on_wire(members)))
+}
+
+pub(in crate::api) async fn roles(
+    call: Call,
+    request: MemberListRequest,
+) -> Result<RolesResponse, Status> {
+    let members = members(&call, request.linearizable).await?;
+    let swap = |member: &Member| {
+        member.lost_vote.map(|lost| VoteSwap {
+            old: member.id,
+            new: lost.to,
+            at_ms: lost.at_ms,
+            is_automatic: lost.is_automatic,
+        })
     };
-    Ok(MemberListResponse {
-        header: Some(header::at(call.node(), 0)),
-        members: on_wire(members),
+    let mut swaps = Vec::from_iter(members.iter().filter_map(swap));
+    swaps.sort_by_key(|it| Reverse(it.at_ms));
+    Ok(RolesResponse {
+        replicas: Vec::from_iter(members.iter().filter(|it| it.is_replica).map(|it| it.id)),
+        swaps,
+        list: Some(list(&call, on_wire(members))),
     })
+}
+
+async fn members(call: &Call, is_linearizable: bool) -> Result<Vec<Member>, Status> {
+    if !is_linearizable {
+        return Ok(call.node().replica.members());
+    }
+    let members = call.node().reads.members(call.deadline.at).await;
+    members.map_err(|error| status::failed(error, call.deadline))
+}
+
+fn list(call: &Call, members: Vec<wire::Member>) -> MemberListResponse {
+    MemberListResponse {
+        header: Some(header::at(call.node(), 0)),
+        members,
+    }
 }
 
 /// Generates the new member's ID, and includes that member in the response.
@@ -42,12 +75,50 @@ pub(in crate::api) async fn member_add(
         peer_urls,
         is_learner: request.is_learner,
     };
-    let members = reconfigure(&call, change).await?;
-    Ok(MemberAddResponse {
+    Ok(added(&call, id, reconfigure(&call, change).await?))
+}
+
+pub(in crate::api) async fn add_replica(
+    call: Call,
+    request: AddReplicaRequest,
+) -> Result<MemberAddResponse, Status> {
+    let peer_urls = check_peer_urls(&request.peer_urls).ok_or_else(status::bad_member_urls)?;
+    let id = call.node().membership.new_member_id(&peer_urls);
+    let change = Reconfiguration::AddReplica { id, peer_urls };
+    Ok(added(&call, id, change_replicas(&call, change).await?))
+}
+
+fn added(call: &Call, id: u64, members: Vec<wire::Member>) -> MemberAddResponse {
+    MemberAddResponse {
         header: Some(header::at(call.node(), 0)),
         member: members.iter().find(|member| member.id == id).cloned(),
         members,
-    })
+    }
+}
+
+pub(in crate::api) async fn demote(
+    call: Call,
+    DemoteRequest { id }: DemoteRequest,
+) -> Result<MemberListResponse, Status> {
+    let members = change_replicas(&call, Reconfiguration::Demote { id }).await?;
+    Ok(list(&call, members))
+}
+
+pub(in crate::api) async fn swap(
+    call: Call,
+    SwapRequest { old, new }: SwapRequest,
+) -> Result<MemberListResponse, Status> {
+    let members = change_replicas(&call, Reconfiguration::Swap { old, new }).await?;
+    Ok(list(&call, members))
+}
+
+/// Catches up first, because the change is checked against this member's feature level, which may have just risen.
+async fn change_replicas(
+    call: &Call,
+    change: Reconfiguration,
+) -> Result<Vec<wire::Member>, Status> {
+    members(call, true).await?;
+    reconfigure(call, change).await
 }
 
 pub(in crate::api) async fn member_remove(

@@ -47,6 +47,9 @@ pub const QUOTAS: FeatureLevel = 15;
 /// An undo can use the reserve of a prefix's quota (`Purpose::Undo`).
 pub const UNDO_RESERVE: FeatureLevel = 16;
 
+/// A cluster can have replicas (format 2 of a membership).
+pub const REPLICAS: FeatureLevel = 16;
+
 /// The highest level that the last release supports.
 pub const PREVIOUS: FeatureLevel = 15;
 
