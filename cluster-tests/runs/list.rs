@@ -6,7 +6,9 @@ use anyhow::Result;
 use lab_judges::feature::Feature;
 use lab_judges::judge::judge;
 use lab_judges::record::recording::Recording;
-use lab_judges::schedule::nemesis::{COMBINED, FOR_PROGRAMS, Nemesis, fitting, for_program};
+use lab_judges::schedule::nemesis::{
+    COMBINED, FOR_PROGRAMS, Nemesis, WITH_REPLICAS, fitting, for_program, needs_replicas,
+};
 use lab_judges::workload::Workload;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
@@ -53,7 +55,9 @@ fn faults(for_simulation: bool) -> Vec<Entry> {
         "two to four of these at once [safety]".to_owned(),
     );
     let for_programs = FOR_PROGRAMS.iter().filter(|_| !for_simulation);
-    let all = fitting(usize::MAX, for_simulation).chain(for_programs);
+    let all = fitting(usize::MAX, for_simulation)
+        .chain(WITH_REPLICAS)
+        .chain(for_programs);
     all.map(describe).chain([combined]).collect()
 }
 
@@ -71,6 +75,9 @@ fn conditions(nemesis: &Nemesis) -> String {
     }
     if nemesis.nodes_min > 3 {
         conditions.push(format!("{} members", nemesis.nodes_min));
+    }
+    if needs_replicas(nemesis.name) {
+        conditions.push("replicas".to_owned());
     }
     if !nemesis.real {
         conditions.push("simulation only".to_owned());

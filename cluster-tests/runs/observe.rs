@@ -34,6 +34,8 @@ pub struct Observation {
     pub learner: bool,
     /// The voters, if the member reports them.
     pub voters: Vec<u64>,
+    /// The number of members that aren't replicas, or 0 if not reported.
+    pub votes: usize,
     /// Equals `committed_index` for etcd, which doesn't report uncommitted entries.
     pub last_log_index: u64,
     pub committed_index: u64,
@@ -166,6 +168,9 @@ async fn from_inspect(
         leader: answer.leader,
         role: answer.role,
         learner: answer.learners.contains(&answer.member_id),
+        votes: (answer.voters.iter().chain(&answer.learners))
+            .filter(|it| !answer.replicas.contains(it))
+            .count(),
         voters: answer.voters,
         last_log_index: index(answer.last_log),
         committed_index: index(answer.committed),

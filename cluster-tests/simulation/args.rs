@@ -16,6 +16,9 @@ pub struct RunArgs {
     /// The number of members (default: 3, 5 or 7, chosen by the seed).
     #[arg(long)]
     pub nodes: Option<usize>,
+    /// The number of replicas (default: some in one seed of five; with --nemesis, only if a fault needs them).
+    #[arg(long, conflicts_with_all = ["life_story", "accidents", "schedule"], value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(..=4))]
+    pub replicas: Option<usize>,
     /// Run only these workloads (default: chosen by the seed).
     #[arg(long, value_enum, value_delimiter = ',')]
     pub workload: Vec<Workload>,
@@ -47,6 +50,9 @@ impl RunArgs {
         let mut add = |flag: &str, value: String| words.extend([flag.to_owned(), value]);
         if let Some(nodes) = self.nodes {
             add("--nodes", nodes.to_string());
+        }
+        if let Some(replicas) = self.replicas {
+            add("--replicas", replicas.to_string());
         }
         if !self.workload.is_empty() {
             let names: Vec<&str> = self.workload.iter().map(|one| one.name()).collect();
@@ -88,6 +94,7 @@ impl RunArgs {
     pub fn draw(&self, seed: u64, seconds: u64) -> Result<(Schedule, Settings)> {
         let mut wishes = Overrides {
             nodes: self.nodes,
+            replicas: self.replicas,
             workloads: self.workload.clone(),
             nemeses: self.nemesis.clone(),
             rate: self.rate,
@@ -97,6 +104,7 @@ impl RunArgs {
             return draw(seed, seconds, &wishes);
         };
         wishes.nodes = Some(saved.schedule.nodes);
+        wishes.replicas = Some(saved.schedule.replicas.map_or(0, |it| it.count));
         wishes.nemeses = saved.schedule.names();
         // The file can name faults that no longer exist, or that suit only another cluster.
         wishes
@@ -117,12 +125,14 @@ impl RunArgs {
     /// Builds the plan from the seed and these arguments. The members' real files go under `root`.
     pub fn plan(&self, seed: u64, seconds: u64, root: &Path) -> Result<(Plan, Setup)> {
         let (schedule, settings) = self.draw(seed, seconds)?;
-        let setup = Setup {
+        let mut setup = Setup {
             seed,
             nodes: schedule.nodes,
             root: root.to_owned(),
             ..settings.setup
         };
+        let replicas = schedule.replicas.iter();
+        setup.flags.extend(replicas.flat_map(|it| it.flags()));
         let plan = Plan {
             cluster: Kind::Simulation,
             nodes: schedule.nodes,
@@ -179,7 +189,7 @@ mod tests {
 
     #[test]
     fn arguments_round_trip_through_the_command_line() {
-        let words = "--nodes 5 --workload bank,lock --nemesis bridge,kill-all --rate 70 --archive";
+        let words = "--nodes 5 --replicas 2 --workload bank,lock --nemesis bridge,kill-all --rate 70 --archive";
         let line = |text: &str| Cli::parse_from(format!("x {text}").split(' '));
         assert_eq!(line(words).args.words().join(" "), words);
         assert_eq!(line("--life-story").args.words(), ["--life-story"]);

@@ -29,6 +29,7 @@ pub(crate) struct Hunt {
     seconds: u64,
     /// Set if the hunt needs a simulated cluster of this size.
     pub(crate) nodes: Option<usize>,
+    replicas: Option<usize>,
     /// Operations per second.
     rate: u32,
     /// Whether the hunt needs the archive. Only the simulation has a bucket and a judge for the archive.
@@ -51,6 +52,7 @@ const fn hunt(
         nemeses,
         seconds: 20,
         nodes: None,
+        replicas: None,
         rate: 400,
         needs_archive: false,
         story: None,
@@ -91,6 +93,15 @@ const fn simulated_hunt(canary: &'static str, nemeses: &'static [&'static str]) 
     Hunt {
         nodes: Some(3),
         ..light_hunt(canary, &[Workload::Register], nemeses)
+    }
+}
+
+/// A hunt on three voters and two replicas.
+const fn replica_hunt(canary: &'static str, nemeses: &'static [&'static str]) -> Hunt {
+    Hunt {
+        replicas: Some(2),
+        quick: (1, 1),
+        ..simulated_hunt(canary, nemeses)
     }
 }
 
@@ -283,6 +294,11 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["damage-silently"],
         )
     },
+    // A replica must be cut off together with the leader.
+    replica_hunt("replica-confirms-read", &["isolate-leader"]),
+    replica_hunt("swap-in-one-entry", &["destroy-machine"]),
+    // The swap must fall due while the other follower is paused.
+    replica_hunt("swap-skips-roll-call", &["kill-amid-pauses"]),
 ];
 
 /// The command-line arguments of `canaries`.
@@ -339,7 +355,8 @@ impl Hunt {
         ];
         let words = pairs.into_iter().map(|(flag, of)| [flag.to_owned(), of]);
         let archive = self.needs_archive.then(|| "--archive".to_owned());
-        words.flatten().chain(archive).collect()
+        let replicas = self.replicas.map(|it| format!("--replicas={it}"));
+        words.flatten().chain(archive).chain(replicas).collect()
     }
 }
 
@@ -497,6 +514,7 @@ fn of_quorate(seed: u64) -> command::Arguments {
     command::Arguments {
         cluster: Kind::Quorate,
         nodes: 3,
+        replicas: None,
         workload: Vec::new(),
         nemesis: Vec::new(),
         time: None,

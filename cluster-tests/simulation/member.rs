@@ -42,6 +42,8 @@ pub(super) struct Member {
     rate_per_mille: i64,
     /// The CPU limit, in percent.
     share: Option<u32>,
+    /// The members in its `--join`. If there are any, it has no `--initial-cluster`.
+    pub(super) contacts: Vec<usize>,
     pub(super) knobs: Knobs,
     pub(super) timer_slack_ms: u32,
     pub(super) counts_work: bool,
@@ -115,6 +117,7 @@ impl Member {
             process: None,
             rate_per_mille: 0,
             share: None,
+            contacts: Vec::new(),
             knobs: Knobs::default(),
             timer_slack_ms: 0,
             counts_work: false,

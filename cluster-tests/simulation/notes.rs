@@ -35,6 +35,8 @@ pub fn record(fact: witness::Fact) {
         witness::Fact::ReportedDiscard { member, entries } => {
             Fact::ReportedDiscard { member, entries }
         }
+        witness::Fact::Voter { index, member } => Fact::Voter { index, member },
+        witness::Fact::Demoting { member } => Fact::Demoting { member },
         witness::Fact::Promised(promise) => {
             let disk = DISK.lock().clone();
             let Some(is_kept) = disk.and_then(|it| it.keeps(promise)) else {

@@ -23,6 +23,8 @@ pub(super) enum Order {
     Enlist(usize),
     /// Sets the `--initial-cluster` of a member that joins.
     Introduce(usize, Vec<usize>),
+    /// Sets the `--join` of an empty machine.
+    Contact(usize, Vec<usize>),
     Start(usize),
     Kill(usize),
     Retire(usize),

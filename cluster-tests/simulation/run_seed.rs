@@ -13,6 +13,7 @@ use lab_judges::workload::Workload;
 use lab_runs::cluster::controlled::ControlledCluster;
 use lab_runs::cluster::members::wait_serving;
 use lab_runs::run::load::Load;
+use lab_runs::run::machines::add_replicas;
 use lab_runs::run::plan::Plan;
 use lab_runs::run::progress::Silent;
 use lab_runs::run::run_with;
@@ -44,11 +45,17 @@ pub struct Outcome {
 
 fn time_limit_us(plan: &Plan) -> u64 {
     let waits = plan.schedule.steps.iter().map(|step| match step.fault {
-        Fault::Members { .. } => OVERTIME_MS,
+        Fault::Members { .. } | Fault::Destroy { .. } => OVERTIME_MS,
         _ => STEP_OVERTIME_MS,
     });
     let waits_ms: u64 = waits.sum();
     (plan.schedule.ends_ms + waits_ms + OVERTIME_MS) * 1000
+}
+
+async fn bootstrap(cluster: &mut dyn ControlledCluster, plan: &Plan) -> Result<()> {
+    let nodes = cluster.nodes();
+    wait_serving(cluster, &nodes, BOOTSTRAP_TIMEOUT).await?;
+    add_replicas(cluster, plan.schedule.replicas.map_or(0, |it| it.count)).await
 }
 
 /// Runs the plan on this thread. A process can run only one simulation, because it takes over the process's randomness,
@@ -90,8 +97,7 @@ pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome
         }
     };
     world.set_laboratory(async move {
-        let nodes = cluster.nodes();
-        let recording = match wait_serving(cluster.as_mut(), &nodes, BOOTSTRAP_TIMEOUT).await {
+        let recording = match bootstrap(cluster.as_mut(), &plan_of_it).await {
             Ok(()) => run_with(TargetCluster::of(cluster), &plan_of_it, &mut Silent, extend).await,
             Err(error) => Err(error.context("the cluster does not come up")),
         };

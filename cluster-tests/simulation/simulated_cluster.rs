@@ -6,6 +6,7 @@ use super::net::{Fabric, HostNetwork};
 use super::roster::{Order, Roster};
 use super::world::{client_url, node_of, peer_url};
 use anyhow::{Context as _, Result, ensure};
+use lab_judges::record::timeline::Life;
 use lab_judges::schedule::effect::{Skew, World};
 use lab_judges::schedule::fault::{Corruption, DiskFault, Fault, Store};
 use lab_judges::schedule::traps::Trap;
@@ -221,6 +222,19 @@ impl ControlledCluster for SimulatedCluster {
         let others: Result<Vec<usize>> = peer_urls.iter().map(|url| node_of(url)).collect();
         drop(self.roster.order(Order::Introduce(node, others?)));
         Ok(())
+    }
+
+    fn set_contacts(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
+        self.known(node)?;
+        let contacts: Result<Vec<usize>> = peer_urls.iter().map(|url| node_of(url)).collect();
+        drop(self.roster.order(Order::Contact(node, contacts?)));
+        Ok(())
+    }
+
+    fn unplug(&mut self, node: usize) -> BoxFuture<'_, Result<bool>> {
+        let (was, is) = (Life::Up, Life::PowerCut);
+        let order = Order::Transition(Transition { node, was, is });
+        Box::pin(async move { self.order(order).await.map(|_| true) })
     }
 
     fn start(&mut self, node: usize) -> BoxFuture<'_, Result<()>> {

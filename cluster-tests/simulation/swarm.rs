@@ -7,6 +7,7 @@
 //! | setting | range |
 //! |---|---|
 //! | members | 3 (70%), 5 (25%) or 7 |
+//! | replicas | one to three in one run in five, unless the faults are given; such a run often destroys machines, and has longer faults |
 //! | faults | about three from the catalogue; one run in three adds combinations, and every other one has traps at marks |
 //! | pace | usually each fault follows the recovery from the last; one run in ten lingers after its faults |
 //! | workloads | two to four, at 20 to 100 operations a second; about one run in four has `users`, which enables auth |
@@ -21,7 +22,7 @@
 //! | compaction | automatic in one run in four; one in four has a client that undoes accidents |
 //! | quotas | in one run in three, unless the workloads are given, a client sets, fills and removes them |
 //! | segments | in half of the runs, the Raft log's segments have only 16 to 256 KiB |
-//! | versions | in one run in six, about half of the members start with one of the last release's two feature levels |
+//! | versions | in one run in six without replicas, about half of the members start with one of the last release's two feature levels |
 //! | `doctor` | in one run in five, the last act kills a member if `doctor` says that one can be lost |
 //! | archive | one run in four has one; half of those keep only a few seconds |
 
@@ -29,13 +30,13 @@ use super::archive::ArchiveSettings;
 use super::saved::Settings;
 use super::world::Setup;
 use anyhow::Result;
-use lab_judges::schedule::Schedule;
 use lab_judges::schedule::fault::Fault;
 use lab_judges::schedule::generate::{Pace, ScheduleSpec};
 use lab_judges::schedule::nemesis::{
     self, AT_MARKS, COMBINED, DAMAGE, DIVERGE, EVERY_STATE, Nemesis, OVER_QUOTA, RUNNING_SNAPSHOT,
 };
 use lab_judges::schedule::traps;
+use lab_judges::schedule::{Replicas, Schedule};
 use lab_judges::workload::Workload;
 use lab_runs::workload::users::CHEAP_PASSWORDS;
 use quorate_store::mvcc::feature_level::{FLOOR, PREVIOUS};
@@ -52,6 +53,15 @@ const IMPOSSIBLE: &str = "duplicate";
 /// the log.
 const AMIDST_SNAPSHOTS: &str = "snapshot-";
 
+/// The faults that a run with replicas adds, each in one of this many runs.
+const REPLICA_FAULTS: [(u32, &str); 5] = [
+    (3, "destroy-machine"),
+    (6, "destroy-three-machines"),
+    (6, "rolling-restart"),
+    (8, "kill-amid-pauses"),
+    (12, "flapping-slowly"),
+];
+
 /// The maximum snapshot rate of the whole cluster. A snapshot takes about 20 ms of CPU, so one every ten entries would
 /// dominate a run's cost.
 const SNAPSHOTS_A_SECOND: u64 = 4;
@@ -61,6 +71,9 @@ const OTHER_ENTRIES: u64 = 30;
 /// A fifth of the shortest heartbeat interval.
 const TIMER_SLACK_MS: u32 = 10;
 
+/// Longer than a swap's roll call, so that the judge can tell whether a majority could have answered it.
+const REPLACE_AFTER_MS_MIN: u64 = 3000;
+
 const SEGMENT_BYTES_MIN: u32 = 16 << 10;
 /// More than the workloads write in a run.
 const QUOTA_BYTES: u64 = 6 << 20;
@@ -69,6 +82,7 @@ const QUOTA_BYTES: u64 = 6 << 20;
 #[derive(Clone, Debug, Default)]
 pub struct Overrides {
     pub nodes: Option<usize>,
+    pub replicas: Option<usize>,
     pub workloads: Vec<Workload>,
     pub nemeses: Vec<String>,
     pub rate: Option<u32>,
@@ -110,11 +124,12 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     let count = random.random_range(2..=4);
     let drawn = Workload::ALL.sample(&mut random, count).copied();
     let workloads = or(&wishes.workloads, drawn.collect());
-    let nemeses = or(&wishes.nemeses, nemeses(streams, nodes));
+    let mut setup = setup(streams);
+    let replicas = replicas(streams, nodes, &setup, wishes)?;
+    let nemeses = or(&wishes.nemeses, nemeses(streams, nodes, replicas.is_some()));
     let rate = wishes
         .rate
         .unwrap_or(streams.of("rate").random_range(20..=100));
-    let mut setup = setup(streams);
     setup.archive =
         (wishes.archive || streams.has(4, "archive")).then(|| ArchiveSettings::draw(seed));
     // A run whose workloads were given explicitly is meant to test those, so it gets no quota client.
@@ -124,20 +139,25 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
     setup.has_lulls = !is_steady;
     setup.timer_slack_ms = if is_steady { 0 } else { TIMER_SLACK_MS };
     suit_faults(&mut setup, &nemeses, streams);
-    let entries = (u64::from(rate) / 2 + OTHER_ENTRIES) * nodes as u64;
+    let members = nodes + replicas.map_or(0, |it| it.count);
+    let entries = (u64::from(rate) / 2 + OTHER_ENTRIES) * members as u64;
     setup.snapshot_count = setup.snapshot_count.max(entries / SNAPSHOTS_A_SECOND);
     let spec = ScheduleSpec {
         simulated: true,
-        pace: pace(streams),
+        replicas,
+        pace: pace(streams, replicas),
         election_timeout: Duration::from_millis(setup.election_ms),
         last_act: true,
         ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
     };
     let schedule = spec.schedule()?;
-    setup.old_levels = old_levels(streams, nodes);
+    // Replicas need the newest feature level.
+    if replicas.is_none() {
+        setup.old_levels = old_levels(streams, nodes);
+    }
     if let Some(mut random) = streams.one_in(4, "priorities") {
         setup.priorities =
-            Vec::from_iter((1..=nodes).map(|node| (node, random.random_range(-1..=2))));
+            Vec::from_iter((1..=members).map(|node| (node, random.random_range(-1..=2))));
     }
     setup.flags.extend(limits(streams, &schedule));
     let settings = Settings {
@@ -146,6 +166,24 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides) -> Result<(Schedule, Se
         setup,
     };
     Ok((schedule, settings))
+}
+
+fn replicas(
+    streams: Streams,
+    nodes: usize,
+    setup: &Setup,
+    wishes: &Overrides,
+) -> Result<Option<Replicas>> {
+    // Larger clusters cost too much, and the probes would visit each member too rarely.
+    let most = 7_usize.saturating_sub(nodes).min(3);
+    let drawn = (streams.one_in(5, "replicas"))
+        .filter(|_| wishes.nemeses.is_empty() && most > 0)
+        .map(|mut it| it.random_range(1..=most));
+    let replicas = Replicas::of(wishes.replicas.or(drawn), &wishes.nemeses)?;
+    Ok(replicas.map(|it| Replicas {
+        replace_after_ms: (5 * setup.election_ms).max(REPLACE_AFTER_MS_MIN),
+        ..it
+    }))
 }
 
 /// Adjusts settings that would keep one of the run's faults from testing much.
@@ -229,12 +267,17 @@ fn rarity(nemesis: &Nemesis) -> u32 {
     }
 }
 
-fn nemeses(streams: Streams, nodes: usize) -> Vec<String> {
+fn nemeses(streams: Streams, nodes: usize, has_replicas: bool) -> Vec<String> {
     let all = nemesis::fitting(nodes, true).filter(|it| it.name != IMPOSSIBLE);
     let mut drawn: Vec<&str> = all
         .filter(|it| streams.has(rarity(it), it.name))
         .map(|it| it.name)
         .collect();
+    for (runs, name) in REPLICA_FAULTS {
+        if has_replicas && streams.has(runs, name) && !drawn.contains(&name) {
+            drawn.push(name);
+        }
+    }
     match focus(streams, &drawn) {
         Some(traps::TRANSFERS) if !drawn.contains(&"isolate-follower") => {
             drawn.push("isolate-follower");
@@ -286,11 +329,14 @@ fn flags(streams: Streams, nemeses: &[String], workloads: &[Workload]) -> Vec<St
     flags
 }
 
-fn pace(streams: Streams) -> Pace {
+fn pace(streams: Streams, replicas: Option<Replicas>) -> Pace {
     let awaits_recovery = !streams.has(4, "hasty");
     Pace {
         fault_ms: if streams.has(8, "long-faults") {
             6000..15_000
+        } else if let Some(replicas) = replicas {
+            // Faults end before, during and after a swap.
+            replicas.replace_after_ms / 2..2 * replicas.replace_after_ms
         } else {
             300..3000
         },
@@ -387,6 +433,7 @@ mod tests {
         assert_eq!(drawn(7), drawn(7));
         assert_eq!(sizes, BTreeSet::from([3, 5, 7]));
         let all = nemesis::names().into_iter();
+        let all = all.chain(nemesis::WITH_REPLICAS.iter().map(|it| it.name));
         let missing: Vec<&str> = all.filter(|name| !names.contains(*name)).collect();
         assert_eq!(missing, [IMPOSSIBLE]);
     }

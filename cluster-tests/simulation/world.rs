@@ -478,6 +478,7 @@ impl World {
             Order::Introduce(node, others) => {
                 self.member(node)?.set_initial_cluster("existing", others);
             }
+            Order::Contact(node, contacts) => self.member(node)?.contacts = contacts,
             Order::Start(node) => self.start(node)?,
             Order::Kill(node) => self.kill(node, false)?,
             Order::Retire(node) => {
@@ -555,10 +556,15 @@ impl World {
             format!("--advertise-client-urls={}", client_url(node)),
             format!("--listen-peer-urls={}", peer_url(node)),
             format!("--initial-advertise-peer-urls={}", peer_url(node)),
-            format!("--initial-cluster={}", cluster.join(",")),
-            format!("--initial-cluster-state={}", member.state()),
             format!("--snapshot-count={}", self.setup.snapshot_count),
         ];
+        if member.contacts.is_empty() {
+            words.push(format!("--initial-cluster={}", cluster.join(",")));
+            words.push(format!("--initial-cluster-state={}", member.state()));
+        } else {
+            let contacts = Vec::from_iter(member.contacts.iter().map(|it| peer_url(*it)));
+            words.push(format!("--join={}", contacts.join(",")));
+        }
         for (flag, ms) in [
             ("heartbeat-interval", self.setup.heartbeat_ms),
             ("election-timeout", self.setup.election_ms),

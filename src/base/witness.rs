@@ -14,6 +14,10 @@ pub enum Fact {
     ReportedLeader { leader: NodeId, term: u64 },
     /// This member's page says that `member` discarded entries.
     ReportedDiscard { member: NodeId, entries: u64 },
+    /// This member applies the membership at this index, in which `member` votes.
+    Voter { index: u64, member: NodeId },
+    /// This leader is about to write the entry that takes a failed voter's vote.
+    Demoting { member: NodeId },
     /// From now on, this member relies on something being durable.
     Promised(Promise),
 }

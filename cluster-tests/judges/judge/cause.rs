@@ -26,6 +26,7 @@ const JUDGES: &[(Cause, &[&str])] = &[
         &[
             "liveness",
             "raft",
+            "votes",
             "lease-late",
             "lock-unfenced",
             "lock-holder",

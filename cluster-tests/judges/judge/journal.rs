@@ -31,7 +31,10 @@ pub fn judge(recording: &Recording) -> Finding {
     let (mut leaders, mut discards, mut violations) = (0, 0, Vec::new());
     for note in notes {
         match note.fact {
-            Fact::Elected { .. } | Fact::Rehearsed { .. } => {}
+            Fact::Elected { .. }
+            | Fact::Voter { .. }
+            | Fact::Demoting { .. }
+            | Fact::Rehearsed { .. } => {}
             Fact::Truncated { entries } => *truncated.entry(note.node).or_default() += entries,
             Fact::ReportedLeader { leader, term } => {
                 leaders += 1;

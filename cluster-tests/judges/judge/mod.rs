@@ -27,11 +27,12 @@
 //! | [`liveness`] | the cluster serves while a majority can talk, and soon after each fault |
 //! | [`clients`] | a client that knows all endpoints is served as long as a majority can write |
 //! | [`raft`] | one leader per term, terms and indexes never decrease, and indexes are consistent |
+//! | [`votes`] | a replica takes a dead voter's vote, safely and only then, and counts in no quorum |
 //! | [`journal`] | the elections and discarded entries that members report have really happened |
 //! | [`coverage`] | a run that proves nothing fails |
 //!
 //! Supporting modules: [`cause`] (groups findings by severity), [`withheld`], [`case`], [`log`] (the claimed order of
-//! all writes) and [`finding`].
+//! all writes), [`voters`] (who votes when) and [`finding`].
 
 pub mod append;
 mod auto_compaction;
@@ -59,6 +60,8 @@ pub mod set;
 pub mod synced;
 pub mod undo;
 pub mod users;
+pub mod voters;
+pub mod votes;
 pub mod watch;
 pub mod withheld;
 
@@ -102,6 +105,7 @@ pub const JUDGES: &[Judge] = &[
     |case| vec![raft::leader_settles(case.recording)],
     |case| vec![raft::order(case.recording)],
     |case| vec![raft::progress(case.recording)],
+    |case| votes::judge(case.recording),
     |case| vec![journal::judge(case.recording)],
     |case| vec![coverage::faults(case.recording)],
     |case| vec![coverage::load(case.recording)],

@@ -52,7 +52,7 @@ pub enum Life {
     Down,
     /// Killed, and its unsynced data is lost.
     PowerCut,
-    /// Permanently removed from the cluster.
+    /// Permanently removed from the cluster, or destroyed.
     Gone,
 }
 
@@ -94,6 +94,12 @@ pub struct Sample {
     /// peer.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_cut_off: bool,
+    /// The member IDs of the voters, according to its log. Empty if it doesn't report them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<u64>,
+    /// The number of members that aren't replicas. Unless an operator has added a learner, each of them votes or is
+    /// about to.
+    pub votes: usize,
     /// How many times the process has been started.
     pub boot: u32,
 }
@@ -124,6 +130,15 @@ pub enum Fact {
     ReportedDiscard {
         member: u64,
         entries: u64,
+    },
+    /// The member applied the membership at this index, in which `member` votes.
+    Voter {
+        index: u64,
+        member: u64,
+    },
+    /// The leader was about to write the entry that takes a failed voter's vote.
+    Demoting {
+        member: u64,
     },
     /// The member began to rely on `what` being on its disk. `is_kept` says whether it would have survived a power cut
     /// at this moment.

@@ -58,6 +58,8 @@ pub fn family(fault: &Fault) -> &'static str {
         | Fault::OldDisk
         | Fault::Diverge
         | Fault::RollingRestart
+        | Fault::Destroy { .. }
+        | Fault::Stutter { .. }
         | Fault::CatchUp { .. } => "crash",
         Fault::Pause { .. }
         | Fault::Throttle { .. }
@@ -148,7 +150,7 @@ pub(super) fn label(window: &Window) -> String {
         },
         Fault::Swizzle => "swizzle".to_owned(),
         Fault::Degrade { .. } | Fault::LargeValues { .. } => "bad links".to_owned(),
-        Fault::Kill { .. } => "kill".to_owned(),
+        Fault::Kill { .. } | Fault::Stutter { .. } => "kill".to_owned(),
         Fault::CrashLoop { .. } => "crash loop".to_owned(),
         Fault::PowerCut { .. } => "power cut".to_owned(),
         Fault::Pause { .. } => "pause".to_owned(),
@@ -156,6 +158,7 @@ pub(super) fn label(window: &Window) -> String {
         Fault::RollingRestart => "rolling restart".to_owned(),
         Fault::Throttle { .. } => "slow CPU".to_owned(),
         Fault::Members { .. } => "members".to_owned(),
+        Fault::Destroy { .. } => "destroy".to_owned(),
         Fault::Transfer { .. } | Fault::Bounce { .. } => "transfer".to_owned(),
         Fault::SlowConsumers { .. } => "slow consumers".to_owned(),
         Fault::Disk { .. } => "bad disk".to_owned(),

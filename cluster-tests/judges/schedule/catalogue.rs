@@ -514,6 +514,34 @@ pub const CATALOGUE: &[Nemesis] = &[
     })),
 ];
 
+/// The faults that need a cluster with replicas.
+pub const WITH_REPLICAS: &[Nemesis] = &[
+    nemesis("destroy-machine", SERVES, |random| Fault::Destroy {
+        machines: 1,
+        cuts_power: random.random(),
+    }),
+    nemesis("destroy-three-machines", SERVES, |random| Fault::Destroy {
+        machines: 3,
+        cuts_power: random.random(),
+    }),
+    lasting(
+        nemesis("kill-amid-pauses", NO_MAJORITY, |random| Fault::Stutter {
+            pause_ms: random.random_range(160..260),
+            run_ms: random.random_range(40..80),
+        }),
+        6500..8000,
+    ),
+    // Each cut is long enough to cost a voter its vote, and the fault lasts for at least three cuts.
+    lasting(
+        nemesis("flapping-slowly", SERVES, |random| Fault::Flapping {
+            shape: Shape::IsolateFollower,
+            cut_ms: random.random_range(6000..7000),
+            open_ms: random.random_range(500..6000),
+        }),
+        33_000..40_000,
+    ),
+];
+
 const SILENCE: &str = "silence-";
 const SLOW_LINKS: &str = "slow-links";
 

@@ -56,6 +56,16 @@ pub enum Fault {
     Throttle { who: Who, percent: u32 },
     /// Membership changes under load.
     Members { change: Change },
+    /// Voters die for good, one after another. Each dies once a replica has taken the previous one's vote. As many empty
+    /// machines then join by themselves. No operator changes the membership.
+    Destroy {
+        machines: usize,
+        /// Whether they go silent instead of refusing connections. Only a simulation can do that.
+        cuts_power: bool,
+    },
+    /// A follower is killed, while the other followers are paused for `pause_ms` at a time, and run for `run_ms` in
+    /// between. The leader hardly notices the pauses, so only a roll call tells it whether a swap is safe.
+    Stutter { pause_ms: u64, run_ms: u64 },
     /// Leadership is transferred at this interval.
     Transfer { every_ms: u64 },
     /// One follower's links are delayed by `delay_ms`. The other members transfer leadership among themselves twice in
@@ -201,6 +211,38 @@ impl Fault {
         }
     }
 
+    /// Whether the fault is defined in terms of a majority or a vote, so that only voters can take its roles.
+    pub fn targets_voters(&self) -> bool {
+        match self {
+            Self::Partition { shape, .. } => !matches!(
+                shape,
+                Shape::IsolateFollower
+                    | Shape::Chained
+                    | Shape::FollowerDeaf
+                    | Shape::FollowerMute
+                    | Shape::FollowerPort
+                    | Shape::LeaderPort
+                    | Shape::Exactly(_)
+            ),
+            Self::Kill { who }
+            | Self::CrashLoop { who, .. }
+            | Self::PowerCut { who }
+            | Self::Pause { who }
+            | Self::Disk { who, .. }
+            | Self::Damage { who, .. } => matches!(who, Who::Majority | Who::Followers | Who::Rest),
+            _ => matches!(
+                self,
+                Self::Flapping { .. }
+                    | Self::Swizzle
+                    | Self::Members { .. }
+                    | Self::Destroy { .. }
+                    | Self::Stutter { .. }
+                    | Self::Diverge
+                    | Self::Nothing
+            ),
+        }
+    }
+
     /// Whether processes are restarted at or shortly before the end of the fault.
     pub fn restarts(&self) -> bool {
         match self {
@@ -210,6 +252,8 @@ impl Fault {
             | Self::RollingRestart
             | Self::CatchUp { .. }
             | Self::Members { .. }
+            | Self::Destroy { .. }
+            | Self::Stutter { .. }
             | Self::Damage { .. }
             | Self::DamageRunning { .. }
             | Self::BadSector
@@ -453,6 +497,18 @@ impl fmt::Display for Fault {
                 Change::Replace => "a follower is lost and replaced",
                 Change::RemoveLeader => "the leader is removed and replaced",
             }),
+            Self::Destroy { machines: 1, .. } => {
+                formatter.write_str("a voter dies for good, and an empty machine joins")
+            }
+            Self::Destroy { machines, .. } => write!(
+                formatter,
+                "{machines} voters die for good, one after another, and as many empty machines join"
+            ),
+            Self::Stutter { pause_ms, run_ms } => write!(
+                formatter,
+                "a follower is killed, and the others are paused for {pause_ms} ms of each {} ms",
+                pause_ms + run_ms
+            ),
             Self::Transfer { every_ms } => {
                 write!(formatter, "leadership is transferred every {every_ms} ms")
             }

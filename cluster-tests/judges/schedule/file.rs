@@ -10,7 +10,8 @@ use std::path::Path;
 /// The longest time that a file can specify: thirty days. The limit keeps sums of times from overflowing.
 const TIME_MAX_MS: u64 = 30 * 24 * 3_600_000;
 /// The fields that have a default. Without a check, a misspelled field would silently get its default.
-const OPTIONAL: [&str; 7] = [
+const OPTIONAL: [&str; 8] = [
+    "replicas",
     "steps",
     "traps",
     "last-act",

@@ -6,7 +6,7 @@ use super::nemesis::{
     AT_MARKS, COMBINED, DAMAGE, EVERY_STATE, Nemesis, REPAIRS, StepPattern, find,
 };
 use super::traps::traps;
-use super::{LastAct, Schedule, Step};
+use super::{LastAct, Replicas, Schedule, Step};
 use crate::schedule::ELECTION_TIMEOUT;
 use anyhow::{Context, Result, ensure};
 use quorate_fault_injection::links::link_state::Cut;
@@ -39,6 +39,9 @@ const BRIEF_MS: u64 = 400;
 const DOCTOR_NOTICES_MS: u64 = 6000;
 /// The last act begins this long before the end of the fault that it leaves in place.
 const OVERLAP_MS: u64 = 50;
+/// Faults that destroy machines aren't repeated once this many have died. The dead stay members for a day, and count
+/// toward the limit of 16 replicas.
+const DESTROYED_MAX: usize = 6;
 
 /// How dense a schedule is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,6 +77,7 @@ impl Default for Pace {
 pub struct ScheduleSpec<'a> {
     pub seed: u64,
     pub nodes: usize,
+    pub replicas: Option<Replicas>,
     /// The approximate length.
     pub total_ms: u64,
     /// The names of the faults to use. Each occurs at least once.
@@ -99,6 +103,7 @@ impl<'a> ScheduleSpec<'a> {
         Self {
             seed,
             nodes,
+            replicas: None,
             total_ms,
             nemeses,
             simulated: false,
@@ -149,6 +154,7 @@ impl<'a> ScheduleSpec<'a> {
         let mut schedule = Schedule {
             seed: self.seed,
             nodes: self.nodes,
+            replicas: self.replicas,
             steps,
             traps: Vec::from_iter(has_traps.then(|| traps(self.seed)).into_iter().flatten()),
             last_act,
@@ -166,7 +172,7 @@ impl<'a> ScheduleSpec<'a> {
         let mut names: Vec<&String> = self.nemeses.iter().filter(|it| *it != AT_MARKS).collect();
         // A short run gets short faults, so that all of them fit.
         let share = end.saturating_sub(CALM_MS) / names.len().max(1) as u64;
-        let (mut steps, mut at, mut is_first_round) = (Vec::new(), CALM_MS, true);
+        let (mut steps, mut at, mut is_first_round) = (Vec::<Step>::new(), CALM_MS, true);
         while !names.is_empty() {
             names.shuffle(random);
             for name in &names {
@@ -187,6 +193,13 @@ impl<'a> ScheduleSpec<'a> {
             }
             // Damage can surface much later, so don't damage a second member while the first might still fail.
             names.retain(|name| !name.starts_with(DAMAGE));
+            let destroyed = steps.iter().map(|step| match step.fault {
+                Fault::Destroy { machines, .. } => machines,
+                _ => 0,
+            });
+            if destroyed.sum::<usize>() >= DESTROYED_MAX {
+                names.retain(|name| !name.starts_with("destroy-"));
+            }
             is_first_round = false;
         }
         Ok(steps)

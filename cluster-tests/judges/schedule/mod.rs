@@ -49,7 +49,10 @@ pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 #[serde(default, rename_all = "kebab-case")]
 pub struct Schedule {
     pub seed: u64,
+    /// The number of voters.
     pub nodes: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<Replicas>,
     /// Sorted by start time.
     pub steps: Vec<Step>,
     /// The traps stay armed until the last act begins.
@@ -59,6 +62,39 @@ pub struct Schedule {
     pub last_act: Option<LastAct>,
     /// When clients stop. This leaves time to check liveness after the last step.
     pub ends_ms: u64,
+}
+
+/// The replicas that join the cluster before the first fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Replicas {
+    pub count: usize,
+    /// The members' `--replace-after`.
+    pub replace_after_ms: u64,
+}
+
+impl Replicas {
+    /// The replicas of a run on real processes: as many as `wanted`, or else two if one of `nemeses` needs any.
+    pub fn of(wanted: Option<usize>, nemeses: &[String]) -> anyhow::Result<Option<Self>> {
+        let needy = nemeses.iter().find(|it| nemesis::needs_replicas(it));
+        let count = wanted.unwrap_or(if needy.is_some() { 2 } else { 0 });
+        if let (0, Some(name)) = (count, needy) {
+            anyhow::bail!("{name} needs at least one replica");
+        }
+        Ok((count > 0).then_some(Self {
+            count,
+            // Long enough for a debug build to restart on a busy machine.
+            replace_after_ms: 5000,
+        }))
+    }
+
+    /// The flags that all members need.
+    pub fn flags(self) -> [String; 2] {
+        [
+            "--allow-unproven-join".to_owned(),
+            format!("--replace-after={}ms", self.replace_after_ms),
+        ]
+    }
 }
 
 /// The final liveness test, as in TigerBeetle's VOPR. A random majority is healed, and outside it the active faults stay
@@ -142,6 +178,13 @@ impl Schedule {
 
 impl fmt::Display for Schedule {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(replicas) = self.replicas {
+            let (count, after) = (replicas.count, seconds(replicas.replace_after_ms));
+            writeln!(
+                formatter,
+                "replicas: {count}; a silent voter is replaced after {after} s"
+            )?;
+        }
         for step in &self.steps {
             let (from, to) = (seconds(step.at_ms), seconds(step.ends_ms()));
             let also = nemesis::for_program(&step.nemesis);

@@ -1,6 +1,6 @@
 //! Looks up nemeses by name and by cluster size.
 
-pub use super::catalogue::{CATALOGUE, FOR_PROGRAMS};
+pub use super::catalogue::{CATALOGUE, FOR_PROGRAMS, WITH_REPLICAS};
 pub use super::kind::{
     AT_MARKS, DAMAGE, DIVERGE, EVERY_STATE, Expectation, Nemesis, OVER_QUOTA, REPAIRS,
     RUNNING_SNAPSHOT, StepPattern,
@@ -14,8 +14,12 @@ pub fn fitting(nodes: usize, simulated: bool) -> impl Iterator<Item = &'static N
 }
 
 pub fn find(name: &str) -> Option<&'static Nemesis> {
-    let mut all = CATALOGUE.iter().chain(FOR_PROGRAMS);
+    let mut all = CATALOGUE.iter().chain(WITH_REPLICAS).chain(FOR_PROGRAMS);
     all.find(|nemesis| nemesis.name == name)
+}
+
+pub fn needs_replicas(name: &str) -> bool {
+    WITH_REPLICAS.iter().any(|it| it.name == name)
 }
 
 /// The suffix for the description of a fault that also hits a tested program. Empty for other faults.
@@ -28,7 +32,9 @@ pub fn for_program(name: &str) -> &'static str {
 
 /// Finds a nemesis that works on real processes.
 pub fn injectable(name: &str) -> anyhow::Result<&'static Nemesis> {
-    let real = fitting(usize::MAX, false).chain(FOR_PROGRAMS);
+    let real = fitting(usize::MAX, false)
+        .chain(WITH_REPLICAS)
+        .chain(FOR_PROGRAMS);
     let names = Vec::from_iter(real.map(|it| it.name)).join(", ");
     match find(name) {
         Some(nemesis) if nemesis.real => Ok(nemesis),

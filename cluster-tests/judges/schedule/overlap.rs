@@ -44,7 +44,9 @@ impl ScheduleSpec<'_> {
             own.fault.damages() == Some(Who::One) && !REPAIRS.contains(&own.nemesis.as_str());
         let others = match own.fault {
             _ if !self.simulated => Vec::new(),
-            Fault::Members { .. } if random.random() => self.around_change(&mut own, random),
+            Fault::Members { .. } | Fault::Destroy { .. } if random.random() => {
+                self.around_change(&mut own, random)
+            }
             Fault::OverQuota if random.random() => {
                 own.for_ms = for_ms.max(QUOTA_MS);
                 let begins = at_ms + random.random_range(0..QUOTA_MS / 2);

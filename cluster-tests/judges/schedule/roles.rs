@@ -1,8 +1,10 @@
 //! Binds a fault's roles to nodes when the fault begins.
 
 use super::fault::Who;
+use quorate_fault_injection::links::link_state::LinkStates;
+use rand::RngExt;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 
 /// The role assignment of one fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +17,8 @@ pub struct Roles {
     drawn: Vec<usize>,
     /// The member that [`Who::One`] means, if it isn't drawn.
     target: Option<usize>,
+    /// Replicas that have no role, each with the member whose link faults it shares.
+    neighbors: Vec<(usize, usize)>,
 }
 
 impl Roles {
@@ -33,7 +37,36 @@ impl Roles {
             order,
             drawn,
             target: None,
+            neighbors: Vec::new(),
         }
+    }
+
+    /// Puts most replicas beside a random member, as if in the same rack. A partition then takes them along with that
+    /// member. The other replicas reach every side.
+    #[must_use]
+    pub fn with_replicas(mut self, replicas: &[usize], random: &mut StdRng) -> Self {
+        for &replica in replicas {
+            if random.random_ratio(7, 8) {
+                let member = self.order.choose(random);
+                self.neighbors.extend(member.map(|it| (replica, *it)));
+            }
+        }
+        self
+    }
+
+    /// Extends the faults of the members' links to the replicas beside them.
+    pub fn extend_to_replicas(&self, links: &LinkStates) -> LinkStates {
+        let rack = |member: usize| {
+            let beside = self.neighbors.iter().filter(move |it| it.1 == member);
+            beside.map(|it| it.0).chain([member])
+        };
+        let mut all = LinkStates::clear();
+        for (from, to, link) in links.faulty_links() {
+            for (from, to) in rack(from).flat_map(|a| rack(to).map(move |b| (a, b))) {
+                all.worsen(from, to, link);
+            }
+        }
+        all
     }
 
     /// Keeps these nodes out of the random majority, as long as there are enough others.
@@ -63,6 +96,7 @@ impl Roles {
             drawn: order.clone(),
             order,
             target: None,
+            neighbors: Vec::new(),
         }
     }
 
@@ -144,6 +178,16 @@ mod tests {
             let chosen = [Who::Leader, Who::Follower, Who::One].map(|who| aimed.who(who));
             assert_eq!(chosen, [[2], [4], [4]]);
         }
+    }
+
+    #[test]
+    fn replica_is_cut_off_together_with_its_neighbor() {
+        use quorate_fault_injection::links::link_state::Cut;
+        let mut roles = Roles::in_order(vec![1, 2, 3]);
+        roles.neighbors = vec![(4, 1), (5, 3)];
+        let links = roles.extend_to_replicas(&LinkStates::cut([(1, 2), (1, 3)], Cut::Drop));
+        let cut = Vec::from_iter(links.faulty_links().map(|it| (it.0, it.1)));
+        assert_eq!(cut, [(1, 2), (1, 3), (1, 5), (4, 2), (4, 3), (4, 5)]);
     }
 
     #[test]

@@ -157,6 +157,11 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
     /// Sets the initial cluster of a member that hasn't started yet. `peer_urls` includes the member's own URL.
     fn set_initial_cluster(&mut self, node: usize, peer_urls: &[String]) -> Result<()>;
 
+    /// Makes a member that hasn't started yet ask the members at `peer_urls` to admit it as a replica.
+    fn set_contacts(&mut self, node: usize, _peer_urls: &[String]) -> Result<()> {
+        bail!("n{node}: only Quorate has replicas")
+    }
+
     /// Starts a member that `prepare_member` prepared.
     fn start(&mut self, node: usize) -> BoxFuture<'_, Result<()>>;
 
@@ -165,6 +170,12 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
 
     /// Forgets a member that was removed from the cluster, and kills it if it runs.
     fn retire(&mut self, node: usize) -> BoxFuture<'_, Result<()>>;
+
+    /// Cuts a machine's power just before it is retired, so that its connections go silent. Returns false if this
+    /// cluster can't do that.
+    fn unplug(&mut self, _node: usize) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async { Ok(false) })
+    }
 
     /// Stops all members gracefully. Kills and returns those that are still running after `limit`.
     fn end(&mut self, limit: Duration) -> LocalBoxFuture<'_, Vec<(usize, anyhow::Error)>>;

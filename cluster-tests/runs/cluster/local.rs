@@ -181,6 +181,17 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes a member that hasn't started yet ask the members at `peer_urls` to admit it as a replica.
+    pub fn set_contacts(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
+        let mut arguments = arguments(&self.spec, node, &[], "existing");
+        while let Some(at) = (arguments.iter()).position(|it| it.starts_with("--initial-cluster")) {
+            arguments.drain(at..=at + 1);
+        }
+        arguments.push(format!("--join={}", peer_urls.join(",")));
+        self.member(node)?.set_arguments(arguments);
+        Ok(())
+    }
+
     /// Starts every prepared member with `https` URLs. The cluster's own clients and observers can't reach them.
     pub fn start_with_tls(&mut self) -> Result<()> {
         let all: Vec<usize> = self.nodes().collect();

@@ -123,6 +123,10 @@ impl ControlledCluster for Cluster {
         self.set_initial_cluster(node, peer_urls)
     }
 
+    fn set_contacts(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
+        self.set_contacts(node, peer_urls)
+    }
+
     fn start(&mut self, node: usize) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move { self.member(node)?.start() })
     }

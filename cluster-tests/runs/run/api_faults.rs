@@ -1,5 +1,6 @@
 //! Faults that use the API: membership changes, leadership transfers, slow consumers and large values.
 
+use super::machines::{self, Destruction};
 use super::overload;
 use super::target_cluster::TargetCluster;
 use crate::cluster::local::CLUSTER_TIMEOUT;
@@ -7,6 +8,8 @@ use crate::member_client::MemberClient;
 use crate::workload::client::{ClientContext, Members};
 use anyhow::{Context as _, Result, bail, ensure};
 use lab_judges::namespace;
+use lab_judges::record::recorder::Recorder;
+use lab_judges::record::timeline::Life;
 use lab_judges::schedule::fault::{Change, Fault};
 use lab_judges::schedule::roles::Roles;
 use lab_judges::workload::DEADLINE;
@@ -36,7 +39,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// State that all API faults share.
 #[derive(Clone, Debug)]
-struct Shared {
+pub(super) struct Shared {
     target: Arc<TargetCluster>,
     members: Members,
     /// Members that were removed or are about to be, so their exit is expected.
@@ -142,6 +145,22 @@ impl ApiFaults {
                     finite: true,
                 })
             }
+            Fault::Destroy {
+                machines,
+                cuts_power,
+            } => {
+                *shared.newcomer.lock() = None;
+                let destruction = Destruction {
+                    shared,
+                    recorder: self.context.recorder.clone(),
+                    victims: [roles.quorum(), roles.rest()].concat(),
+                    cuts_power,
+                };
+                Some(ApiFault {
+                    task: tokio::spawn(destruction.run(machines)),
+                    finite: true,
+                })
+            }
             Fault::Transfer { every_ms } => Some(ApiFault {
                 task: tokio::spawn(shared.transfer(Duration::from_millis(every_ms), None)),
                 finite: false,
@@ -242,12 +261,15 @@ impl Shared {
         }
         let id = self.member_id(&url).await?;
         self.ask(MembershipRequest::Promote(id)).await?;
-        self.members.add(node, client_url);
-        self.joined
-            .send(node)
-            .await
-            .context("nobody asks who joined")?;
+        self.announce(node, client_url).await?;
         Ok(node)
+    }
+
+    /// Makes a new member known to the clients and the runner.
+    async fn announce(&self, node: usize, client_url: String) -> Result<()> {
+        self.members.add(node, client_url);
+        let sent = self.joined.send(node).await;
+        sent.context("nobody asks who joined")
     }
 
     /// Removes a member permanently. If `lost` is set, its process is killed first.
@@ -324,7 +346,7 @@ impl Shared {
             let id = status.header.as_ref().map_or(0, |header| header.member_id);
             if status.leader == id {
                 leading = Some((*node, member_client));
-            } else if Some(*node) != except {
+            } else if Some(*node) != except && !status.is_learner {
                 ids.push(id);
             }
         }
@@ -381,6 +403,39 @@ impl Shared {
         std::future::pending::<()>().await;
         drop(open);
         Ok(())
+    }
+
+    /// Destroys a machine. Clients forget it, but no member is told.
+    pub(super) async fn destroy(
+        &self,
+        node: usize,
+        cuts_power: bool,
+        recorder: &Recorder,
+    ) -> Result<()> {
+        let mut cluster = self.target.ours().await.context("not our cluster")?;
+        if cuts_power && cluster.unplug(node).await? {
+            recorder.life(node, Life::PowerCut);
+        }
+        recorder.life(node, Life::Gone);
+        self.members.remove(node);
+        cluster.retire(node).await
+    }
+
+    /// Starts an empty machine, and waits until it has joined and serves.
+    pub(super) async fn add_machine(&self) -> Result<()> {
+        let (node, url) = {
+            let mut cluster = self.target.ours().await.context("not our cluster")?;
+            let node = machines::start_empty(cluster.as_mut()).await?;
+            (node, cluster.client_url(node))
+        };
+        *self.newcomer.lock() = Some(node);
+        let mut client = MemberClient::open(&url, DEADLINE)?;
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
+        while let Err(status) = client.get("/health").await {
+            ensure!(Instant::now() < deadline, "n{node} did not join: {status}");
+            sleep(PAUSE).await;
+        }
+        self.announce(node, url).await
     }
 }
 

@@ -7,11 +7,11 @@ use crate::cluster::store::shell_line;
 use anyhow::{Result, bail, ensure};
 use lab_judges::feature::Feature;
 use lab_judges::record::recording::Recording;
-use lab_judges::schedule::Schedule;
 use lab_judges::schedule::generate::ScheduleSpec;
 use lab_judges::schedule::nemesis::{self, COMBINED, FOR_PROGRAMS};
 use lab_judges::schedule::written;
 pub use lab_judges::schedule::written::duration;
+use lab_judges::schedule::{Replicas, Schedule};
 use lab_judges::workload::Workload;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -34,6 +34,9 @@ pub struct Arguments {
     /// The number of members: 3 or 5.
     #[arg(long, default_value_t = 3)]
     pub nodes: usize,
+    /// The number of replicas that join before the first fault (default: 2 if a fault needs replicas, otherwise 0).
+    #[arg(long, conflicts_with = "schedule", value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(..=4))]
+    pub replicas: Option<usize>,
     /// The workloads to run (default: all).
     #[arg(long, value_enum, value_delimiter = ',')]
     pub workload: Vec<Workload>,
@@ -238,15 +241,27 @@ fn plan_with(arguments: &Arguments, last_act: bool) -> Result<Plan> {
         None if arguments.fault.is_empty() => {
             let nemeses = nemeses(&names, nodes)?;
             let brief = ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses);
-            ScheduleSpec { last_act, ..brief }.schedule()?
+            let replicas = Replicas::of(arguments.replicas, &nemeses)?;
+            ScheduleSpec {
+                replicas,
+                last_act,
+                ..brief
+            }
+            .schedule()?
         }
         None => {
             let total_ms = arguments.time.map_or(0, |_| seconds * 1000);
-            let schedule = written::schedule(&arguments.fault, seed, nodes, total_ms)?;
+            let mut schedule = written::schedule(&arguments.fault, seed, nodes, total_ms)?;
             names = schedule.names();
+            schedule.replicas = Replicas::of(arguments.replicas, &names)?;
             schedule
         }
     };
+    ensure!(
+        schedule.replicas.is_none()
+            || (arguments.cluster == Kind::Quorate && arguments.upgrade_from.is_none()),
+        "replicas need --cluster quorate, without --upgrade-from"
+    );
     let data =
         PathBuf::from("target/partition/data").join(format!("{}-{seed}", std::process::id()));
     Ok(Plan {

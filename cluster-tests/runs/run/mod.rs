@@ -15,6 +15,7 @@
 //! | [`fault_applier`] | applies the active faults to links, processes, disks and clocks |
 //! | `fault_text` | describes a fault's effect on this cluster |
 //! | [`api_faults`] | faults that use the API: membership changes, transfers, slow consumers |
+//! | [`machines`] | machines that die for good, and empty ones that join by themselves |
 //! | `overload` | clients that exceed the quota or a memory limit |
 //! | [`operator`] | disarms the NOSPACE alarm once there is disk space again |
 //! | [`final_state`] | each member's state at the end |
@@ -33,6 +34,7 @@ pub mod fault_applier;
 mod fault_text;
 pub mod final_state;
 pub mod load;
+pub mod machines;
 pub mod matrix;
 pub mod moving;
 pub mod operator;

@@ -140,6 +140,9 @@ impl Plan {
         if self.nodes != 3 {
             add("--nodes", self.nodes.to_string());
         }
+        if let (Some(replicas), None) = (self.schedule.replicas, &self.schedule_file) {
+            add("--replicas", replicas.count.to_string());
+        }
         if self.workloads != usual_workloads(&self.cluster, self.upgrade_from.is_some()) {
             let names: Vec<&str> = self.workloads.iter().map(|w| w.name()).collect();
             add("--workload", names.join(","));

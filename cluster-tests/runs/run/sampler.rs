@@ -190,6 +190,8 @@ fn sample(at: u64, node: usize, boot: u32, seen: &Observation) -> Sample {
         knows_fork: seen.knows_fork,
         relays: seen.relays,
         is_cut_off: seen.is_cut_off,
+        voters: seen.voters.clone(),
+        votes: seen.votes,
         boot,
     }
 }

@@ -1,5 +1,6 @@
 //! The cluster of a run: one that the run controls, or the endpoints of one that it does not.
 
+use super::machines::add_replicas;
 use super::plan::{Kind, Plan};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::endpoints::{self, Endpoints};
@@ -62,6 +63,8 @@ impl TargetCluster {
                 spec.flags.push(CHEAP_PASSWORDS.to_owned());
             }
         }
+        let replicas = plan.schedule.replicas;
+        spec.flags.extend(replicas.iter().flat_map(|it| it.flags()));
         spec.upgrade_from.clone_from(&plan.upgrade_from);
         if let Some(canary) = &plan.canary {
             spec.binary = Some(canary_binary()?);
@@ -73,6 +76,7 @@ impl TargetCluster {
         if store.program != Program::Other {
             cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
         }
+        add_replicas(&mut cluster, replicas.map_or(0, |it| it.count)).await?;
         Ok(Self::of(Box::new(cluster)))
     }
 

@@ -27,6 +27,7 @@ fn case(faults: u64, nodes: usize) -> Case {
         schedule: Schedule {
             seed: 1,
             nodes,
+            replicas: None,
             steps: (0..faults).map(step).collect(),
             traps: Vec::new(),
             last_act: Some(last_act),

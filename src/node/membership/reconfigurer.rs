@@ -7,6 +7,7 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::env::Clock;
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
+use quorate_base::witness::{self, Fact};
 use quorate_raft::{
     ChangeFailure, Consensus, LostVote, Member, MemberNode, MembershipChange, Role, Status,
 };
@@ -127,6 +128,9 @@ impl Reconfigurer {
             reached("vote-swapping");
         }
         let (verb, id, peer_urls) = describe(&change);
+        if is_automatic && let Reconfiguration::Swap { old: member, .. } = change {
+            witness::note(Fact::Demoting { member });
+        }
         // Look up the name now, because it is no longer known after a removal.
         let name = Some(self.consensus.name_of(id)).filter(|name| !name.is_empty());
         let changed = self.consensus.change_membership(seen, what);

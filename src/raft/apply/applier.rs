@@ -30,6 +30,7 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::NodeId;
+use quorate_base::witness::{self, Fact};
 use quorate_store::state_machine::{self, Awaited, Entry as StateEntry, EntryBody, StateMachine};
 use quorate_store::storage::Failure;
 use quorate_store::watch::Hub;
@@ -291,6 +292,10 @@ fn state_entry(
         EntryPayload::Blank => EntryBody::Blank,
         EntryPayload::Normal(batch) => EntryBody::Commands(batch.0),
         EntryPayload::Membership(membership) => {
+            for member in membership.voter_ids() {
+                let index = position.index;
+                witness::note(Fact::Voter { index, member });
+            }
             let before = members.take().map_or_else(before, Ok)?;
             let now = members.insert(ids(&membership));
             EntryBody::Membership {

@@ -6,6 +6,7 @@ use super::first_commit;
 use super::links::BrokenLinks;
 use super::repairs::Repairs;
 use crate::judge::liveness;
+use crate::judge::voters::{Quorums, Voters};
 use crate::record::recording::Recording;
 use crate::record::request::{DEADLINE, Kind, Request};
 use crate::record::timeline::{Life, Sample, Window};
@@ -100,14 +101,19 @@ pub(super) fn all(recording: &Recording, repairs: &Repairs) -> Vec<Excuse> {
     let links = recording.links.iter().map(|it| it.at);
     let lives = recording.lives.iter().map(|it| it.at);
     let changes = windows.chain(links).chain(lives).chain(repairs.changes());
-    let changes: BTreeSet<u64> = changes.collect();
+    let mut changes: BTreeSet<u64> = changes.collect();
+    for &at in &changes {
+        excuses.push(Excuse::of_requests(at, at + settling(recording, at)));
+    }
+    // A vote that moves can make or break a majority. But clients must not notice the move itself, so it gets no
+    // settling time.
+    changes.extend(Voters::of(recording).changes().iter().map(|it| it.at));
     let ends = changes
         .iter()
         .copied()
         .skip(1)
         .chain([recording.about.stopped]);
     for (from, to) in changes.iter().copied().zip(ends) {
-        excuses.push(Excuse::of_requests(from, from + settling(recording, from)));
         // After the fault, members may need time to restart and to resolve each other's names.
         let aftermath = lasting(recording, to).map(|it| it.fault.aftermath_ms() * 1000);
         let recovery = settling(recording, to) + liveness::START + aftermath.max().unwrap_or(0);
@@ -277,6 +283,7 @@ fn fastest_majority(
         .filter_map(|node| Some((*node, delay(*node)?)));
     let able: Vec<(usize, u64)> = able.collect();
     let links = BrokenLinks::at(recording, at);
+    let quorums = Quorums::at(recording, &request.members, at);
     let delays = (0..1_usize << able.len()).filter_map(|set| {
         let chosen = || {
             able.iter()
@@ -284,7 +291,7 @@ fn fastest_majority(
                 .filter(|(bit, _)| set >> bit & 1 == 1)
                 .map(|it| it.1)
         };
-        let is_majority = chosen().count() > request.members.len() / 2;
+        let is_majority = quorums.is_among(&Vec::from_iter(chosen().map(|it| it.0)));
         let is_connected = chosen().all(|a| chosen().all(|b| links.connects(a.0, b.0)));
         chosen()
             .map(|it| it.1)

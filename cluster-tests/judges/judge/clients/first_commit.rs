@@ -5,6 +5,7 @@
 
 use super::excuses::life;
 use super::links::{BrokenLinks, is_thin};
+use crate::judge::voters::Quorums;
 use crate::record::recording::Recording;
 use crate::record::timeline::{Life, Sample, Window};
 use crate::schedule::fault::Fault;
@@ -59,5 +60,6 @@ fn needs_thin_link(recording: &Recording, leader: &Sample) -> bool {
             && links.connects(leader.node, **node)
             && !is_thin(recording, leader.node, **node, at)
     };
-    members.iter().filter(is_quick).count() <= members.len() / 2
+    let quick = Vec::from_iter(members.iter().filter(is_quick).copied());
+    !Quorums::at(recording, members, at).is_among(&quick)
 }

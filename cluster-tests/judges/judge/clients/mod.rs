@@ -13,6 +13,7 @@ pub(super) use excuses::{life as life_at, needs_snapshot};
 
 use super::finding::{Finding, Violation};
 use super::liveness::seconds;
+use super::voters::Quorums;
 use crate::record::recording::Recording;
 use crate::record::request::{Kind, Request};
 use crate::record::timeline::{Life, Window};
@@ -82,8 +83,9 @@ fn was_isolated(recording: &Recording, request: &Request, node: usize) -> bool {
             let reached = request
                 .members
                 .iter()
-                .filter(|other| runs(**other) && links.connects(node, **other));
-            reached.count() <= request.members.len() / 2
+                .copied()
+                .filter(|other| runs(*other) && links.connects(node, *other));
+            !Quorums::at(recording, &request.members, at).is_among(&Vec::from_iter(reached))
         })
 }
 
@@ -101,10 +103,16 @@ fn awaited_distant_election(recording: &Recording, request: &Request, node: usiz
     let reached = (request.members.iter()).filter(|it| {
         life_at(recording, **it, at) <= Life::Slowed(100) && links.connects(node, **it)
     });
-    let mut trips = Vec::from_iter(reached.map(|it| links::round_trip(recording, node, *it, at)));
+    let mut trips =
+        Vec::from_iter(reached.map(|it| (links::round_trip(recording, node, *it, at), *it)));
     trips.sort_unstable();
+    let (quorums, mut nearest) = (Quorums::at(recording, &request.members, at), Vec::new());
+    let last_needed = trips.iter().find(|(_, other)| {
+        nearest.push(*other);
+        quorums.is_among(&nearest)
+    });
     nearby.map(|it| it.leader).max() == Some(0)
-        && trips.get(request.members.len() / 2).is_some_and(|trip| {
+        && last_needed.is_some_and(|(trip, _)| {
             *trip > 0 && 5 * trip + recording.election_timeout_us() > excuses::LEADERLESS_MAX
         })
 }

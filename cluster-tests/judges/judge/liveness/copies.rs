@@ -2,6 +2,7 @@
 
 use super::happened;
 use crate::judge::clients::needs_snapshot;
+use crate::judge::voters::Voters;
 use crate::record::recording::Recording;
 use crate::record::timeline::{Sample, Window};
 use crate::schedule::fault::{Fault, Store, Who};
@@ -51,11 +52,14 @@ pub fn lost_copies(recording: &Recording) -> Option<LostCopies> {
         .filter_map(last)
         .partition(|it| damage.struck.contains(&it.node) && !is_repaired(it));
     let newest_intact = intact.iter().map(|it| it.last_log.max(it.applied)).max();
-    let repaired = damage.struck.len() - damaged.len();
+    let voters = Voters::of(recording);
+    let votes = |node: &&usize| voters.includes(**node, damage.began);
+    let still_damaged = damaged.iter().map(|it| &it.node).filter(votes).count();
+    let repaired = damage.struck.iter().filter(votes).count() - still_damaged;
     // Decide from the members that the fault hit. The number of sampled members isn't the cluster's size, because
     // members may have joined and left.
     let is_majority = match damage.fault {
-        Fault::Damage { who: Who::All, .. } => damaged.len() > repaired,
+        Fault::Damage { who: Who::All, .. } => still_damaged > repaired,
         _ => !damaged.is_empty() && repaired == 0,
     };
     let needed_index = damaged.iter().map(|it| it.purged).min()?;
@@ -84,8 +88,8 @@ pub fn time_without_copy(recording: &Recording) -> Option<Range<u64>> {
             }
         )
     })?;
-    let mut repaired = Vec::new();
-    for node in &damage.struck {
+    let (voters, mut repaired) = (Voters::of(recording), Vec::new());
+    for node in (damage.struck.iter()).filter(|it| voters.includes(**it, damage.began)) {
         let mut own = recording.samples.iter().filter(|it| it.node == *node);
         let repair = own
             .clone()
@@ -106,7 +110,9 @@ pub(super) fn spares_no_copy(recording: &Recording, window: &Window) -> bool {
     let samples = recording.samples.iter().filter(|it| {
         (window.began..window.ended).contains(&it.at) && !window.struck.contains(&it.node)
     });
-    let spared = BTreeSet::from_iter(samples.clone().map(|it| it.node));
+    let mut spared = BTreeSet::from_iter(samples.clone().map(|it| it.node));
+    let voters = Voters::of(recording);
+    spared.retain(|it| voters.includes(*it, window.began));
     let (behind, current): (Vec<usize>, Vec<usize>) = spared
         .into_iter()
         .partition(|node| needs_snapshot(recording, *node, window.began));

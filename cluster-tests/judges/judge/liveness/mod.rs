@@ -194,8 +194,10 @@ fn is_still_starting(recording: &Recording, window: &Window) -> bool {
         samples.any(|it| it.node == node && (since..=window.began).contains(&it.at))
     };
     happened(recording).any(|earlier| {
-        matches!(earlier.fault, Fault::Kill { .. } | Fault::PowerCut { .. })
-            && (earlier.ended..earlier.ended + START).contains(&window.began)
+        matches!(
+            earlier.fault,
+            Fault::Kill { .. } | Fault::PowerCut { .. } | Fault::Stutter { .. }
+        ) && (earlier.ended..earlier.ended + START).contains(&window.began)
             && earlier
                 .struck
                 .iter()

@@ -2,6 +2,7 @@
 
 use super::{START, bound, happened};
 use crate::judge::clients::life_at;
+use crate::judge::voters::Voters;
 use crate::record::recording::Recording;
 use crate::record::timeline::{Life, Window};
 use crate::schedule::fault::{Fault, Scope, Store};
@@ -22,8 +23,10 @@ pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
         let own = samples.filter(|it| it.node == node && during.contains(&it.at));
         own.map(|it| it.last_log).max()
     };
-    nodes.saturating_sub(window.struck.len() + usize::from(chokes_leader(&window.fault)) + 1)
-        <= nodes / 2
+    let voters = Voters::of(recording);
+    let votes = |node: &&usize| voters.includes(**node, window.began);
+    let struck = window.struck.iter().filter(votes).count();
+    nodes.saturating_sub(struck + usize::from(chokes_leader(&window.fault)) + 1) <= nodes / 2
         && happened(recording).any(|loss| {
             matches!(
                 loss.fault,
@@ -34,7 +37,7 @@ pub(super) fn needs_lost_log(recording: &Recording, window: &Window) -> bool {
                     }
             ) && (loss.ended..loss.ended + bound(loss, recording.election_timeout_us()))
                 .contains(&window.began)
-                && loss.struck.iter().any(|node| {
+                && loss.struck.iter().filter(votes).any(|node| {
                     !window.struck.contains(node)
                         && log_end(*node, loss.ended..window.began) < log_end(*node, 0..loss.began)
                 })
@@ -83,7 +86,9 @@ fn forked(recording: &Recording, loss: &Window, node: usize) -> bool {
     let mut others: BTreeSet<usize> = samples.iter().map(|it| it.node).collect();
     others.retain(|it| *it != node && log_end(*it, loss.ended) >= log_end(node, loss.began));
     let nodes = recording.about.nodes;
-    nodes.saturating_sub(others.len()) > nodes / 2
+    let voters = Voters::of(recording);
+    let voting = others.iter().filter(|it| voters.includes(**it, loss.began));
+    nodes.saturating_sub(voting.count()) > nodes / 2
         && others
             .iter()
             .all(|other| was_out_of_reach(recording, *other, node, &(loss.ended..fork.at)))

@@ -153,6 +153,14 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
                 world.worsen_life(node, Life::Paused);
             }
         }
+        Fault::Stutter { pause_ms, run_ms } => {
+            world.worsen_life(roles.follower(), Life::Down);
+            if elapsed_ms % (pause_ms + run_ms).max(1) >= *run_ms {
+                for node in roles.others() {
+                    world.worsen_life(*node, Life::Paused);
+                }
+            }
+        }
         Fault::RollingRestart => {
             let turn = (length_ms / roles.members().len() as u64).max(1);
             let at = usize::try_from(elapsed_ms / turn).unwrap_or(usize::MAX);
@@ -199,6 +207,7 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         Fault::Bounce { delay_ms } => world.links = distant_follower(*delay_ms, roles),
         // These faults are injected through API calls or files.
         Fault::Members { .. }
+        | Fault::Destroy { .. }
         | Fault::Transfer { .. }
         | Fault::SlowConsumers { .. }
         | Fault::Defragment
@@ -207,6 +216,7 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         | Fault::DamageRunning { .. }
         | Fault::Nothing => {}
     }
+    world.links = roles.extend_to_replicas(&world.links);
     Ok(world)
 }
 

@@ -25,6 +25,7 @@ use crate::workload::client::ClientContext;
 use crate::workload::{observer, watcher};
 use anyhow::{Context as _, Result};
 use lab_judges::judge::liveness::RECOVERS_WITHIN;
+use lab_judges::judge::voters::Voters;
 use lab_judges::record::timeline::Window;
 use lab_judges::schedule::effect::{World, effect};
 use lab_judges::schedule::fault::{Change, Fault, Who};
@@ -139,6 +140,7 @@ pub struct ScheduleRunner {
     roll_call: JoinSet<()>,
     /// Whether the last act has yet to ask `doctor`.
     trusts_doctor: bool,
+    has_replicas: bool,
     has_called_stragglers: bool,
     lulls: Lulls,
     /// Notified when a trap springs.
@@ -169,6 +171,7 @@ impl ScheduleRunner {
             time_unit_ms: None,
             roll_call: JoinSet::new(),
             trusts_doctor: false,
+            has_replicas: false,
             has_called_stragglers: false,
             lulls: Lulls::default(),
             sprung: Arc::default(),
@@ -200,6 +203,7 @@ impl ScheduleRunner {
         watchers: &mut JoinSet<()>,
         progress: &mut dyn Progress,
     ) -> bool {
+        self.has_replicas = schedule.replicas.is_some();
         let mut clock = Clock::start();
         let mut steps = schedule.steps.iter().enumerate().peekable();
         let mut last_act = schedule.last_act.as_ref();
@@ -419,23 +423,40 @@ impl ScheduleRunner {
         }
     }
 
+    /// Splits the nodes into voters and replicas.
+    fn by_role(&self, nodes: &[usize]) -> (Vec<usize>, Vec<usize>) {
+        let notes = self.context.recorder.notes();
+        let voters = Voters::sampled(if self.has_replicas {
+            &notes.samples
+        } else {
+            &[]
+        });
+        nodes.iter().partition(|it| voters.includes(**it, u64::MAX))
+    }
+
     async fn begin(&mut self, number: usize, step: &Step, leader_timeout: Duration) {
         let known = self.leader.wait_for(|now| now.leader.is_some());
         // If no leader appears in time, the fault targets another member instead.
         let leader = tokio::time::timeout(leader_timeout, known).await;
         let leader = leader.ok().and_then(Result::ok).and_then(|now| now.leader);
         let nodes = self.target.nodes().await;
+        let (voters, replicas) = self.by_role(&nodes);
         let newcomer = self.api_faults.newcomer();
         let target = newcomer
             .filter(|_| step.nemesis == AT_NEWCOMER)
             .or_else(|| {
                 let followers =
-                    Vec::from_iter(nodes.iter().copied().filter(|it| Some(*it) != leader));
+                    Vec::from_iter(voters.iter().copied().filter(|it| Some(*it) != leader));
                 let needed = recovery::needed_follower(&self.context.recorder.notes(), &followers);
                 needed.filter(|_| step.fault.damages() == Some(Who::One))
             });
+        let roles = match step.fault.targets_voters() && !voters.is_empty() {
+            true => Roles::new(leader, &voters, &mut self.random)
+                .with_replicas(&replicas, &mut self.random),
+            false => Roles::new(leader, &nodes, &mut self.random),
+        };
         // A damaged member may begin a repair at any time, so the majority must not depend on it.
-        let roles = Roles::new(leader, &nodes, &mut self.random)
+        let roles = roles
             .excluding_from_quorum(|node| self.damaged.contains_key(&node))
             .aimed_at(target);
         let mut window = self.window(number, step, leader);

@@ -25,7 +25,9 @@ impl ScheduleRunner {
             let leader = self.leader.borrow().leader.filter(|it| order.contains(it));
             order.retain(|it| *it != node);
             order.shuffle(&mut self.random);
-            order.insert(0, node);
+            // Voters come first, so that a majority of the members includes a majority of the voters.
+            let (voters, replicas) = self.by_role(&order);
+            let order = [vec![node], voters, replicas].concat();
             let roles = Roles::in_order(order);
             let every_ms = trap.down_ms / 2;
             let transfers = trap.changes_term.then_some(Fault::Transfer { every_ms });
