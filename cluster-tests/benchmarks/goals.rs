@@ -251,4 +251,25 @@ pub const GOALS: &[Goal] = &[
     goal(33, "get:100, CPU", ANY, TimesAtMost(0.33)),
     goal(33, "get:1000, CPU", ANY, TimesAtMost(0.33)),
     goal(33, "renewal:100, CPU", ANY, TimesAtMost(0.33)),
+    goal(34, "12 idle replicas, CPU ratio", ANY, AtMost(5.0)),
+    goal(34, "12 idle replicas, network ratio", ANY, AtMost(5.0)),
+    goal(
+        35,
+        "10,000 watchers on replicas, leader ratio",
+        ANY,
+        AtMost(0.1),
+    ),
+    goal(
+        36,
+        "one replica frozen and one joining, p99 ratio",
+        ANY,
+        AtMost(1.2),
+    ),
+    goal(37, "swap at 2 GB, after the timeout", ANY, AtMost(1.0)),
+    goal(
+        38,
+        "adding a member to 200 MB, servers",
+        ANY,
+        TimesAtMost(0.5),
+    ),
 ];

@@ -52,14 +52,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         is_serving.set(true);
         serving.map(|()| start.elapsed())
     };
-    let load = async {
-        let mut all = Outcome::new()?;
-        while !is_serving.get() {
-            all.add(&puts(&connections, SLICE).await?)?;
-        }
-        anyhow::Ok(all)
-    };
-    let (meanwhile, took) = tokio::join!(load, serving);
+    let (meanwhile, took) = tokio::join!(puts_until(&connections, &is_serving), serving);
     let took = took?.as_secs_f64();
     let rate = approximate(BYTES) / 1e6 / took;
     let mut add =
@@ -86,6 +79,17 @@ pub(super) async fn puts(connections: &[Connection], duration: Duration) -> Resu
         .await?
         .outcome
         .ensure_no_errors()
+}
+
+pub(super) async fn puts_until(
+    connections: &[Connection],
+    is_done: &Cell<bool>,
+) -> Result<Outcome> {
+    let mut all = Outcome::new()?;
+    while !is_done.get() {
+        all.add(&puts(connections, SLICE).await?)?;
+    }
+    Ok(all)
 }
 
 /// Adds and starts a member. Returns its number.

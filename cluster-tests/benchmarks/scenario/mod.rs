@@ -23,6 +23,7 @@ mod million;
 mod overload;
 mod pages;
 mod repair;
+mod replicas;
 mod secured;
 mod sizing;
 mod steady;
@@ -84,6 +85,9 @@ pub enum Scenario {
     Distance,
     /// Idle and lightly loaded clusters, with both systems running at once (row 33). Runs only if it is named.
     Light,
+    /// Idle replicas, watchers on replicas, a replica that joins or takes a vote, and the cost of adding a member (rows 34
+    /// to 38). Runs only if it is named.
+    Replicas,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
     Crowd,
     /// A million keys or 125 MB changed by one call, on members with 256 MiB. Runs only if it is named.
@@ -129,7 +133,12 @@ impl Scenario {
     pub fn runs_once(self) -> bool {
         matches!(
             self,
-            Self::Join | Self::Repair | Self::Growth | Self::Sizing | Self::ControlPlane
+            Self::Join
+                | Self::Repair
+                | Self::Replicas
+                | Self::Growth
+                | Self::Sizing
+                | Self::ControlPlane
         )
     }
 
@@ -180,6 +189,7 @@ impl Scenario {
             Self::HugeChanges => huge_changes::measure(setup).await,
             Self::Sizing => sizing::measure(setup).await,
             Self::Repair => repair::measure(setup).await,
+            Self::Replicas => Box::pin(replicas::measure(setup)).await,
             Self::Archive => archive::measure(setup).await,
         };
         Ok(vec![figures?])
