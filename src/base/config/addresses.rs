@@ -2,6 +2,7 @@
 
 use super::error::ConfigError;
 use super::given::Given;
+use super::joining::is_joining;
 use super::tls::{Listening, TlsSettings};
 use super::urls::{self, CheckedUrl};
 use std::collections::BTreeMap;
@@ -57,7 +58,7 @@ impl Addresses {
                 .trim()
                 .eq_ignore_ascii_case("existing");
         let mut outdated = None;
-        if is_given("initial-cluster") {
+        if is_given("initial-cluster") && !is_joining(given) {
             let listed =
                 parse_cluster(given.text_or("initial-cluster", ""), joins).and_then(|cluster| {
                     initial_cluster = cluster;

@@ -8,11 +8,13 @@ use super::corruption;
 use super::discovery;
 use super::error::ConfigError;
 use super::given::Given;
+use super::joining;
 use super::logging;
 use super::paths;
 use super::tls;
 use super::{
-    AutoCompaction, ClusterState, Config, Keepalive, MemoryLimit, REQUEST_BYTES_MAX, parse_duration,
+    AutoCompaction, ClusterState, Config, Discovery, Keepalive, MemoryLimit, REQUEST_BYTES_MAX,
+    parse_duration,
 };
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -66,6 +68,7 @@ impl Default for Config {
     }
 }
 
+#[expect(clippy::too_many_lines, reason = "one line for each setting")]
 pub(super) fn config(
     given: &mut Given,
     has_member: &dyn Fn(&Path) -> bool,
@@ -77,6 +80,7 @@ pub(super) fn config(
     let addresses = Addresses::read(given, &name, is_restart, &client_tls, &peer_tls)?;
     let (heartbeat_ms, election_ms) = timers(given)?;
     let log_outputs = logging::outputs(given)?;
+    let (discovery, initial_cluster_state) = first_start(given, is_restart)?;
     Ok(Config {
         name,
         data_dir,
@@ -89,8 +93,11 @@ pub(super) fn config(
         advertise_client_urls: addresses.advertise_client,
         advertise_peer_urls: addresses.advertise_peer,
         initial_cluster: addresses.initial_cluster,
-        discovery: discovery::discovery(given, is_restart)?,
-        initial_cluster_state: cluster_state(given.get("initial-cluster-state"))?,
+        discovery,
+        initial_cluster_state,
+        join: joining::urls(given, is_restart)?,
+        allow_join: joining::allowed(given),
+        remove_after: joining::remove_after(given)?,
         looks_for_cluster: false,
         stateful_set: None,
         initial_cluster_token: given
@@ -149,9 +156,25 @@ pub(super) fn config(
         force_new_cluster: given.is_on("force-new-cluster", false),
         take_over_etcd: given.is_on("take-over-etcd", false),
         etcd_wal_dir: etcd_wal_dir(given),
-        root_password: None,
+        root_password: joining::root_password(given)?,
         peer_dial: parse_peer_dial(given.get("peer-dial").unwrap_or(""))?,
     })
+}
+
+/// `--join` overrides the flags that describe the initial cluster, so that a founder's settings need only one more line
+/// to replace it.
+fn first_start(
+    given: &mut Given,
+    is_restart: bool,
+) -> Result<(Option<Discovery>, ClusterState), ConfigError> {
+    if joining::is_joining(given) {
+        return Ok((None, ClusterState::Existing));
+    }
+    let discovery = discovery::discovery(given, is_restart)?;
+    Ok((
+        discovery,
+        cluster_state(given.get("initial-cluster-state"))?,
+    ))
 }
 
 /// etcd's WAL directory, which is read only when taking over from an etcd member. Quorate's own log is always in the

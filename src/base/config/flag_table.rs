@@ -281,6 +281,11 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { form: Switch, default: "false", help: "found an empty cluster although the archive has data or cannot be written to; works once", ..own("archive-start-empty", "QUORATE_ARCHIVE_START_EMPTY") },
     Flag { help: "start although a restored cluster or the archive has newer data; takes the codes that the waiting member prints", ..own("keep-own-data", "QUORATE_KEEP_OWN_DATA") },
     Flag { form: Switch, default: "false", help: "replace the etcd member whose data is in --data-dir, keeping all its data", ..own("take-over-etcd", "QUORATE_TAKE_OVER_ETCD") },
+    Flag { form: List, help: "peer URLs of a running cluster, which this member joins as a replica if it has no data", ..own("join", "QUORATE_JOIN") },
+    Flag { form: Switch, default: "false", help: "admit members that use --join, if they have a peer certificate or know root's password", ..own("allow-join", "QUORATE_ALLOW_JOIN") },
+    Flag { form: Duration, default: "24h", help: "with --allow-join: how long a replica can be silent before it is removed; 0 disables", ..own("remove-after", "QUORATE_REMOVE_AFTER") },
+    Flag { help: "file with root's password: turns on authentication at the first start, and lets members without peer certificates join", ..own("root-password-file", "QUORATE_ROOT_PASSWORD_FILE") },
+    Flag { form: Switch, default: "false", ..own("allow-unproven-join", "QUORATE_ALLOW_UNPROVEN_JOIN") },
     own("peer-dial", "QUORATE_PEER_DIAL"),
     own("nameserver", "QUORATE_NAMESERVER"),
 ]

@@ -9,7 +9,7 @@
 //! | [`given`] | the collected values, as text for each flag |
 //! | [`checked`] [`error`] | validate the text, and produce a [`Config`] or a one-sentence error |
 //! | [`addresses`] | validates the URLs and the initial cluster |
-//! | [`archive`] [`auth_token`] [`browsers`] [`corruption`] [`discovery`] [`logging`] [`tls`] | validate their own flags |
+//! | [`archive`] [`auth_token`] [`browsers`] [`corruption`] [`discovery`] [`joining`] [`logging`] [`tls`] | validate their own flags |
 //! | [`intended_dir`] | finds the data directory in invalid settings |
 //! | [`described`] | describes the flags for man pages and completions |
 //! | [`urls`] [`go_duration`] [`go_number`] | etcd's syntax for URLs, durations and numbers |
@@ -17,7 +17,7 @@
 //! | [`paths`] [`unknown_variables`] | detect stray characters in paths, and mistyped variable names |
 //! | [`security`] | stops a start that would ignore a security setting |
 //!
-//! This module uses the disk only to read the configuration file and to check whether a suspicious path exists. It uses
+//! This module uses the disk only to read the configuration file and root's password, and to check whether a suspicious path exists. It uses
 //! the network only to resolve names, when it must compare two URLs that are spelled differently.
 
 mod addresses;
@@ -36,6 +36,7 @@ mod given;
 mod go_duration;
 mod go_number;
 mod intended_dir;
+mod joining;
 mod logging;
 mod paths;
 mod security;
@@ -65,6 +66,7 @@ pub use flags::{CommandLine, Start, read};
 pub use go_duration::{duration_text, parse_duration};
 #[doc(hidden)]
 pub use intended_dir::intended_data_dir;
+pub use joining::AllowJoin;
 pub use logging::{LogFormat, LogOutput};
 #[doc(hidden)]
 pub use settings_file::{variable_of_field, variables_of_file};
@@ -134,6 +136,12 @@ pub struct Config {
     /// How to find the initial members if `initial_cluster` doesn't list them.
     pub discovery: Option<Discovery>,
     pub initial_cluster_state: ClusterState,
+    /// The peer URLs at which a member without data asks to join a running cluster. If there are any, it doesn't use
+    /// the three fields above.
+    pub join: Vec<String>,
+    pub allow_join: AllowJoin,
+    /// How long a replica can be silent before a leader that admits newcomers removes it. Zero means forever.
+    pub remove_after: Duration,
     /// Whether a member without data first checks if the cluster is already running, and joins it if so. Members that
     /// are all started from the same template can't know in advance whether it is. No flag sets this.
     pub looks_for_cluster: bool,
@@ -214,8 +222,8 @@ pub struct Config {
     pub cors: Vec<String>,
     /// The host names that are accepted over plain HTTP. Empty allows all.
     pub host_whitelist: Vec<String>,
-    /// If set, the user `root` is created and authentication is enabled before the first client is admitted. Only a
-    /// container's environment sets this, not a flag.
+    /// If set, the user `root` is created and authentication is enabled before the first client is admitted. Without
+    /// peer certificates, it is also a newcomer's proof that it is allowed to join.
     pub root_password: Option<Secret>,
     pub log_level: String,
     pub log_format: LogFormat,

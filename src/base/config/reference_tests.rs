@@ -37,6 +37,9 @@ fn meaning(flag: &Flag) -> String {
 fn hidden_meaning(name: &str) -> &'static str {
     match name {
         "discovery" => "rejected at a first start, because etcd has also removed v2 discovery",
+        "allow-unproven-join" => {
+            "for tests: admit any process that reaches the peer port and uses --join"
+        }
         "peer-dial" => "for tests: URL=host:port pairs that redirect connections to peer URLs",
         "nameserver" => "for tests: IP:port of the name server for --discovery-srv",
         _ => panic!("--{name} is hidden from --help, so describe it here"),

@@ -12,7 +12,7 @@ const SETTINGS: &[&str] = &[
     "peer-cert-file", "peer-key-file", "peer-client-cert-auth", "peer-client-cert-file", "peer-client-key-file",
     "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname", "peer-trusted-ca-file", "peer-auto-tls",
     "cipher-suites", "tls-min-version", "tls-max-version", "cors", "host-whitelist", "enable-grpc-gateway", "ui",
-    "auth-token", "auth-token-ttl", "bcrypt-cost", "audit-log", "archive-key-file",
+    "auth-token", "auth-token-ttl", "bcrypt-cost", "audit-log", "archive-key-file", "root-password-file",
     "discovery-insecure-transport", "discovery-cert", "discovery-key", "discovery-cacert", "discovery-user",
     "discovery-password",
 ];

@@ -871,6 +871,34 @@ peer-transport-security: {trusted-ca-file: /ca.pem, skip-client-san-verification
 }
 
 #[test]
+fn join_overrides_the_initial_cluster_and_needs_an_own_url() {
+    let join = "--join=http://b:2380,http://a:2380";
+    let joining = config(&[
+        join,
+        "--initial-advertise-peer-urls=http://c:2380",
+        "--initial-cluster=a=http://a:2380",
+        "--initial-cluster-state=new",
+    ]);
+    assert_eq!(joining.join, ["http://a:2380", "http://b:2380"]);
+    assert_eq!(joining.initial_cluster.len(), 1);
+    assert_eq!(joining.initial_cluster_state, ClusterState::Existing);
+    assert_eq!(joining.allow_join, AllowJoin::No);
+    assert!(sentence(&[join]).0.contains("needs --initial-advertise"));
+    let own = "--initial-advertise-peer-urls=http://c:2380";
+    assert!(sentence(&["--join=a", own]).0.contains("join"));
+}
+
+#[test]
+fn root_password_is_the_first_line_of_its_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let flag = format!("--root-password-file={}", file.path().display());
+    assert!(sentence(&[&flag]).0.contains("empty"));
+    std::fs::write(&file, "s3 cret\r\n").unwrap();
+    let password = Some(Secret("s3 cret".to_owned()));
+    assert_eq!(config(&[&flag]).root_password, password);
+}
+
+#[test]
 fn only_one_bootstrap_method_can_be_set() {
     let discovery = |line: &[&str]| config(line).discovery;
     assert_eq!(discovery(&[]), None);

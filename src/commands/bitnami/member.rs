@@ -65,7 +65,7 @@ impl MemberSettings {
 
     /// Applies the settings that have no flag. Returns a warning if that overrides a setting.
     pub fn complete(&self, config: &mut Config) -> Option<String> {
-        config.root_password.clone_from(&self.root_password);
+        config.root_password = self.root_password.clone().or(config.root_password.take());
         // A StatefulSet's pod finds its cluster through the StatefulSet, so it needs no other discovery.
         config.looks_for_cluster = self.stateful_set.is_none();
         config.stateful_set.clone_from(&self.stateful_set);

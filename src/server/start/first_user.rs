@@ -49,10 +49,10 @@ pub async fn warn_if_different(node: &Node, password: &Secret, data_dir: &Path) 
         Ok(false) => {
             tracing::warn!(
                 command = command(&Target::admin_socket(data_dir), ["user", "passwd", "root"]),
-                "ETCD_ROOT_PASSWORD is not root's password, and logins with it will fail. The \
-                 cluster keeps the password that is stored with its data. Set the variable to that \
-                 password, or change root's by running this command in the member's container, \
-                 which needs no login"
+                "the password in --root-password-file or ETCD_ROOT_PASSWORD is not root's password, \
+                 and logins with it will fail. The cluster keeps the password that is stored with its \
+                 data. Set it to that password, or change root's by running this command next to the \
+                 member, which needs no login"
             );
         }
         Err(error) => {
