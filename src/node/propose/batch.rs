@@ -106,6 +106,7 @@ fn outlives_leader(command: &Command) -> bool {
         | Command::RaiseLevel { .. }
         | Command::AgeTokens { .. }
         | Command::PublishMember(_)
+        | Command::MarkLapsed { .. }
         | Command::ClaimMember { .. } => false,
     }
 }

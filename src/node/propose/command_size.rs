@@ -21,6 +21,7 @@ pub(super) fn command_bytes(command: &Command) -> usize {
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::Alarm(_)
+            | Command::MarkLapsed { .. }
             | Command::ClaimMember { .. }
             | Command::Downgrade { .. }
             | Command::RaiseLevel { .. } => 0,
@@ -57,6 +58,7 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::Compact { .. }
         | Command::LeaseGrant { .. }
         | Command::PublishMember(_)
+        | Command::MarkLapsed { .. }
         | Command::ClaimMember { .. }
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }

@@ -36,6 +36,7 @@ fn longest_stored(command: &Command) -> Option<usize> {
         | Command::LeaseCheckpoint { .. }
         | Command::Alarm(_)
         | Command::PublishMember(_)
+        | Command::MarkLapsed { .. }
         | Command::ClaimMember { .. }
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }

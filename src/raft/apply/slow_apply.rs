@@ -57,6 +57,7 @@ fn kind(command: &Command) -> &'static str {
         Command::LeaseRevoke { .. } => "lease_revoke",
         Command::LeaseCheckpoint { .. } => "lease_checkpoint",
         Command::ClaimMember { .. } => "claim_member",
+        Command::MarkLapsed { .. } => "mark_lapsed",
         Command::Alarm(_) => "alarm",
         Command::Downgrade { .. } => "downgrade_info_set",
         Command::RaiseLevel { .. } => "cluster_version_set",

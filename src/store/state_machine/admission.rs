@@ -42,6 +42,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::LeaseRevoke { .. } => true,
         Command::LeaseCheckpoint { .. }
         | Command::PublishMember(_)
+        | Command::MarkLapsed { .. }
         | Command::ClaimMember { .. }
         | Command::Alarm(_)
         | Command::Downgrade { .. }
@@ -71,6 +72,7 @@ pub fn cost(command: &Command) -> u64 {
         | Command::SetUndoRetention { .. }
         | Command::DropHistory { .. }
         | Command::PublishMember(_)
+        | Command::MarkLapsed { .. }
         | Command::ClaimMember { .. }
         | Command::Alarm(_)
         | Command::Downgrade { .. }

@@ -388,6 +388,10 @@ fn carry_out(
             txn.publish_member(member)?;
             Outcome::Published
         }
+        Command::MarkLapsed { node, has_lapsed } => {
+            txn.mark_lapsed(node, has_lapsed)?;
+            Outcome::Published
+        }
         Command::ClaimMember { node, incarnation } => {
             txn.claim_member(node, incarnation)?;
             Outcome::Claimed

@@ -48,6 +48,12 @@ pub enum Command {
         node: NodeId,
         incarnation: u64,
     },
+    /// Records, right before a member is removed, whether that is only because it has been silent. Its machine is then
+    /// allowed to join again.
+    MarkLapsed {
+        node: NodeId,
+        has_lapsed: bool,
+    },
     /// Raises an alarm, or clears it.
     Alarm(AlarmChange),
     /// Records the version that the cluster will be downgraded to. `None` cancels the downgrade.

@@ -69,6 +69,7 @@ pub fn judge(
         Command::LeaseRevoke { fence: Some(_), .. }
         | Command::LeaseCheckpoint { .. }
         | Command::PublishMember(_)
+        | Command::MarkLapsed { .. }
         | Command::ClaimMember { .. }
         | Command::RaiseLevel { .. }
         | Command::SetUndoRetention { .. }

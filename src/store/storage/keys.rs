@@ -57,6 +57,8 @@ pub const MEMBER_PREFIX: &[u8] = b"member/";
 pub const CLAIM_PREFIX: &[u8] = b"claim/";
 /// `meta`: a permanent record of a removed member, under `removed/` + its ID.
 pub const REMOVED_PREFIX: &[u8] = b"removed/";
+/// `meta`: whether a member's removal is only for its silence, under `lapsed/` + its ID.
+pub const LAPSED_PREFIX: &[u8] = b"lapsed/";
 
 /// `meta`: an empty row that exists while changes beyond the head's revision are staged.
 pub const STAGED: &[u8] = b"staged";
@@ -119,6 +121,10 @@ pub fn claim(node: u64) -> Vec<u8> {
 
 pub fn removed(node: u64) -> Vec<u8> {
     of_node(REMOVED_PREFIX, node)
+}
+
+pub fn lapsed(node: u64) -> Vec<u8> {
+    of_node(LAPSED_PREFIX, node)
 }
 
 fn of_node(prefix: &[u8], node: u64) -> Vec<u8> {

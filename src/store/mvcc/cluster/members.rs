@@ -7,9 +7,10 @@
 //! member/<id>    name, client URLs          "published"
 //! claim/<id>     incarnation                the first data directory that claimed the id
 //! removed/<id>   nothing                    the id was removed and never comes back
+//! lapsed/<id>    0 or 1                     1: it is removed only for its silence, so its machine can join again
 //! ```
 //!
-//! Invariant: a removed member has neither of the other rows.
+//! Invariant: a removed member has neither of the first two rows.
 
 use crate::mvcc::Error;
 use crate::mvcc::store::meta_rows::each_under;
@@ -31,6 +32,7 @@ pub struct Members {
     published: BTreeMap<NodeId, MemberAttributes>,
     claims: BTreeMap<NodeId, u64>,
     removed: BTreeSet<NodeId>,
+    lapsed: BTreeMap<NodeId, bool>,
 }
 
 impl Members {
@@ -54,6 +56,15 @@ impl Members {
 
     pub fn is_removed(&self, node: NodeId) -> bool {
         self.removed.contains(&node)
+    }
+
+    /// Whether the member was removed only because it was silent, or is about to be.
+    pub fn has_lapsed(&self, node: NodeId) -> bool {
+        self.lapsed.get(&node) == Some(&true)
+    }
+
+    pub(in crate::mvcc) fn mark_lapsed(&mut self, node: NodeId, has_lapsed: bool) {
+        self.lapsed.insert(node, has_lapsed);
     }
 
     pub(in crate::mvcc) fn publish(&mut self, member: MemberAttributes) {
@@ -96,6 +107,10 @@ impl Members {
             members.removed.insert(id(key)?);
             Ok(())
         })?;
+        each_under(view, keys::LAPSED_PREFIX, &mut |key, row| {
+            members.lapsed.insert(id(key)?, row == [1]);
+            Ok(())
+        })?;
         Ok(members)
     }
 
@@ -120,6 +135,9 @@ impl Members {
         }
         for node in &self.removed {
             visit(&keys::removed(*node), &[]);
+        }
+        for (node, has_lapsed) in &self.lapsed {
+            visit(&keys::lapsed(*node), &[u8::from(*has_lapsed)]);
         }
     }
 }

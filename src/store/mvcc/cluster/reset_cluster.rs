@@ -20,6 +20,7 @@ const OF_THE_CLUSTER: &[&[u8]] = &[
     keys::MEMBER_PREFIX,
     keys::CLAIM_PREFIX,
     keys::REMOVED_PREFIX,
+    keys::LAPSED_PREFIX,
     keys::ALARM_PREFIX,
     keys::DOWNGRADE,
     // The new cluster's log starts over, so it needs its own archive timeline.

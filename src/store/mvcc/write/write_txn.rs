@@ -812,6 +812,17 @@ impl WriteTxn<'_> {
         }
     }
 
+    /// Records why a member is about to be removed. The reason can't change afterward.
+    pub fn mark_lapsed(&mut self, node: NodeId, has_lapsed: bool) -> Result<(), Refusal> {
+        if self.members().is_removed(node) {
+            return Err(Refusal::MemberRemoved);
+        }
+        if self.members().has_lapsed(node) != has_lapsed {
+            self.change_members(node, |members| members.mark_lapsed(node, has_lapsed));
+        }
+        Ok(())
+    }
+
     /// Deletes a member's attributes and claim, and permanently records its removal.
     pub fn remove_member(&mut self, node: NodeId) {
         if !self.members().is_removed(node) {

@@ -40,6 +40,7 @@ pub(super) const STAMP: u8 = 21;
 const END_TOKEN: u8 = 22;
 const SET_QUOTA: u8 = 23;
 const REMOVE_QUOTA: u8 = 24;
+const MARK_LAPSED: u8 = 25;
 
 /// Whether a command exists only in the second format of batches.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -55,6 +56,7 @@ pub(super) fn needs_level(command: &Command) -> bool {
             | Command::ChangeAuth(_)
             | Command::IssueToken { .. }
             | Command::EndToken { .. }
+            | Command::MarkLapsed { .. }
             | Command::AgeTokens { .. }
     )
 }
@@ -189,6 +191,11 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(REMOVE_QUOTA);
             put_bytes(out, prefix);
         }
+        Command::MarkLapsed { node, has_lapsed } => {
+            out.put_u8(MARK_LAPSED);
+            put_u64(out, *node);
+            put_flag(out, *has_lapsed);
+        }
         Command::ClaimMember { node, incarnation } => {
             out.put_u8(CLAIM_MEMBER);
             put_u64(out, *node);
@@ -301,6 +308,10 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
         })),
         REMOVE_QUOTA => Command::RemoveQuota {
             prefix: reader.bytes()?,
+        },
+        MARK_LAPSED => Command::MarkLapsed {
+            node: reader.input.u64()?,
+            has_lapsed: reader.flag()?,
         },
         CLAIM_MEMBER => Command::ClaimMember {
             node: reader.input.u64()?,

@@ -283,6 +283,8 @@ fn command() -> impl Strategy<Value = Command> {
         bytes().prop_map(|prefix| Command::RemoveQuota { prefix }),
         any::<(u64, u64)>()
             .prop_map(|(node, incarnation)| Command::ClaimMember { node, incarnation }),
+        any::<(u64, bool)>()
+            .prop_map(|(node, has_lapsed)| Command::MarkLapsed { node, has_lapsed }),
         member.prop_map(|(node, name, client_urls)| {
             Command::PublishMember(MemberAttributes {
                 node,

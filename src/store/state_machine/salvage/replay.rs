@@ -177,6 +177,7 @@ impl Replay<'_> {
             | Command::SetUndoRetention { .. }
             | Command::DropHistory { .. }
             | Command::PublishMember(_)
+            | Command::MarkLapsed { .. }
             | Command::ClaimMember { .. }
             | Command::Downgrade { .. }
             | Command::Archived { .. }

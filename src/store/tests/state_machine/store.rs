@@ -680,6 +680,37 @@ fn command_that_ends_a_token_keeps_its_format() {
     assert_eq!(replies[0].result, Ok(Outcome::AuthChanged));
 }
 
+#[test]
+fn reason_for_a_removal_keeps_its_format_and_is_final() {
+    let sample = include_bytes!("../../../../tests/data/level-16/lapsed.batch");
+    let mark = |(node, has_lapsed)| Command::MarkLapsed { node, has_lapsed };
+    assert_eq!(
+        encode(&[(7, true), (8, true), (8, false)].map(mark)),
+        sample[..]
+    );
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = open(&dir.path().join("state"));
+    let removal = EntryBody::Membership {
+        bytes: Bytes::from_static(b"three"),
+        removed: vec![7, 8],
+    };
+    let late = EntryBody::Commands(encode(&[(7, false), (8, true)].map(mark)));
+    for body in [
+        EntryBody::Commands(Bytes::from_static(sample)),
+        removal,
+        late,
+    ] {
+        let entry = next(&machine, body);
+        machine.apply(&[entry]).unwrap();
+    }
+    machine
+        .store()
+        .checkpoint(&dir.path().join("copy"))
+        .unwrap();
+    let members = open(&dir.path().join("copy")).store().members();
+    assert_eq!([7, 8].map(|it| members.has_lapsed(it)), [true, false]);
+}
+
 /// `a` is stamped for term 3, `b` has no stamp, and `c` is stamped for term 2.
 const STAMPED: &[u8] = include_bytes!("../../../../tests/data/level-11/stamped.batch");
 
