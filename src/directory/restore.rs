@@ -1,13 +1,12 @@
 //! Turns a snapshot file into an initial member's data directory. Every member of the new cluster restores the same
 //! file.
 
-use super::provisional;
 pub use super::staging::{Filled, Made};
 use super::staging::{Staging, revision_of};
 use crate::data_dir::sync_parent;
 use crate::{InitialCluster, NewCluster};
 use anyhow::{Context, ensure};
-use quorate_archive::revisions::first_unused;
+use quorate_archive::revisions::{first_unused, provisional};
 use quorate_base::config::Config;
 use quorate_base::env::private::Handover;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
@@ -139,8 +138,8 @@ pub fn is_written_by_etcd(disk: &dyn Disk, backup: &Path) -> bool {
 /// a sole member uses its clock, because all members must get the same result.
 fn first_revision(known: Revision, cluster: &NewCluster, env: &Env) -> Revision {
     match has_several(cluster) {
-        true => provisional::above(known),
-        false => first_unused(known, Some(env.clock.unix_ms())),
+        true => provisional(known),
+        false => first_unused(known, env.clock.unix_ms()),
     }
 }
 

@@ -180,7 +180,7 @@ impl RestoreFlags {
     ) -> anyhow::Result<Chosen> {
         let runtime = runtime()?;
         let bucket = self.access.open(url, env)?;
-        runtime.block_on(asked.choose(&bucket, config, restored))
+        runtime.block_on(asked.choose(&bucket, config, restored, env.clock.as_ref()))
     }
 
     /// Creates an initial member's data directory, and reports which moment was restored. It also returns warnings.
@@ -215,7 +215,8 @@ impl RestoreFlags {
         };
         let mut chosen = Chosen::default();
         let bump = |reached: &Reached| {
-            chosen = runtime.block_on(asked.choose(&bucket, config, reached.point.revision))?;
+            let (restored, clock) = (reached.point.revision, env.clock.as_ref());
+            chosen = runtime.block_on(asked.choose(&bucket, config, restored, clock))?;
             anyhow::Ok(chosen.bump)
         };
         let made = make_with_bump(config, bump, env, fill)?;

@@ -4,8 +4,14 @@ use anyhow::{Context, ensure};
 use quorate_archive::Bucket;
 use quorate_archive::revisions::{Restorer, UsedRevisions};
 use quorate_base::config::Config;
+use quorate_base::env::Clock;
 use quorate_base::types::Revision;
 use quorate_directory::{InitialCluster, NewCluster};
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// How long another member can take from listing the reservations to making its own.
+const RESERVING_TIME: Duration = Duration::from_secs(2);
 
 /// The flags `--bump-revision`, `--continue-at` and `--keep-revisions`.
 #[derive(Clone, Copy)]
@@ -43,6 +49,7 @@ impl Asked {
         bucket: &Bucket,
         config: &Config,
         restored: Revision,
+        clock: &dyn Clock,
     ) -> anyhow::Result<Chosen> {
         if self.keeps_revisions {
             return Ok(Chosen {
@@ -57,13 +64,16 @@ impl Asked {
             group,
             member: cluster.node,
         };
-        let (first, mut warnings) =
+        let mut can_race = false;
+        let (mut first, mut warnings) =
             match (Box::pin(bucket.used_revisions()).await, self.continue_at) {
                 (used, None) => {
                     let used = used.context(
                     "cannot find the archive's highest revision (to choose one, use --continue-at)",
                 )?;
-                    let first = used.continue_at(restored, restorer).max(asked);
+                    let first = used.continue_at(restored, restorer, clock.unix_ms());
+                    let first = first.max(asked);
+                    can_race = cluster.members.len() > 1 && first > used.highest();
                     // Warn if this backup was restored before. The bucket doesn't show whether this is a late member of
                     // that restore or the first member of a new one.
                     let earlier = used.last_of(group).filter(|it| *it != first);
@@ -75,10 +85,23 @@ impl Asked {
                     format!("warning: cannot check whether the revision goes back: {error}\n"),
                 ),
             };
-        if let Err(error) = Box::pin(bucket.reserve(first, restorer)).await {
+        let reserve = async {
+            bucket.reserve(first, restorer).await?;
+            if can_race {
+                // Members that are restored at the same moment have each read their own clock. All take the highest.
+                sleep(RESERVING_TIME).await;
+                let highest = bucket.used_revisions().await?.last_of(group);
+                if let Some(highest) = highest.filter(|it| *it > first) {
+                    first = highest;
+                    bucket.reserve(first, restorer).await?;
+                }
+            }
+            anyhow::Ok(())
+        };
+        if let Err(error) = Box::pin(reserve).await {
             warnings += &format!(
-                "warning: cannot reserve revision {first} in the archive, so another restore by hand could reuse \
-                 it until this cluster's first upload: {error}\n"
+                "warning: cannot reserve revision {first} in the archive, so the other members get it only \
+                 from --continue-at: {error}\n"
             );
         }
         Ok(Chosen {

@@ -1,43 +1,54 @@
 //! The revision at which a restored cluster continues. Clients use revisions as fencing tokens, so none may repeat.
 //!
-//! A restored cluster can serve and be lost before it uploads anything. So the restore itself *reserves* its revision
-//! in the bucket. Reservations are tiny, and retention never deletes them.
+//! Every recovery continues at the clock ([`first_unused`]), so it needn't know about the earlier ones. A restore with an
+//! archive also *reserves* its revision in the bucket. That covers a wrong clock, and lets the other members find the
+//! revision. Reservations are tiny, and retention never deletes them.
 
 use super::bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use quorate_base::types::{NodeId, Revision};
 use std::ops::Range;
 
-/// How far a restored cluster's first revision lies above the highest revision that the archive knows of.
-pub const ADVISED_BUMP: Revision = 1_000_000_000_000;
+/// More revisions than any cluster creates in its life, but far fewer than a clock's microseconds.
+const LIFETIME: Revision = 1_000_000_000_000;
 /// An upper bound on the number of writes that an archive can have missed.
 pub const MARGIN: Revision = 1_000_000_000;
 /// Higher revisions can only come from damaged names. They are ignored, so that a restored cluster has room to
 /// continue.
 pub const REVISION_MAX: Revision = 1 << 62;
-/// An upper bound on the revisions that any cluster creates in a millisecond.
-const REVISIONS_PER_MS: u64 = 1000;
-/// The limit on a state's age, about 15 years. It keeps a wrong clock from using up the revisions.
-const AGE_MS_MAX: u64 = 500_000_000_000;
 /// A clock is taken to be wrong unless its microseconds are in this range, from 2001 to 2255. The end is also the limit for
 /// exact integers in JavaScript and `jq`.
 const PLAUSIBLE_CLOCK: Range<Revision> = 1_000_000_000_000_000..1 << 53;
 const DIRECTORY: &str = "revisions";
 
-/// The revision at which a cluster continues if it may have lost writes after the revision `known`, and can't reserve one.
+/// The revision at which a cluster continues if it may have lost writes after the revision `known`.
 ///
-/// The clock's microseconds rise faster than any cluster's revision, so they also stay above an earlier recovery from the
-/// same data. Members that choose separately can't use their clocks, and pass `None`.
-pub fn first_unused(known: Revision, now_ms: Option<u64>) -> Revision {
-    let clock = now_ms.and_then(|it| Revision::try_from(it).ok()?.checked_mul(1000));
-    let clock = clock.filter(|it| PLAUSIBLE_CLOCK.contains(it) && *it > known);
-    clock.unwrap_or(known.saturating_add(ADVISED_BUMP))
+/// The clock's microseconds rise faster than any cluster's revision, so they also stay above an earlier recovery that
+/// `known` doesn't cover. The result is ahead of the clock only if `known` is, and then by as little as is safe.
+pub fn first_unused(known: Revision, now_ms: u64) -> Revision {
+    from_clock(known, now_ms).unwrap_or_else(|| above(known, MARGIN))
+}
+
+/// A revision that members can choose separately, and that serves until their leader has read its clock.
+pub fn provisional(known: Revision) -> Revision {
+    above(known, 1)
+}
+
+fn from_clock(known: Revision, now_ms: u64) -> Option<Revision> {
+    let clock = Revision::try_from(now_ms).ok()?.checked_mul(1000)?;
+    (PLAUSIBLE_CLOCK.contains(&clock) && clock > known).then_some(clock)
+}
+
+/// Takes a large step while that can't overtake a clock, and otherwise `small_step`.
+fn above(known: Revision, small_step: Revision) -> Revision {
+    let is_low = known < PLAUSIBLE_CLOCK.start;
+    known.saturating_add(if is_low { LIFETIME } else { small_step })
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restorer {
-    /// One member decides for all. The restored state is `age_ms` old.
-    Automatic { age_ms: u64 },
+    /// One member decides for all.
+    Automatic,
     /// Each member decides on its own. `group` is the same for those that restore the same state for the same cluster.
     ByHand { group: u64, member: NodeId },
 }
@@ -96,15 +107,14 @@ impl UsedRevisions {
     }
 
     /// The first revision of a cluster that is restored from a backup of the revision `restored`.
-    pub fn continue_at(&self, restored: Revision, restorer: Restorer) -> Revision {
+    pub fn continue_at(&self, restored: Revision, restorer: Restorer, now_ms: u64) -> Revision {
         let highest = self.highest().max(restored);
-        let advised = highest.saturating_add(ADVISED_BUMP);
+        let unused = first_unused(highest, now_ms);
         match restorer {
-            // A restore by an older release, or without write access, has reserved nothing. Add a margin to stay above
-            // the revisions of such a cluster too.
-            Restorer::Automatic { age_ms } => {
-                let since = (age_ms.min(AGE_MS_MAX) * REVISIONS_PER_MS).cast_signed();
-                advised.saturating_add(MARGIN + since)
+            // A restore by hand without write access has reserved nothing. If it couldn't use the clock either, it began
+            // at `unused`.
+            Restorer::Automatic => {
+                from_clock(highest, now_ms).unwrap_or(unused.saturating_add(MARGIN))
             }
             // The members of one restore share a revision: the first member reserves it, and the others reuse it. But a
             // member that has already reserved it is restoring a second time. That member needs a new revision, because
@@ -113,7 +123,7 @@ impl UsedRevisions {
                 let mut newest = self.reserved.iter().filter(|it| it.revision == highest);
                 let is_open = highest > self.archived.max(restored)
                     && newest.all(|it| it.group == group && it.member != member);
-                if is_open { highest } else { advised }
+                if is_open { highest } else { unused }
             }
         }
     }
@@ -135,7 +145,7 @@ impl Bucket {
 
     pub async fn reserve(&self, revision: Revision, restorer: Restorer) -> Result<(), BucketError> {
         let (group, member) = match restorer {
-            Restorer::Automatic { .. } => (0, 0),
+            Restorer::Automatic => (0, 0),
             Restorer::ByHand { group, member } => (group, member),
         };
         let path = format!("{DIRECTORY}/{revision:020}-{group:016x}-{member:016x}");
@@ -151,13 +161,31 @@ impl Bucket {
 mod tests {
     use super::*;
 
+    const NOW_MS: u64 = 1_800_000_000_000;
+    const NOW: Revision = 1_800_000_000_000_000;
+
     #[test]
     fn first_unused_revision_follows_a_plausible_clock_that_is_ahead() {
-        let (now_ms, now) = (1_800_000_000_000, 1_800_000_000_000_000);
-        assert_eq!(first_unused(9, Some(now_ms)), now);
-        assert_eq!(first_unused(now, Some(now_ms)), now + ADVISED_BUMP);
-        for clock in [None, Some(60_000), Some(10 * now_ms), Some(u64::MAX)] {
-            assert_eq!(first_unused(9, clock), 9 + ADVISED_BUMP);
+        assert_eq!(first_unused(9, NOW_MS), NOW);
+        assert_eq!(first_unused(NOW, NOW_MS), NOW + MARGIN);
+        for clock in [60_000, 10 * NOW_MS, u64::MAX] {
+            assert_eq!(first_unused(9, clock), 9 + LIFETIME);
+        }
+    }
+
+    #[test]
+    fn restore_with_an_archive_stays_between_the_recoveries_that_it_knows_nothing_of() {
+        let (group, member) = (1, 1);
+        for restorer in [Restorer::Automatic, Restorer::ByHand { group, member }] {
+            for archived in [9, NOW - 5000] {
+                let used = UsedRevisions {
+                    archived,
+                    ..UsedRevisions::default()
+                };
+                let first = used.continue_at(9, restorer, NOW_MS);
+                let [earlier, later] = [NOW_MS - 1, NOW_MS + 1].map(|it| first_unused(9, it));
+                assert!(earlier < first && first < later, "{restorer:?} {archived}");
+            }
         }
     }
 
@@ -169,10 +197,10 @@ mod tests {
             restored: Vec::new(),
             reserved: vec![Reservation::parse(name.trim()).unwrap()],
         };
-        let first = |group, member| used.continue_at(9, Restorer::ByHand { group, member });
-        assert_eq!(first(0xa, 2), ADVISED_BUMP + 9);
-        assert_eq!(first(0xa, 1), 2 * ADVISED_BUMP + 9);
-        assert_eq!(first(0xb, 2), 2 * ADVISED_BUMP + 9);
+        let first = |group, member| used.continue_at(9, Restorer::ByHand { group, member }, NOW_MS);
+        assert_eq!(first(0xa, 2), 1_000_000_000_009);
+        assert_eq!(first(0xa, 1), NOW);
+        assert_eq!(first(0xb, 2), NOW);
         assert_eq!(Reservation::parse("9223372036854775807-0-0"), None);
     }
 }

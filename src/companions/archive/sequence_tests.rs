@@ -83,7 +83,7 @@ impl World {
     async fn first_revision(&self, kind: Kind, restored: i64) -> i64 {
         let group = restored.cast_unsigned();
         let restorers = match kind {
-            Kind::Automatic => vec![Restorer::Automatic { age_ms: 0 }],
+            Kind::Automatic => vec![Restorer::Automatic],
             Kind::Advised => {
                 Vec::from_iter((1..=3).map(|member| Restorer::ByHand { group, member }))
             }
@@ -91,12 +91,11 @@ impl World {
         };
         let mut answers = BTreeSet::new();
         for restorer in restorers {
-            let first = self
-                .bucket
-                .used_revisions()
-                .await
-                .unwrap()
-                .continue_at(restored, restorer);
+            let first = self.bucket.used_revisions().await.unwrap().continue_at(
+                restored,
+                restorer,
+                self.now_ms,
+            );
             assert!(first > self.seen, "{kind:?} reuses revision {first}");
             self.bucket.reserve(first, restorer).await.unwrap();
             answers.insert(first);

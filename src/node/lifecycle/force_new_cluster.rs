@@ -135,7 +135,7 @@ pub(super) async fn apply(
     };
     let node = data_dir.identity.node;
     let (disk, now_ms) = (env.disk.as_ref(), env.clock.unix_ms());
-    let first = (!keeps_revisions).then_some(move |known| first_unused(known, Some(now_ms)));
+    let first = (!keeps_revisions).then_some(move |known| first_unused(known, now_ms));
     let removal = make_single_member(log, machine, node, unlisted, first)
         .await
         .context("cannot force a new cluster")?;

@@ -98,7 +98,7 @@ impl Provisional {
         if !is_marked(&store) || store.level() < feature_level::FLOOR.min(supported_level()) {
             return None;
         }
-        let now_ms = Some(self.clock.unix_ms());
+        let now_ms = self.clock.unix_ms();
         Jump::after(&store).batch(|known| first_unused(known, now_ms))
     }
 }

@@ -7,7 +7,7 @@ use crate::harness::{eventually, http};
 use quorate::config::Config;
 use quorate_archive::origin::Origin;
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 const ADVISED: [&str; 2] = ["--bump-revision=1000000000000", "--mark-compacted"];
 
@@ -210,16 +210,50 @@ async fn snapshot_file_continues_above_the_archive_and_a_failed_attempt_reserves
     };
     // This directory isn't empty, because it holds the backup.
     assert!(!restore(".").status.success());
-    let report = succeeded(restore("first"));
-    assert_eq!(between(&report, "restored revision ", " "), "1000000000003");
+    assert!(!archive.files.join("revisions").exists());
+    let first_of = |report: String| between(&report, "restored revision ", " ").parse::<i64>();
+    let first = first_of(succeeded(restore("first"))).unwrap();
     let repeat = restore("second");
-    assert!(String::from_utf8_lossy(&repeat.stderr).contains("--continue-at 1000000000003"));
-    assert!(succeeded(repeat).contains("--continue-at 2000000000003"));
-    let mut by_variable = archive.program();
-    by_variable.env("QUORATE_ARCHIVE", &archive.url);
-    by_variable.args(["snapshot", "restore", &file, "--data-dir"]);
-    let report = succeeded(by_variable.arg(dir.path().join("third")).output().unwrap());
-    assert_eq!(between(&report, "restored revision ", " "), "3000000000003");
+    assert!(String::from_utf8_lossy(&repeat.stderr).contains(&format!("--continue-at {first}")));
+    let second = first_of(succeeded(repeat)).unwrap();
+    let by_variable = |name: &str, url: Option<&str>| {
+        let mut program = archive.program();
+        program.envs(url.map(|it| ("QUORATE_ARCHIVE", it)));
+        program.args(["snapshot", "restore", &file, "--data-dir"]);
+        succeeded(program.arg(dir.path().join(name)).output().unwrap())
+    };
+    let report = by_variable("third", Some(&archive.url));
+    assert!(report.contains("--continue-at"), "{report}");
+    // Restores with and without the archive can alternate.
+    let third = first_of(report).unwrap();
+    let without = first_of(by_variable("fourth", None)).unwrap();
+    let last = first_of(succeeded(restore("fifth"))).unwrap();
+    let all = [3, first, second, third, without, last];
+    assert!(all.is_sorted_by(|one, next| one < next), "{all:?}");
+}
+
+#[tokio::test]
+async fn members_that_are_restored_at_once_get_one_revision() {
+    let mut site = Site::new(1, 1);
+    site.start(&[0]);
+    site.put_and_archive("k").await;
+    site.lose(&[0]);
+    let (archive, dir) = (&site.archive, tempfile::tempdir().unwrap());
+    let restores = [1, 2, 3].map(|number| {
+        let mut restore = archive.program();
+        restore.args(["snapshot", "restore", &archive.url, "--data-dir"]);
+        restore.arg(dir.path().join(number.to_string())).args([
+            &format!("--name=n{number}"),
+            &format!("--initial-advertise-peer-urls=http://127.0.0.1:{number}"),
+            "--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:2,n3=http://127.0.0.1:3",
+        ]);
+        restore.stdout(Stdio::piped()).spawn().unwrap()
+    });
+    let reports = restores.map(|it| succeeded(it.wait_with_output().unwrap()));
+    let firsts = reports
+        .each_ref()
+        .map(|it| between(it, "restored revision ", " "));
+    assert_eq!(firsts, [firsts[0]; 3]);
 }
 
 #[tokio::test]

@@ -146,7 +146,7 @@ async fn a_cluster_comes_back_after_each_total_loss_with_a_new_id() {
         site.lose(&[0, 1, 2]);
         site.start(&[0, 1, 2]);
         let (id, bumped) = site.has(1, key).await;
-        assert!(ids.insert(id) && bumped > revision + BUMP);
+        assert!(ids.insert(id) && bumped > BUMP.max(revision + 1000));
         assert_eq!(site.has(0, "k").await, (id, bumped));
         assert_eq!(site.has(2, "k").await, (id, bumped));
         site.cluster.converged().await;
@@ -477,7 +477,8 @@ async fn the_suggested_command_works_in_a_shell() {
     shell.env("PATH", Path::new(BINARY).parent().unwrap());
     shell.args(["-c", between(&page, "run: ", "\n")]);
     let report = succeeded(shell.output().unwrap());
-    assert!(report.contains("revision 100000000000"), "{report}");
+    let first: i64 = between(&report, "restored revision ", " ").parse().unwrap();
+    assert!(first > BUMP, "{report}");
     assert!(data_dir.join("member").exists());
 }
 

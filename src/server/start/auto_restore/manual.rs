@@ -1,7 +1,6 @@
 //! The command that a waiting member suggests.
 
 use super::plan::Peer;
-use quorate_archive::revisions::ADVISED_BUMP;
 use quorate_base::config::{ArchiveSettings, Config};
 use quorate_base::shell::{Target, command};
 
@@ -34,8 +33,6 @@ pub(super) fn advice(
         format!("--data-dir={}", config.data_dir.display()),
         format!("--initial-advertise-peer-urls={}", me.urls.join(",")),
         format!("--initial-cluster={}", cluster.join(",")),
-        format!("--bump-revision={ADVISED_BUMP}"),
-        "--mark-compacted".to_owned(),
     ];
     if let Some(file) = &config.archive_key_file {
         words.push(format!("--archive-key-file={}", file.display()));

@@ -1,7 +1,7 @@
 //! What the members agree on.
 
 use anyhow::{Context, ensure};
-use quorate_archive::revisions::{MARGIN, REVISION_MAX};
+use quorate_archive::revisions::REVISION_MAX;
 use quorate_base::types::Revision;
 use quorate_directory::{InitialCluster, NewCluster};
 use serde::{Deserialize, Serialize};
@@ -70,7 +70,7 @@ impl Plan {
             "two members have the same --name"
         );
         ensure!(
-            (MARGIN..REVISION_MAX).contains(&self.bump),
+            (1..REVISION_MAX).contains(&self.bump),
             "the planned revision bump is out of range"
         );
         let members = self.members.iter().cloned();
@@ -99,7 +99,7 @@ mod tests {
                 end: 9,
             },
             entry: 9,
-            bump: MARGIN,
+            bump: 1000,
             members: vec![peer("a"), peer("b")],
             token: "one".to_owned(),
         }

@@ -124,9 +124,8 @@ impl Source<'_> {
         let bucket = self.open()?.patient();
         let used = Box::pin(bucket.used_revisions()).await;
         let used = used.context("cannot read the archive")?;
-        let age_ms = self.start.env.clock.unix_ms().saturating_sub(point.unix_ms);
-        let restorer = Restorer::Automatic { age_ms };
-        let first = used.continue_at(point.revision, restorer);
+        let (restorer, now_ms) = (Restorer::Automatic, self.start.env.clock.unix_ms());
+        let first = used.continue_at(point.revision, restorer, now_ms);
         let reserved = Box::pin(bucket.reserve(first, restorer)).await;
         reserved.context("cannot write to the archive")?;
         Ok(first.saturating_sub(point.revision))
