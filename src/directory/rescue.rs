@@ -10,6 +10,7 @@ use quorate_base::env::{Disk, Env};
 use quorate_base::layout::Layout;
 use quorate_base::memory::Budget;
 use quorate_base::shell::{self, Target};
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::{NodeId, Revision};
 use quorate_etcd_files::{Export, Remarks};
 use quorate_raft::{Rescued, RestoreAttempt, Survey};
@@ -114,6 +115,7 @@ pub fn rescue(
         let remarks = Remarks {
             is_auth_unknown,
             held_level: held_level(&**disk, data_dirs, &rescued),
+            revocations: revocations(&**disk, data_dirs),
         };
         export(&rescued, remarks, disk, &work, backup)
             .with_context(|| format!("cannot write {shown}"))?;
@@ -296,6 +298,14 @@ fn held_level(disk: &dyn Disk, data_dirs: &[PathBuf], rescued: &Rescued) -> Opti
     let level = rescued.state.machine.store().level();
     let hold = |dir: &PathBuf| stored_hold(disk, &dir.join(Layout::Member), level);
     data_dirs.iter().filter_map(hold).max()
+}
+
+fn revocations(disk: &dyn Disk, data_dirs: &[PathBuf]) -> KeptRevocations {
+    let mut kept = KeptRevocations::default();
+    for dir in data_dirs {
+        kept.add_files(disk, &dir.join(Layout::Member));
+    }
+    kept
 }
 
 fn export(

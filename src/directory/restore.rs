@@ -273,21 +273,28 @@ fn fill(
     let mut read = || {
         if read::is_ours(disk, backup)? {
             let verified = unpack(disk, backup, check_hash, state, report)?;
-            return anyhow::Ok((None, verified.sha256, verified.manifest.held_level));
+            let remarks = (
+                verified.manifest.held_level,
+                verified.manifest.revocations(),
+            );
+            return anyhow::Ok((None, verified.sha256, remarks));
         }
         let file = disk.open_to_read(backup)?;
         let mut writer = etcd::empty_store(state)?;
         let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
-        let held_level = imported.contents.held_level;
-        Ok((Some(imported), sha256, held_level))
+        let contents = &imported.contents;
+        let remarks = (contents.held_level, contents.revocations.clone());
+        Ok((Some(imported), sha256, remarks))
     };
-    let (what, contents, held_level) = read().with_context(|| backup.display().to_string())?;
+    let (what, contents, (held_level, revocations)) =
+        read().with_context(|| backup.display().to_string())?;
     Ok(Filled {
         contents,
         is_from_etcd: what.is_some(),
         as_of_ms: None,
         previous_ms: None,
         held_level,
+        revocations,
         what,
     })
 }

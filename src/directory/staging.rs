@@ -11,6 +11,7 @@ use quorate_base::env::Env;
 use quorate_base::env::mirrored_file;
 use quorate_base::layout::Layout;
 use quorate_base::sha256::Sha256;
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::{StateDir, bootstrap_entry, supported_level};
 use quorate_store::mvcc::{FeatureLevel, Restoration, feature_level};
@@ -30,6 +31,7 @@ pub struct Filled<T> {
     pub previous_ms: Option<u64>,
     /// The feature level that `upgrade hold` kept the old cluster from rising to.
     pub held_level: Option<FeatureLevel>,
+    pub revocations: KeptRevocations,
     pub what: T,
 }
 
@@ -170,6 +172,7 @@ impl Staging {
         if let Some(level) = filled.held_level {
             crate::upgrade_notes::store_hold(self.env.disk.as_ref(), &self.dir, level)?;
         }
+        (filled.revocations).write_files(self.env.disk.as_ref(), &self.dir)?;
         self.seal(new_cluster, origin, filled.is_from_etcd, etcd_log_end)?;
         Ok(Made {
             revision: head.revision,

@@ -20,6 +20,7 @@ use super::watch::{Watches, distribute};
 use quorate_base::config::{Archive, AutoCompaction, Config};
 use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
+use quorate_etcd_files::Remarks;
 use quorate_raft::PeerTable;
 use std::io;
 use std::sync::Arc;
@@ -51,6 +52,15 @@ pub struct Node {
 }
 
 impl Node {
+    /// What a backup of this member records beside the state.
+    pub fn remarks(&self) -> Remarks {
+        Remarks {
+            is_auth_unknown: false,
+            held_level: self.upgrade.held_level(),
+            revocations: self.inspector.kept_revocations(),
+        }
+    }
+
     /// Starts the API's side of a member on the current runtime, which should be Raft's.
     pub fn start(running: &Running, config: &Config, env: &Env) -> io::Result<Arc<Self>> {
         let (consensus, peers) = (&running.consensus, &running.peers);

@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_base::commit;
 use quorate_base::config::QUORATE_VERSION;
 use quorate_base::env::tasks::TaskSet;
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
@@ -143,6 +144,14 @@ impl Inspector {
 
     pub fn reporter(&self) -> Option<Arc<dyn Reporter>> {
         self.reporter.get()?.upgrade()
+    }
+
+    pub(super) fn kept_revocations(&self) -> KeptRevocations {
+        let mut kept = KeptRevocations::default();
+        for record in self.revocation_records().unwrap_or_default() {
+            kept.add_record(&record.port, &record.text);
+        }
+        kept
     }
 
     fn dropped_history(&self) -> Option<DroppedHistory> {

@@ -11,7 +11,7 @@
 //! | [`trust`] | the one function that decides whom we trust |
 //! | [`verifiers`] [`admission`] | ask it during a handshake, and again whenever a file changes |
 //! | [`authorities`] [`certificate`] [`chain`] | the CA file, one certificate, and a verified chain |
-//! | [`revocation`] [`key_serial`] [`record`] | revocation lists, revoked keys, and the entries that a member keeps |
+//! | [`revocation`] [`key_serial`] [`record`] [`kept`] | revocation lists, revoked keys, and the entries that a member keeps and backs up |
 //! | [`caller_address`] | checks a peer's address against its certificate |
 //! | [`admitted`] | who has connected with a certificate |
 //! | [`automatic`] | self-signed certificates |
@@ -34,6 +34,7 @@ mod handshake;
 mod hello;
 #[cfg(test)]
 mod hello_tests;
+mod kept;
 pub mod key_serial;
 mod listener;
 mod live;
@@ -55,6 +56,7 @@ pub use credentials::Reliance;
 pub use failure::NOT_VALID_YET;
 pub use files::Expiries;
 pub use files::common_name;
+pub use kept::KeptRevocations;
 pub use listener::SecureListener;
 pub use live_trust::{LiveTrust, read_revocations};
 pub use record::RevocationRecord;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
-const HEADER: &str = "quorate revocations 1\n";
+pub(super) const HEADER: &str = "quorate revocations 1\n";
 
 /// By default, it has no file, and lasts only as long as the process.
 #[derive(Default)]
@@ -119,7 +119,7 @@ fn checksum_line(body: &str) -> String {
     format!("checksum {:016x}\n", xxh3_64(body.as_bytes()))
 }
 
-fn text(entries: &Entries) -> String {
+pub(super) fn text(entries: &Entries) -> String {
     let mut body = HEADER.to_owned();
     for (authority, serials) in entries {
         let authority = hex(authority);
@@ -133,7 +133,7 @@ fn text(entries: &Entries) -> String {
     body + &checksum
 }
 
-fn parse(bytes: &[u8]) -> Option<Entries> {
+pub(super) fn parse(bytes: &[u8]) -> Option<Entries> {
     let text = str::from_utf8(bytes).ok()?;
     let (body, checksum) = text.split_at(text.rfind("checksum ")?);
     (checksum == checksum_line(body)).then_some(())?;

@@ -9,7 +9,7 @@
 //! PREFIX/LINE/proof/TIME-OUTCOME.json              the result of `archive verify`
 //! PREFIX/LINE/request/REASON-ENTRY-RANDOM          a request for a new base or entry
 //! PREFIX/revisions/REVISION-GROUP-MEMBER           the revision at which a restored cluster began
-//! PREFIX/notices/KIND-HASH                         a removed member, or a setting that was left set
+//! PREFIX/notices/KIND-HASH                         a removed member, a setting that was left set, or revocations
 //! ```
 //!
 //! A *timeline* is one continuous history. It has no gaps, because anything that would cause a gap starts a new

@@ -1,14 +1,18 @@
 //! What running members leave in the bucket for the day when they have lost their data, and have only their flags.
 //!
-//! A notice's name is all that counts. Notices belong to no timeline, so they outlast restores and retention.
+//! A notice's name is all that counts, unless it holds revocations. Notices belong to no timeline, so they outlast restores
+//! and retention.
 
 use super::bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use quorate_base::config::Config;
+use quorate_base::tls::KeptRevocations;
 use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 const DIRECTORY: &str = "notices";
+/// Each set of revocations that a member has had is one object, named after its hash. So no member overwrites another's.
+const REVOKED: &str = "revoked-";
 const TEXT: &[u8] = b"Members that have lost their data read this object's name.\n";
 
 /// A setting that founds a cluster without the archive's data. It is meant for one accident.
@@ -80,6 +84,33 @@ impl Bucket {
         Ok(Notices(
             listed.iter().map(|it| it.name().to_owned()).collect(),
         ))
+    }
+
+    /// Records a member's revocations, unless `notices` shows that the bucket has them.
+    pub async fn post_revocations(
+        &self,
+        notices: &Notices,
+        kept: &KeptRevocations,
+    ) -> Result<(), BucketError> {
+        let Some(text) = kept.text() else {
+            return Ok(());
+        };
+        let name = format!("{REVOKED}{:016x}", xxh3_64(text.as_bytes()));
+        if notices.0.contains(&name) {
+            return Ok(());
+        }
+        self.put(&format!("{DIRECTORY}/{name}"), text.into()).await
+    }
+
+    /// Every revocation that any member has recorded.
+    pub async fn revocations(&self) -> Result<KeptRevocations, BucketError> {
+        let (notices, mut kept) = (self.notices().await?, KeptRevocations::default());
+        for name in notices.0.iter().filter(|it| it.starts_with(REVOKED)) {
+            if let Some(text) = self.get(&format!("{DIRECTORY}/{name}")).await? {
+                kept.add_text(&text);
+            }
+        }
+        Ok(kept)
     }
 
     /// Posts or withdraws a notice. A failed withdrawal is no error, because a bucket can reject all deletions.

@@ -5,6 +5,7 @@ use super::auth::{AuthRows, Taken};
 use crate::bbolt::{Database, Error, Rows};
 use prost::Message;
 use quorate_base::env::DiskFile;
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::{Lease, Revision};
 use quorate_store::auth::AuthStore;
 use quorate_store::mvcc::hash::etcd_record::REVISION_MAX;
@@ -17,6 +18,7 @@ pub(super) const QUOTAS_KEY: &[u8] = b"prefixQuotas";
 pub(super) const LINEAGE_KEY: &[u8] = b"sourceHistory";
 pub(super) const UNKNOWN_AUTH_KEY: &[u8] = b"unknownAuth";
 pub(super) const HOLD_KEY: &[u8] = b"upgradeHold";
+pub(super) const REVOCATIONS_KEY: &[u8] = b"withdrawnCertificates";
 const APPLIED_KEY: &[u8] = b"consistent_index";
 
 /// `leasepb.Lease`.
@@ -62,6 +64,8 @@ pub struct Contents {
     pub quotas: Quotas,
     /// For a backup that Quorate took, the feature level that `upgrade hold` kept the cluster from rising to.
     pub held_level: Option<FeatureLevel>,
+    /// The revocations that Quorate put into this backup, or into the one that etcd was restored from.
+    pub revocations: KeptRevocations,
 }
 
 impl Contents {
@@ -77,6 +81,7 @@ impl Contents {
             parent: None,
             quotas: Quotas::default(),
             held_level: None,
+            revocations: KeptRevocations::default(),
         };
         let mut is_from_etcd = false;
         each(database, b"meta", |rows| {
@@ -96,6 +101,7 @@ impl Contents {
                         quotas(value).ok_or_else(|| damaged(rows, "invalid quotas"))?;
                 }
                 HOLD_KEY => contents.held_level = number(rows)?.try_into().ok(),
+                REVOCATIONS_KEY => contents.revocations.add_text(value),
                 APPLIED_KEY => (contents.applied, is_from_etcd) = (number(rows)?, true),
                 b"storageVersion" => contents.version = String::from_utf8_lossy(value).into_owned(),
                 _ => {}

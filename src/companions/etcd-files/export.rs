@@ -11,7 +11,9 @@
 //! Members, alarms and cluster versions are omitted, because etcd would misread them or mistake them for those of the
 //! restored cluster.
 
-use super::contents::{HOLD_KEY, LINEAGE_KEY, LeaseRow, QUOTAS_KEY, UNKNOWN_AUTH_KEY};
+use super::contents::{
+    HOLD_KEY, LINEAGE_KEY, LeaseRow, QUOTAS_KEY, REVOCATIONS_KEY, UNKNOWN_AUTH_KEY,
+};
 use super::row::{BUCKET, Place};
 use super::sort::{Entry, Merge, Sorted, Sorter};
 use crate::bbolt::write::Measure;
@@ -21,6 +23,7 @@ use prost::Message;
 use quorate_base::env::Disk;
 use quorate_base::memory::Budget;
 use quorate_base::sha256::Sha256;
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::Lease;
 use quorate_proto::authpb;
 use quorate_store::auth::{Password, Role, User};
@@ -38,12 +41,13 @@ use std::sync::Arc;
 const ROWS_A_STEP: usize = 1000;
 
 /// What a backup records that the state doesn't have.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub struct Remarks {
     /// See [`is_auth_unknown`](super::contents::is_auth_unknown).
     pub is_auth_unknown: bool,
     /// See [`Contents::held_level`](super::contents::Contents::held_level).
     pub held_level: Option<FeatureLevel>,
+    pub revocations: KeptRevocations,
 }
 
 /// An export in progress. All methods block.
@@ -84,7 +88,7 @@ impl Export {
         let kept = sorted(state, Sorter::new(disk, path, budget), abandoned)?;
         let leases: Arc<[Lease]> = state.leases().map_err(failed)?.into();
         let mut measure = Layout::measure();
-        let mut walk = Walk::new(&kept, &leases, remarks)?;
+        let mut walk = Walk::new(&kept, &leases, remarks.clone())?;
         while !abandoned.is_set() && walk.step(state, &mut Target::Measure(&mut measure))? {}
         if abandoned.is_set() {
             return Ok(None);
@@ -304,6 +308,9 @@ impl Walk {
                 }
                 if let Some(level) = self.remarks.held_level {
                     target.row(HOLD_KEY, &u64::from(level).to_be_bytes())?;
+                }
+                if let Some(text) = self.remarks.revocations.text() {
+                    target.row(REVOCATIONS_KEY, text.as_bytes())?;
                 }
                 return Ok(false);
             }

@@ -312,6 +312,7 @@ pub async fn fill_reporting(
         as_of_ms: Some(reached.point.unix_ms),
         previous_ms,
         held_level,
+        revocations: Box::pin(bucket.revocations()).await?,
         what: reached,
     })
 }

@@ -164,6 +164,7 @@ impl EtcdDataDir {
             as_of_ms: None,
             previous_ms: None,
             held_level: None,
+            revocations: imported.contents.revocations.clone(),
             what: Moved { imported, tail },
         })
     }

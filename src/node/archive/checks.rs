@@ -4,6 +4,7 @@
 use super::archiver::{Archiver, RETRY_PAUSE};
 use quorate_archive::notices::{Notice, Notices};
 use quorate_archive::{ArchiveLine, BucketError, names};
+use quorate_base::tls::KeptRevocations;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
@@ -40,8 +41,14 @@ impl Archiver {
         // The peer URLs that a member's flags can list: those in its own, and those of all members since its start.
         let mut known = self.listed_peers.clone();
         let mut surveyed: Option<(Subject, Instant)> = None;
+        let mut revocations = KeptRevocations::default();
         loop {
             let subject = self.subject().await;
+            // This isn't part of the subject, because long lists are too dear to compare at every tick.
+            let current = self.node.inspector.kept_revocations();
+            if current != revocations {
+                (revocations, surveyed) = (current, None);
+            }
             if let Some(known) = &mut known {
                 known.extend(subject.peer_urls.iter().cloned());
             }
@@ -124,6 +131,8 @@ impl Archiver {
         });
         let notices = bucket.notices().await?;
         self.post_settings(&notices).await?;
+        let revocations = self.node.inspector.kept_revocations();
+        bucket.post_revocations(&notices, &revocations).await?;
         match known {
             Some(known) => self.post_removals(&notices, known).await,
             None => Ok(true),

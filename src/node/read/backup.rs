@@ -11,7 +11,7 @@ use quorate_raft::{RateLimit, Snapshots, StateCopy};
 use quorate_store::backup::write::{BackupWriter, Piece};
 use quorate_store::backup::{FileEntry, Manifest};
 use quorate_store::mvcc::hash::hash_kv::Waiting;
-use quorate_store::mvcc::{FeatureLevel, Head, HeldView};
+use quorate_store::mvcc::{Head, HeldView};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,11 +101,11 @@ impl Backups {
         (BACKUPS_MAX - self.permits.available_permits(), BACKUPS_MAX)
     }
 
-    /// Starts a backup of the current state. `held_level` is from `Upgrade::held_level`.
+    /// Starts a backup of the current state. `remarks` are from [`Node::remarks`](crate::Node::remarks).
     pub async fn begin(
         &self,
         format: BackupFormat,
-        held_level: Option<FeatureLevel>,
+        remarks: Remarks,
     ) -> Result<Backup, BackupFailure> {
         self.availability.readable().await?;
         let under_way = self.permits.clone().try_acquire_owned();
@@ -120,10 +120,10 @@ impl Backups {
                 .ok();
         }
         let (source, revision, worker) = if format == BackupFormat::Etcd {
-            let (source, revision) = self.etcd_export(held_level).await?;
+            let (source, revision) = self.etcd_export(remarks).await?;
             (source, revision, self.hasher.clone())
         } else {
-            let (writer, copy) = self.own(held_level).await?;
+            let (writer, copy) = self.own(remarks).await?;
             let (revision, worker) = (copy.head.revision, copy.worker().clone());
             log_start(revision, writer.remaining());
             (Source::Own(Box::new((writer, copy))), revision, worker)
@@ -134,17 +134,14 @@ impl Backups {
     /// Starts a base backup for the archive, and returns the head of its state. It is exempt from the limit on clients'
     /// backups.
     pub(crate) async fn for_archive(&self) -> Result<(Backup, Head), BackupFailure> {
-        // The archive's log objects record a hold, because it can begin after the base.
-        let (writer, copy) = self.own(None).await?;
+        // The archive records a hold and the revocations elsewhere, because they can change after the base.
+        let (writer, copy) = self.own(Remarks::default()).await?;
         let (worker, head) = (copy.worker().clone(), copy.head.clone());
         let source = Source::Own(Box::new((writer, copy)));
         Ok((Backup::new(source, head.revision, worker, None), head))
     }
 
-    async fn own(
-        &self,
-        held_level: Option<FeatureLevel>,
-    ) -> Result<(BackupWriter, StateCopy), BackupFailure> {
+    async fn own(&self, remarks: Remarks) -> Result<(BackupWriter, StateCopy), BackupFailure> {
         let store = self.replica.consensus.store().clone();
         let copy = self.snapshots.copy(store).await?;
         let files = copy.files().iter().map(|file| FileEntry {
@@ -159,25 +156,19 @@ impl Backups {
             files.collect(),
         );
         manifest.set_history(&copy.history);
-        manifest.held_level = held_level;
+        manifest.held_level = remarks.held_level;
+        manifest.set_revocations(&remarks.revocations);
         let writer = BackupWriter::new(copy.disk().clone(), copy.data_dir(), &manifest, &copy.sums);
         Ok((writer?, copy))
     }
 
     /// Runs on the hashing thread, because an export also reads the whole state.
-    async fn etcd_export(
-        &self,
-        held_level: Option<FeatureLevel>,
-    ) -> Result<(Source, Revision), BackupFailure> {
+    async fn etcd_export(&self, remarks: Remarks) -> Result<(Source, Revision), BackupFailure> {
         let waiting = Waiting::default();
         let abandoned = waiting.abandoned();
         let snapshots = &self.snapshots;
         let (store, disk) = (self.replica.store(), snapshots.disk().clone());
         let (path, budget) = (snapshots.temporary(), self.replica.memory.budget());
-        let remarks = Remarks {
-            held_level,
-            ..Remarks::default()
-        };
         let begin = move || {
             let view = HeldView::of(store).map_err(io::Error::other)?;
             let revision = view.view().revision();

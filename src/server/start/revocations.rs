@@ -5,11 +5,14 @@
 use super::Start;
 use anyhow::Context;
 use futures_util::future::join_all;
-use quorate_base::env::{Disk, disk};
+use quorate_archive::Bucket;
+use quorate_base::config::Archive;
+use quorate_base::env::Disk;
 use quorate_base::layout::Layout;
+use quorate_base::tls::KeptRevocations;
 use quorate_diagnosis::Certificates;
 use quorate_node::StartMode;
-use quorate_proto::peer::{RevocationRecord, RevocationRecordsRequest};
+use quorate_proto::peer::RevocationRecordsRequest;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -31,12 +34,13 @@ pub(crate) async fn inherit(
         _ if tls.trusts().next().is_none() => Ok(Vec::new()),
         StartMode::Restart { .. } => Ok(Vec::new()),
         StartMode::Bootstrap(new) | StartMode::RestoredByHand(new) => {
-            read_replaced(start, tls).await?;
+            let archived = Box::pin(archived(start)).await;
+            read_records(start, tls, archived).await?;
             let others = new.members.iter().filter(|it| *it.0 != new.node);
             Ok(others.map(|it| it.1.peer_urls.clone()).collect())
         }
         StartMode::Join(joining) => {
-            read_replaced(start, tls).await?;
+            read_records(start, tls, KeptRevocations::default()).await?;
             let others = joining.members.iter().filter(|it| it.id != joining.node);
             let others = Vec::from_iter(others.map(|it| it.peer_urls.clone()));
             let time_limit = start.config.request_timeout();
@@ -78,34 +82,53 @@ async fn ask(
         return Ok(false);
     }
     let tls = tls.clone();
-    let add = move || answers.iter().flatten().try_for_each(|it| learn(&tls, it));
+    let add = move || {
+        let mut records = answers.iter().flatten();
+        records.try_for_each(|it| learn(&tls, &it.port, &it.text))
+    };
     start.worker.run(add).await??;
     Ok(true)
 }
 
-fn learn(tls: &Certificates, record: &RevocationRecord) -> anyhow::Result<()> {
-    let mut trusts = tls.trusts().filter(|it| it.0 == record.port);
-    let learned = trusts.try_for_each(|it| it.1.learn(&record.text));
+fn learn(tls: &Certificates, port: &str, record: &[u8]) -> anyhow::Result<()> {
+    let mut trusts = tls.trusts().filter(|it| it.0 == port);
+    let learned = trusts.try_for_each(|it| it.1.learn(record));
     learned.context("cannot apply the revocations of another data directory")
 }
 
-/// Reads the records of the data directories that this one has replaced. After a restore, no running member has them.
-async fn read_replaced(start: &Start<'_>, tls: &Certificates) -> anyhow::Result<()> {
+/// The archive's revocations, which can be newer than a snapshot's. A bucket that is down must not stop the start.
+async fn archived(start: &Start<'_>) -> KeptRevocations {
+    let Archive::To(archive) = &start.config.archive else {
+        return KeptRevocations::default();
+    };
+    let read = async {
+        let bucket = Bucket::open(&archive.url, archive.uses_machine_role, start.env)?;
+        anyhow::Ok(timeout(start.config.request_timeout(), bucket.revocations()).await??)
+    };
+    read.await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the archive's revocations");
+        KeptRevocations::default()
+    })
+}
+
+/// Applies `kept`, the records that a restore has written since the ports were opened, and those of the data directories
+/// that this one has replaced. After a restore, no running member has them.
+async fn read_records(
+    start: &Start<'_>,
+    tls: &Certificates,
+    mut kept: KeptRevocations,
+) -> anyhow::Result<()> {
     let (files, tls) = (start.env.disk.clone(), tls.clone());
     let data_dir = start.config.data_dir.clone();
     let read = move || {
+        kept.add_files(files.as_ref(), &data_dir.join(Layout::Member));
         for dir in replaced(files.as_ref(), &data_dir) {
-            for (_, trust) in tls.trusts() {
-                let name = trust.record().path().and_then(Path::file_name);
-                let text =
-                    name.and_then(|it| disk::read_file(files.as_ref(), &dir.join(it)).ok()?);
-                text.map_or(Ok(()), |text| trust.learn(&text))?;
-            }
+            kept.add_files(files.as_ref(), &dir);
         }
-        anyhow::Ok(())
+        let mut records = kept.records();
+        records.try_for_each(|(port, record)| learn(&tls, port, record.as_bytes()))
     };
-    let done = start.worker.run(read).await?;
-    done.context("cannot apply the revocations of an earlier data directory")
+    start.worker.run(read).await?
 }
 
 /// The `member` directories that were moved aside: within `data_dir`, or with all of it to a name such as `old-123` or

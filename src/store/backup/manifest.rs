@@ -1,8 +1,10 @@
 //! The manifest, which describes a backup.
 
+use super::MANIFEST_BYTES_MAX;
 use crate::history::History;
 use crate::mvcc::{FeatureLevel, Head};
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_base::tls::KeptRevocations;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
@@ -35,6 +37,9 @@ pub struct Manifest {
     /// The feature level that `upgrade hold` kept the cluster from rising to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_level: Option<FeatureLevel>,
+    /// The text of the member's [`KeptRevocations`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    revocations: Option<String>,
 }
 
 impl Manifest {
@@ -51,11 +56,29 @@ impl Manifest {
             files,
             history: None,
             held_level: None,
+            revocations: None,
         }
     }
 
     pub fn set_history(&mut self, history: &History) {
         self.history = Some(BASE64_STANDARD.encode(history.encode()));
+    }
+
+    /// Leaves out revocations that would make the manifest too large to read.
+    pub fn set_revocations(&mut self, kept: &KeptRevocations) {
+        self.revocations = kept.text();
+        let is_large = |text: &mut String| text.len() > MANIFEST_BYTES_MAX as usize / 2;
+        if self.revocations.take_if(is_large).is_some() {
+            tracing::warn!("the revocation lists are too long to include in the backup");
+        }
+    }
+
+    pub fn revocations(&self) -> KeptRevocations {
+        let mut kept = KeptRevocations::default();
+        if let Some(text) = &self.revocations {
+            kept.add_text(text.as_bytes());
+        }
+        kept
     }
 
     pub fn history(&self) -> Option<History> {

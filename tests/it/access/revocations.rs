@@ -148,6 +148,63 @@ async fn member_that_is_restored_in_place_keeps_its_revocations() {
 }
 
 #[tokio::test]
+async fn backups_bring_their_revocations_to_a_new_disk() {
+    let mut site = with_kept_revocation().await;
+    site.run(
+        ". quorate-cluster/clients/root/env; quorate snapshot save own.db
+         quorate snapshot save --format etcd etcd.db",
+    );
+    site.stop();
+    site.run("quorate snapshot rescue rescued.db data");
+    for file in ["own.db", "etcd.db", "rescued.db"] {
+        site.stop();
+        site.run(&format!(
+            "rm -r data; quorate snapshot restore {file} --data-dir data"
+        ));
+        site.restart();
+        site.finds(&["revocations-kept"]).await;
+        site.answers("leaked", "revoked").await;
+    }
+}
+
+#[tokio::test]
+async fn archive_brings_revocations_that_are_newer_than_the_restored_data() {
+    let mut site = Site::new(&["n1"]);
+    let bucket = site.dir.path().join("bucket");
+    let url = format!("file://{}", bucket.display());
+    site.run("mkdir bucket; cp machine/settings plain");
+    let archived =
+        format!("cp plain machine/settings; echo QUORATE_ARCHIVE={url} >> machine/settings");
+    site.run(&archived);
+    site.run("quorate init --add-client app; cp -r quorate-cluster/clients/app leaked; cp leaked/env endpoints");
+    site.restart();
+    site.answers("leaked", "OK").await;
+    let exists = async |pattern: &str| {
+        let mut list = site.shell(&format!("ls {pattern}"));
+        let exists = async || list.output().unwrap().status.success().then_some(());
+        eventually(pattern, exists).await;
+    };
+    exists("bucket/*/*/base").await;
+    site.run(". quorate-cluster/clients/root/env; quorate snapshot save earlier.db");
+    site.run("cp machine/client.crl older.crl; quorate init --revoke app");
+    site.run("cp quorate-cluster/members/n1/client.crl machine");
+    exists("bucket/notices/revoked-*").await;
+    for restore in [
+        format!("cp plain machine/settings; quorate snapshot restore {url} --data-dir data"),
+        format!("{archived}; echo QUORATE_ARCHIVE_AUTO_RESTORE=true >> machine/settings"),
+        format!("{archived}; quorate snapshot restore earlier.db --data-dir data"),
+    ] {
+        site.stop();
+        site.run(&format!(
+            "rm -r data; cp older.crl machine/client.crl; {restore}"
+        ));
+        site.restart();
+        site.finds(&["revocations-kept"]).await;
+        site.answers("leaked", "revoked").await;
+    }
+}
+
+#[tokio::test]
 async fn member_that_joins_with_an_older_list_gets_the_revocations() {
     let site = with_kept_revocation().await;
     let (client, peer) = (free_port(), free_port());

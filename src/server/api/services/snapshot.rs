@@ -30,8 +30,11 @@ pub(in crate::api) async fn snapshot(
     call.check_backup_is_current().await?;
     // The first check avoids starting a useless backup. The second catches an import that began in between.
     call.check_not_filling()?;
-    let held_level = call.node().upgrade.held_level();
-    let begun = call.node().backups.begin(format, held_level).await;
+    let begun = call
+        .node()
+        .backups
+        .begin(format, call.node().remarks())
+        .await;
     let mut backup = begun.map_err(failed)?;
     call.check_not_filling()?;
     // In etcd's API, the first header gives the backup's point in time. Later messages have none, as in etcd 3.7.
