@@ -497,6 +497,21 @@ fn partly_filled_cluster_serves_no_data_even_after_a_restart() {
 }
 
 #[test]
+fn keys_get_their_leases_although_the_old_cluster_dies_during_the_first_copy() {
+    let ((mut old, lease), new) = (too_large_to_copy(), Server::started(&[LARGE_REQUESTS]));
+    let _follower = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    // Rows arrive only after everything was read from the old cluster.
+    wait_until(|| {
+        !new.post("/v3/maintenance/status", "{}")
+            .contains(r#""revision":"1""#)
+    });
+    old.kill();
+    wait_until(|| new.text(&["lease", "list"]).contains(&lease));
+    new.text(&["lease", "revoke", &lease]);
+    assert_eq!(new.text(&["get", "password"]), "");
+}
+
+#[test]
 fn resumed_adopt_never_clears_the_alarm_of_a_partly_filled_cluster() {
     let ((old, _), new) = (too_large_to_copy(), Server::started(&[]));
     let other = Server::started(&[]);

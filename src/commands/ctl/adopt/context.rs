@@ -12,6 +12,7 @@ pub(super) struct Clusters<'c> {
     pub(super) to: &'c Session,
     pub(super) old: &'c Side,
     pub(super) new: &'c Side,
+    pub(super) leases: &'c Leases<'c>,
 }
 
 /// An `adopt` that holds the lock.
@@ -33,6 +34,7 @@ impl<'c> Run<'c> {
             to: self.to,
             old: self.old,
             new: self.new,
+            leases: self.leases,
         }
     }
 }

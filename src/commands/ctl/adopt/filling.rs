@@ -140,6 +140,8 @@ async fn import(clusters: Clusters<'_>, why: &str) -> Result<Option<users::State
         ..FillRequest::default()
     };
     send(new, last).await?;
+    // The old cluster may be gone by now, and a key whose lease is missing would never expire.
+    clusters.leases.grant_all(&contents.leases).await?;
     Ok(state)
 }
 

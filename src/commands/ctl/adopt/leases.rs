@@ -11,7 +11,7 @@ use crate::session::retry::{ignore, retry};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use quorate_base::types::LeaseId;
+use quorate_base::types::{Lease, LeaseId};
 use quorate_client::{Client, ClientError, Reason};
 use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -138,6 +138,16 @@ impl<'c> Leases<'c> {
             0 => FALLBACK_TTL_SECONDS,
             ttl => ttl,
         };
+        self.grant_for(id, ttl).await
+    }
+
+    /// Grants the leases of a snapshot, without asking the old cluster.
+    pub(super) async fn grant_all(&self, leases: &[Lease]) -> Result<(), Failure> {
+        let of_clients = leases.iter().filter(|it| !is_reserved(it.id));
+        all(of_clients.map(|it| self.grant_for(it.id, it.ttl))).await
+    }
+
+    async fn grant_for(&self, id: LeaseId, ttl: i64) -> Result<(), Failure> {
         let new = &self.new.client;
         let granted = retry(|| new.lease_grant(LeaseGrantRequest { ttl, id })).await;
         ignore(granted, Reason::LeaseExists)?;

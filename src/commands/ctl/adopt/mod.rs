@@ -84,6 +84,7 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
         to: session,
         old: &old,
         new: &new,
+        leases: &leases,
     };
     let lock = leases.keep(Box::pin(filling::acquire_lock(clusters)));
     let lock = Box::pin(interrupts.or_cancel(lock)).await?;
@@ -247,7 +248,7 @@ struct Adoption<'c> {
 impl<'c> Adoption<'c> {
     async fn begin(run: Run<'c>) -> Result<Self, Failure> {
         let revision = compare::check_keys(run.old, run.new).await?;
-        // A cluster that was just filled has no leases yet, and hashing can take minutes.
+        // Hashing can take minutes.
         run.leases.compare().await?;
         compare::hash(run.old, run.new, revision).await?;
         complain(&format!(
