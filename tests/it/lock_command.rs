@@ -2,6 +2,7 @@
 
 use crate::harness::process::{BINARY, Server, TIMEOUT, command, serve, signal};
 use crate::harness::terminal::Terminal;
+use quorate_base::env::process::{descendants, relations, send_signal};
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::symlink;
@@ -248,10 +249,47 @@ fn signal_to_the_process_group_reaches_the_command_once() {
 }
 
 #[test]
+fn signal_to_any_list_of_processes_reaches_the_command_once() {
+    let server = Server::started(&[]);
+    for line in ["lock job", "lock --keep-running job"] {
+        let mut service = server.client();
+        service.env("INVOCATION_ID", "1");
+        let mut holder = Holder::start(service, line, REPORTS_SIGNALS);
+        let wrapper = holder.child.id();
+        let all = Vec::from_iter(
+            [wrapper]
+                .into_iter()
+                .chain(descendants(wrapper, &[]).unwrap()),
+        );
+        let those =
+            |test: &dyn Fn(u32) -> bool| Vec::from_iter(all.iter().copied().filter(|it| test(*it)));
+        let program = |id: u32| std::fs::read_link(format!("/proc/{id}/exe")).ok();
+        let is_child = |id| relations(id).is_some_and(|it| it.parent == wrapper);
+        for (list, sent, name) in [
+            (
+                those(&|it| program(it) == program(wrapper)),
+                Signal::TERM,
+                "TERM\n",
+            ),
+            (
+                those(&|it| it == wrapper || is_child(it)),
+                Signal::HUP,
+                "HUP\n",
+            ),
+            (all.clone(), Signal::USR1, "USR1\n"),
+        ] {
+            list.into_iter().for_each(|it| send_signal(it, sent));
+            assert_eq!(holder.line(), name, "{line}");
+        }
+        signal(&holder.child, Signal::USR2);
+        assert_eq!(holder.end_with(Some(7)).0, "", "{line}");
+    }
+}
+
+#[test]
 fn signal_to_the_guard_reaches_the_command() {
     let server = Server::started(&[]);
-    // The guard ignores the signals of its first moments, so the script repeats its own.
-    let script = "trap 'exit 7' TERM; ready; for _ in $(seq 900); do kill $PPID; sleep 0.05; done";
+    let script = "trap 'exit 7' TERM; ready; kill $PPID; for _ in $(seq 900); do sleep 0.05; done";
     Holder::start(server.client(), "lock job", script).end_with(Some(7));
 }
 

@@ -6,12 +6,12 @@
 //! | from | messages, in order |
 //! |---|---|
 //! | `lock` | the TTL and the command; `null` as a heartbeat; `true` when the guard can leave |
-//! | the guard | `null` when it is ready; the command's process ID, or an error text; the command's wait status |
+//! | the guard | `null` when it is ready; the process IDs of the command and the witness, or an error text; the command's wait status |
 
 use super::family::{Family, STOP_GRACE};
 use super::helper::{self, Link};
 use super::launch;
-use super::relay::{PASSED_ON, SPREAD};
+use super::witness::{PASSED_ON, Witness};
 use crate::exec::Ended;
 use crate::outcome::complain;
 use crate::signal::Caught;
@@ -59,13 +59,14 @@ impl Guard {
         adopt_orphans().unwrap_or_default();
         // The command isn't among the guard's arguments, so that `pkill -9 -f COMMAND` doesn't kill the guard.
         self.link.outgoing.send(json!([self.ttl, command])).await;
-        let command = match self.link.incoming.next().await {
+        let (command, witness): (u32, Option<u32>) = match self.link.incoming.next().await {
             Some(Value::String(error)) => return Err(Ended::error(error)),
             // If the guard is gone, `follow` reports that. It may have started the command by then.
             id => id
                 .and_then(|it| serde_json::from_value(it).ok())
-                .unwrap_or(0),
+                .unwrap_or_default(),
         };
+        strangers.extend(witness);
         Ok(Family {
             guard,
             command,
@@ -119,6 +120,8 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     let mut caught = Caught::of(&PASSED_ON)?;
     let mut exits = signal(SignalKind::child())?;
     adopt_orphans().unwrap_or_default();
+    let mut witness = Witness::start().await;
+    let witness_id = witness.id();
     outgoing.send(Value::Null).await;
     let Some(order) = incoming.next().await else {
         return Ok(());
@@ -136,7 +139,7 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     // Leave the process group, to survive a SIGKILL to it. Leave the session too: a parent in another group of the same
     // session would make the kernel obey Ctrl-Z even if there is no shell to resume the command.
     setsid().ok();
-    outgoing.send(command).await;
+    outgoing.send(json!([command, witness_id])).await;
     let is_running = Cell::new(true);
     let reap = async {
         loop {
@@ -160,12 +163,12 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     let is_dismissed = tokio::select! {
         message = last_message => message.is_some(),
         never = reap => never,
-        never = pass_on_own_signals(&mut caught, command, &is_running) => match never {},
+        never = pass_on(&mut caught, &mut witness, command, &is_running) => match never {},
     };
     let family = Family {
         guard: std::process::id(),
         command,
-        strangers: Vec::new(),
+        strangers: Vec::from_iter(witness_id),
         spares_daemons: false,
     };
     if !is_dismissed && !family.ends_within(Duration::ZERO).await {
@@ -178,22 +181,16 @@ pub(super) async fn serve(link: Link) -> io::Result<()> {
     Ok(())
 }
 
-/// The guard is in no group, so a signal for it was sent to a list of processes, as by `kill $(pidof quorate)`. That list
-/// has the witness too, so `lock` doesn't pass the signal on. Only systemd's list is known to include the command.
-async fn pass_on_own_signals(
+/// A signal comes from `lock`, or was sent to a list of processes, or both.
+async fn pass_on(
     caught: &mut Caught,
+    witness: &mut Witness,
     command: u32,
     is_running: &Cell<bool>,
 ) -> Infallible {
-    let is_service = std::env::var_os("INVOCATION_ID").is_some();
-    // Earlier signals may have been sent to the group that the guard has just left.
-    sleep(SPREAD).await;
-    for signal in PASSED_ON {
-        caught.take(signal);
-    }
     loop {
         let signal = caught.next().await;
-        if is_running.get() && !is_service {
+        if witness.is_missed(signal, command, caught).await && is_running.get() {
             send_signal(command, signal);
         }
     }

@@ -34,7 +34,7 @@ impl Outgoing {
 }
 
 impl Link {
-    fn new(socket: UnixStream) -> io::Result<Self> {
+    pub(super) fn new(socket: UnixStream) -> io::Result<Self> {
         let (incoming, outgoing) = tokio::io::split(child_socket(socket)?);
         Ok(Self {
             incoming: Incoming(BufReader::new(incoming).lines()),

@@ -1,8 +1,8 @@
 //! Runs the command of `lock` or `elect` so that it can't outlive the lock.
 //!
 //! ```text
-//! quorate lock ─┬─ lock-witness                     in the caller's process group
-//!               └─ lock-guard ── COMMAND ── …       only the guard leaves that group
+//! quorate lock ── lock-guard ─┬─ COMMAND ── …       only the guard leaves the caller's process group
+//!                             └─ sh                 the witness
 //! ```
 //!
 //! The command stays in the caller's process group, so the terminal treats it as if it ran on its own.
@@ -11,7 +11,7 @@
 //! |---|---|
 //! | [`guard`] | the command's parent, which stops it if this process dies or freezes |
 //! | [`launch`] | starts the command so that it dies with the guard |
-//! | [`relay`] | passes signals on, unless the witness shows that the command has already received them |
+//! | [`relay`] [`witness`] | pass signals on, unless the witness shows that the command has already received them |
 //! | [`family`] | finds and stops the command's processes |
 //! | [`helper`] | starts these processes, and talks to them |
 
@@ -20,6 +20,7 @@ mod guard;
 mod helper;
 mod launch;
 mod relay;
+mod witness;
 
 use crate::exec::{self, Ended};
 use crate::invocation::runtime;
@@ -31,12 +32,13 @@ use relay::Relay;
 use std::ffi::OsString;
 use std::process::{ExitCode, ExitStatus, Stdio};
 use std::time::Duration;
+use witness::Witness;
 
 /// How long the command's background processes get to exit by themselves, or to detach, after the command has ended.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// The first arguments that make this program a helper of `lock`.
-pub const LOCK_HELPERS: [&str; 3] = [guard::NAME, launch::NAME, relay::WITNESS];
+pub const LOCK_HELPERS: [&str; 2] = [guard::NAME, launch::NAME];
 
 /// Runs one of the [`LOCK_HELPERS`].
 pub fn run_lock_helper(name: &str) -> ExitCode {
@@ -44,8 +46,7 @@ pub fn run_lock_helper(name: &str) -> ExitCode {
         let link = Link::to_parent()?;
         match name {
             guard::NAME => guard::serve(link).await,
-            launch::NAME => launch::become_command(link).await,
-            _ => relay::witness(link).await,
+            _ => launch::become_command(link).await,
         }
     };
     match runtime().and_then(|runtime| runtime.block_on(work)) {
@@ -62,14 +63,15 @@ pub(super) async fn with_signals(
     command: &[OsString],
     variables: &[(&str, OsString)],
 ) -> Result<(), Ended> {
-    let mut relay = Relay::start().await?;
+    let mut relay = Relay::start()?;
+    let witness = Witness::start().await;
     relay.check_not_canceled()?;
     let mut child = exec::start(command, variables, Stdio::null())?;
     let id = child.id().unwrap_or_default();
     tokio::select! {
         biased;
         ended = exec::wait(&mut child) => ended,
-        never = relay.pass_on(id) => match never {},
+        never = relay.pass_on(id, Some(witness)) => match never {},
     }
 }
 
@@ -81,7 +83,7 @@ pub(super) async fn guarded(
     ttl: Duration,
     lost: impl Future<Output = ()>,
 ) -> Result<(), Ended> {
-    let mut relay = Relay::start().await?;
+    let mut relay = Relay::start()?;
     let mut guard = Guard::start(variables, ttl).await?;
     relay.check_not_canceled()?;
     let family = guard.run(command).await?;
@@ -91,7 +93,7 @@ pub(super) async fn guarded(
             biased;
             status = status => status,
             () = lost => None,
-            never = relay.pass_on(family.command) => match never {},
+            never = relay.pass_on(family.guard, None) => match never {},
         };
         let Some(status) = status else {
             family.stop(STOP_GRACE).await;
