@@ -86,6 +86,12 @@ impl Claim {
         self.written.map(|it| it.create_revision)
     }
 
+    /// The key's mod revision, if this call wrote it last.
+    pub fn last_written(&self, seen: Option<Seen>) -> Option<Revision> {
+        let own = self.written?.mod_revision;
+        (seen?.mod_revision == own).then_some(own)
+    }
+
     /// `None` if the key must stay.
     pub fn withdrawal(&self, company: Company) -> Option<Withdrawal> {
         match company {

@@ -22,6 +22,7 @@ use quorate_base::env::Env;
 use quorate_base::env::tasks::TaskSet;
 use quorate_etcd_files::Remarks;
 use quorate_raft::PeerTable;
+use quorate_store::mvcc::waiters::Host;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub struct Node {
     pub inspector: Arc<Inspector>,
     pub times: Times,
     pub archive: ArchiveMonitor,
+    /// Names this run of the member in the records of its waiting Lock and Campaign calls.
+    pub(super) host: Host,
     streams_over: watch::Sender<bool>,
     cleanups_over: watch::Sender<bool>,
 }
@@ -134,6 +137,10 @@ impl Node {
             compactor: running.compactor.clone(),
             times: Times::default(),
             archive: ArchiveMonitor::new(replica.clone(), matches!(config.archive, Archive::To(_))),
+            host: Host {
+                member: running.identity.member_id,
+                run: env.randomness.next_u64(),
+            },
             streams_over: watch::Sender::new(false),
             cleanups_over: watch::Sender::new(false),
             replica,

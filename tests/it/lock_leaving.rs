@@ -3,7 +3,7 @@
 use crate::harness::auth::of;
 use crate::harness::process::{BINARY, Server, command, etcd, serve, signal};
 use crate::harness::{Cluster, TIMEOUT, eventually};
-use crate::lock::{grant, queue, unlock, wait_for_queue};
+use crate::lock::{Waiting, grant, queue, unlock, wait_for_queue};
 use crate::lock_retry::{SERVICES, acquire, wait_for_writes, with_leases};
 use quorate::client::{Client, Options, Place, Session};
 use quorate::proto::etcdserverpb::alarm_request::AlarmAction;
@@ -13,12 +13,15 @@ use quorate::proto::etcdserverpb::{
 };
 use quorate::proto::quorate::teams_client::TeamsClient;
 use quorate::proto::quorate::{QuotaRemoveRequest, QuotaSetRequest};
+use quorate::proto::v3lockpb::lock_client::LockClient;
 use quorate::proto::v3lockpb::{LockRequest, UnlockRequest};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
+use tonic::Code;
+use tonic::transport::Endpoint;
 
 /// An election timeout at which a busy machine doesn't cut members off, which would fail their waiting calls.
 const STEADY: Duration = Duration::from_secs(2);
@@ -486,4 +489,85 @@ async fn waiter_that_loses_a_permission_fails_and_its_key_goes() {
         assert_eq!(said.contains("the key stays"), left == "read", "{said}");
         wait_for_keys(&root, "job", 1).await;
     }
+}
+
+/// Makes a raw call with `lease` at `server`, and returns once the cluster has recorded that it waits there.
+async fn wait_at(server: &Server, lease: i64) -> Waiting<()> {
+    let url = format!("http://{}", server.place.endpoint);
+    let mut client = LockClient::new(Endpoint::new(url).unwrap().connect().await.unwrap());
+    let name = "job".into();
+    let call =
+        tokio::spawn(async move { client.lock(LockRequest { name, lease }).await.map(drop) });
+    server.wait_for_log("recorded a waiter");
+    call
+}
+
+fn logging() -> Command {
+    let mut program = serve();
+    program.env("ETCD_LOG_LEVEL", "debug");
+    program
+}
+
+/// Grants leases 1 to 4, and lets the first hold the lock `job`.
+async fn with_holder(server: &Server) -> Client {
+    let client = Options::new(&server.place.endpoint).timeout(TIMEOUT);
+    let client = client.connect().await.unwrap();
+    for id in 1..=4 {
+        let grant = LeaseGrantRequest { id, ttl: 600 };
+        client.lease_grant(grant).await.unwrap();
+    }
+    server.text(&["put", "job/1", "", "--lease=1"]);
+    client
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiters_of_a_crashed_member_leave_unless_they_have_won_or_were_retried() {
+    let (mut servers, _) = Server::three(logging);
+    let client = with_holder(&servers[1]).await;
+    let winner = wait_at(&servers[0], 2).await;
+    let lost = wait_at(&servers[0], 3).await;
+    let attempt = wait_at(&servers[0], 4).await;
+    let retry = wait_at(&servers[1], 4).await;
+    servers[1].text(&["del", "job/1"]);
+    winner.await.unwrap().unwrap();
+    servers[0].kill();
+    lost.await.unwrap().unwrap_err();
+    attempt.await.unwrap().unwrap_err();
+    let keys = ["get", "job/", "--prefix", "--keys-only"];
+    let left = eventually("the lost waiter to leave", async || {
+        let left = String::from_utf8(servers[1].client().args(keys).output().ok()?.stdout).ok()?;
+        (!left.is_empty() && !left.contains("job/3")).then_some(left)
+    });
+    assert!(left.await.split_whitespace().eq(["job/2", "job/4"]));
+    servers[1].text(&["del", "job/2"]);
+    retry.await.unwrap().unwrap();
+    assert_eq!(count(&client, "job").await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_of_a_paused_member_leaves_although_it_is_first_and_is_told_to_retry() {
+    let (servers, _) = Server::three(logging);
+    let client = with_holder(&servers[1]).await;
+    let lost = wait_at(&servers[0], 2).await;
+    servers[0].signal(Signal::STOP);
+    servers[1].text(&["get", "job/1", "--command-timeout=60s"]);
+    servers[1].text(&["del", "job/1"]);
+    wait_for_keys(&client, "job", 0).await;
+    servers[0].signal(Signal::CONT);
+    assert_eq!(lost.await.unwrap().unwrap_err().code(), Code::Unavailable);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sole_member_removes_the_waiters_of_its_last_run() {
+    let mut server = Server::start(logging(), &[]);
+    let client = with_holder(&server).await;
+    let lost = wait_at(&server, 2).await;
+    server.kill();
+    lost.await.unwrap().unwrap_err();
+    server.spawn_again(logging(), &[]);
+    server.becomes_ready();
+    let next = wait_at(&server, 3).await;
+    server.text(&["del", "job/1"]);
+    next.await.unwrap().unwrap();
+    assert_eq!(count(&client, "job").await, 1);
 }

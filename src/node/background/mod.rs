@@ -9,6 +9,7 @@
 //! | [`disk_space`] | a member goes on standby, or raises an alarm, before its disk is full |
 //! | [`disk_alarm`] | the member remembers that alarm, so that it can clear it again |
 //! | [`corrupt_check`] | the leader compares the members' data |
+//! | [`lost_waiters`] | the waiters of a member that is gone leave their lock queues |
 //! | [`memory_limit`] | the member follows changes of its cgroup's limit |
 //! | [`tasks`] | runs them |
 
@@ -17,6 +18,7 @@ mod corrupt_check;
 mod disk_alarm;
 mod disk_check;
 mod disk_space;
+mod lost_waiters;
 mod memory_limit;
 mod tasks;
 mod undo_retention;

@@ -2,6 +2,7 @@
 
 use super::disk_check::DiskCheck;
 use super::disk_space::DiskWatch;
+use super::lost_waiters::{self, LostWaiters};
 use super::undo_space::UndoSpace;
 use super::{auto_compaction, corrupt_check, memory_limit, undo_retention};
 use crate::Node;
@@ -63,7 +64,15 @@ impl BackgroundTasks {
                     .ok();
             }
         };
+        let remove_waiters = async {
+            let mut waiters = LostWaiters::new(node);
+            loop {
+                tokio::time::sleep(lost_waiters::PERIOD).await;
+                waiters.check().await;
+            }
+        };
         tokio::join!(
+            Box::pin(remove_waiters),
             follow_limit,
             self.disk_space.run(node),
             self.times.run(&node.times, &node.reads),

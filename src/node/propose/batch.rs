@@ -96,6 +96,7 @@ fn outlives_leader(command: &Command) -> bool {
         | Command::Fill(_)
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
+        | Command::Waiter(_)
         | Command::EndToken { .. } => true,
         Command::LeaseRevoke { fence, .. } => fence.is_none(),
         Command::Alarm(_)

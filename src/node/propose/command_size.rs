@@ -34,6 +34,7 @@ pub(super) fn command_bytes(command: &Command) -> usize {
             }
             Command::SetQuota(counted) => counted.quota.row().len(),
             Command::RemoveQuota { prefix } => prefix.len(),
+            Command::Waiter(change) => change.key.len(),
             Command::AgeTokens { used, .. } => size_of_val(used.as_slice()),
             Command::LeaseCheckpoint { marks, .. } => size_of_val(marks.as_slice()),
             Command::PublishMember(member) => member_bytes(member),
@@ -51,6 +52,7 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::DropHistory { .. }
         | Command::Archived { .. }
         | Command::EndToken { .. }
+        | Command::Waiter(_)
         | Command::AgeTokens { .. } => true,
         Command::Put(_)
         | Command::DeleteRange(_)

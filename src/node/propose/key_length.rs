@@ -45,6 +45,7 @@ fn longest_stored(command: &Command) -> Option<usize> {
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
         | Command::EndToken { .. }
+        | Command::Waiter(_)
         | Command::AgeTokens { .. } => None,
     }
 }

@@ -68,6 +68,7 @@ fn kind(command: &Command) -> &'static str {
         Command::ChangeAuth(_) => "auth",
         Command::IssueToken { .. } => "authenticate",
         Command::AgeTokens { .. } => "age_tokens",
+        Command::Waiter(_) => "waiter",
         Command::EndToken { .. } => "end_token",
         Command::SetQuota(_) => "set_quota",
         Command::RemoveQuota { .. } => "remove_quota",

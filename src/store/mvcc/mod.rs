@@ -28,6 +28,7 @@
 //! | [`leases`] | leases and their attached keys |
 //! | [`prefix_quota`] | the quotas of prefixes, and their usage |
 //! | [`auth`] | the rows of users, roles and tokens |
+//! | [`waiters`] | which member serves each call that waits for a lock |
 //! | [`cluster`] | members, alarms, the feature level, preparing a backup for a new cluster |
 //! | [`salvage`] | which rows of a damaged state are known to be up to date |
 //! | [`error`] | refusals, which go to the client, and errors, which stop the member |
@@ -42,6 +43,7 @@ pub mod prefix_quota;
 pub mod read;
 pub mod salvage;
 pub mod store;
+pub mod waiters;
 pub mod write;
 
 pub use auth::tokens::{Token, TokenId, TokenRounds};

@@ -54,6 +54,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
         | Command::EndToken { .. }
+        | Command::Waiter(_)
         | Command::AgeTokens { .. } => false,
     }
 }
@@ -85,6 +86,7 @@ pub fn cost(command: &Command) -> u64 {
         | Command::ChangeAuth(_)
         | Command::IssueToken { .. }
         | Command::EndToken { .. }
+        | Command::Waiter(_)
         | Command::AgeTokens { .. } => 0,
     }
 }

@@ -384,6 +384,10 @@ fn carry_out(
             txn.remove_quota(&prefix);
             Outcome::QuotaChanged
         }
+        Command::Waiter(change) => {
+            txn.change_waiter(&change)?;
+            Outcome::Published
+        }
         Command::PublishMember(member) => {
             txn.publish_member(member)?;
             Outcome::Published

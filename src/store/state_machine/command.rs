@@ -8,6 +8,7 @@ use quorate_base::types::{KeyRange, LeaseId, NodeId, RangeQuery, Revision};
 
 use crate::auth::AuthStore;
 pub use crate::auth::{Caller, Change};
+pub use crate::mvcc::waiters::{Host, WaiterChange, WaiterStep};
 pub use crate::mvcc::{
     Alarm, AlarmKind, Archived, Counted, Cut, DowngradeTarget, FeatureLevel, Fence,
     MemberAttributes, Shortage, TokenId,
@@ -105,6 +106,8 @@ pub enum Command {
     RemoveQuota {
         prefix: Bytes,
     },
+    /// Records that a Lock or Campaign call waits at a member, or that it has stopped waiting.
+    Waiter(WaiterChange),
 }
 
 /// One step in copying all of another cluster's data into an empty cluster. The [`FILLED`] alarm is active until the

@@ -77,6 +77,7 @@ pub fn judge(
         | Command::Archived { .. }
         | Command::IssueToken { .. }
         | Command::EndToken { .. }
+        | Command::Waiter(_)
         | Command::AgeTokens { .. } => Ok(()),
     }
 }

@@ -90,6 +90,9 @@ pub const TOKENS: &[u8] = b"tokens";
 /// `meta`: a token's user, under `token/` + 16 bytes of the token's hash.
 pub const TOKEN_PREFIX: &[u8] = b"token/";
 
+/// `meta`: the member that serves a waiting Lock or Campaign call, under `waiter/` + the call's key.
+pub const WAITER_PREFIX: &[u8] = b"waiter/";
+
 /// `meta`: a quota and its usage, under `quota/` + its prefix.
 pub const QUOTA_PREFIX: &[u8] = b"quota/";
 /// `meta`: the revision that those rows are valid for.

@@ -23,10 +23,10 @@ use quorate_base::types::{
 };
 use quorate_node::{Node, NodeError, ReadLimits};
 use quorate_store::state_machine::command::{
-    Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn,
+    Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn, WaiterChange,
 };
 use quorate_store::state_machine::outcome::{OperationResult, TxnOutcome};
-use quorate_store::state_machine::{Caller, Command, Outcome, Reply};
+use quorate_store::state_machine::{Caller, Command, Outcome, Refusal, Reply};
 use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::Status;
@@ -184,16 +184,30 @@ pub(in crate::api) async fn execute(
     command: Command,
 ) -> Result<(Revision, Outcome), Status> {
     call.holding(|| async {
-        let (node, caller, deadline) = (call.node(), &call.caller, call.next_deadline());
-        let remote = call.remote().unwrap_or("");
-        let proposed =
-            node.writes
-                .propose_from(remote.into(), caller, command.clone(), deadline.at);
-        let reply =
-            (proposed.await).map_err(|error| passed_on(&status::failed(error, deadline)))?;
-        finish(node, remote, caller, reply, deadline).await
+        let (remote, deadline) = (call.remote().unwrap_or(""), call.next_deadline());
+        let reply = propose(call, command.clone(), deadline).await?;
+        finish(call.node(), remote, &call.caller, reply, deadline).await
     })
     .await
+}
+
+async fn propose(call: &Call, command: Command, deadline: Deadline) -> Result<Reply, Status> {
+    let (writes, remote) = (&call.node().writes, call.remote().unwrap_or(""));
+    let proposed = writes.propose_from(remote.into(), &call.caller, command, deadline.at);
+    (proposed.await).map_err(|error| passed_on(&status::failed(error, deadline)))
+}
+
+/// Returns false if the change comes too late.
+pub(in crate::api) async fn record(call: &Call, change: WaiterChange) -> Result<bool, Status> {
+    let command = Command::Waiter(change);
+    let reply = call.holding(|| propose(call, command.clone(), call.next_deadline()));
+    match reply.await? {
+        Reply {
+            result: Err(Refusal::KeyNotFound),
+            ..
+        } => Ok(false),
+        reply => of_reply(call.node(), reply).map(|_| true),
+    }
 }
 
 /// Completes the reads of a command that was applied.

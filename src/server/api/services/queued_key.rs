@@ -1,5 +1,6 @@
 //! A Lock or Campaign call's key in the [queue](super::lock_queue), from joining until the call wins or gives up.
-//! [`quorate_base::lock_claim`] makes the decisions.
+//! [`quorate_base::lock_claim`] makes the decisions. A call that has to wait is recorded among the
+//! [waiters](quorate_store::mvcc::waiters), in case this member can't withdraw its key.
 
 use crate::api::calls::Call;
 use crate::api::grpc::deadline::Deadline;
@@ -15,13 +16,16 @@ use quorate_base::env::tasks::{spawn, spawn_on};
 use quorate_base::lock_claim::{Claim, Company, Obstacle, SESSION_EXPIRED, Seen, Step, View};
 use quorate_base::types::{KeyRange, LeaseId, Revision};
 use quorate_node::{NodeError, Requester};
-use quorate_store::state_machine::command::{CompareTarget, Txn};
+use quorate_store::state_machine::command::{CompareTarget, Txn, WaiterChange, WaiterStep};
 use quorate_store::state_machine::{Caller, Command};
 use quorate_store::watch::Interest;
 use std::future::ready;
 use std::sync::Arc;
 use tokio::time::{timeout, timeout_at};
 use tonic::Status;
+
+const GIVEN_UP: &str = "quorate: the key has left the queue, because a member that served it stopped responding: retry with the \
+                        same lease";
 
 /// A call whose key is first in the queue.
 pub(in crate::api) struct Winner {
@@ -61,9 +65,11 @@ pub(in crate::api) async fn acquire<Response: Message>(
     let mut view = queued.write(call, View::default(), value.clone()).await?;
     call.audit_allowed();
     let found_at = view.revision;
+    let mut recorded = None;
     loop {
         let claim = *queued.claim.lock();
-        let mut step = claim.next(view.own);
+        let step = queued.record(call, claim, view.own, &mut recorded).await;
+        let mut step = step.map_err(after_joining)?;
         if planted(Canary::WinsWithoutKey) && value.is_some() && step == Step::Lost {
             step = view.ahead.as_ref().map_or(Step::Won, |_| Step::Wait);
         }
@@ -86,7 +92,13 @@ pub(in crate::api) async fn acquire<Response: Message>(
             }
             (Step::Lost, _) | (_, None) => {
                 queued.claim.lock().end();
-                return Err(Status::unknown(SESSION_EXPIRED));
+                let (key, created) = (queued.spot.key.clone(), claim.create_revision());
+                return Err(
+                    match call.node().was_given_up(key, created.unwrap_or(0)).await {
+                        true => Status::unavailable(GIVEN_UP),
+                        false => Status::unknown(SESSION_EXPIRED),
+                    },
+                );
             }
         }
         .map_err(after_joining)?;
@@ -114,6 +126,39 @@ struct QueuedKey {
 }
 
 impl QueuedKey {
+    /// Returns the next step, once the cluster's record allows it. `recorded` is the key's mod revision in that record.
+    async fn record(
+        &self,
+        call: &Call,
+        claim: Claim,
+        own: Option<Seen>,
+        recorded: &mut Option<Revision>,
+    ) -> Result<Step, Status> {
+        let (node, step) = (&self.spot.node, claim.next(own));
+        let Some(written) = claim.last_written(own) else {
+            return Ok(step);
+        };
+        let record = |step| {
+            let key = self.spot.key.clone();
+            lock_queue::record(call, WaiterChange { key, written, step })
+        };
+        match (step, *recorded == Some(written)) {
+            (Step::Wait, false) if let Some(host) = node.waiters_host() => {
+                // If the key has changed meanwhile, the wait ends at once.
+                record(WaiterStep::Wait(host)).await?;
+                *recorded = Some(written);
+                tracing::debug!(revision = written, "recorded a waiter for a lock");
+            }
+            // The leader may have given this member up. A rewrite saves the key, unless it is already gone.
+            (Step::Won, true) => {
+                let has_won = record(WaiterStep::Win).await?;
+                return Ok(if has_won { step } else { Step::Write(written) });
+            }
+            _ => {}
+        }
+        Ok(step)
+    }
+
     /// Puts the key, unless it has changed since `view`.
     async fn write(
         self: &Arc<Self>,

@@ -69,7 +69,7 @@ fn text(bytes: &[u8], what: &'static str) -> Result<Box<str>, Error> {
 }
 
 /// Checks a row's version and decodes it with `read`, which must consume all of it.
-pub(super) fn decode<'r, T>(
+pub(in crate::mvcc) fn decode<'r, T>(
     row: &'r [u8],
     what: &'static str,
     read: impl FnOnce(&mut Input<'r>) -> Result<T, Malformed>,
@@ -92,7 +92,7 @@ pub(super) fn decode<'r, T>(
 }
 
 /// A new row that contains only the version byte.
-pub(super) fn begun() -> Vec<u8> {
+pub(in crate::mvcc) fn begun() -> Vec<u8> {
     vec![VERSION]
 }
 

@@ -50,6 +50,9 @@ pub const UNDO_RESERVE: FeatureLevel = 16;
 /// A cluster can have replicas (format 2 of a membership).
 pub const REPLICAS: FeatureLevel = 16;
 
+/// The cluster records which member serves each waiter for a lock (`Command::Waiter`).
+pub const WAITERS: FeatureLevel = 16;
+
 /// The highest level that the last release supports.
 pub const PREVIOUS: FeatureLevel = 15;
 

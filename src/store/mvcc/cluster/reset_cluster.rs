@@ -28,6 +28,8 @@ const OF_THE_CLUSTER: &[&[u8]] = &[
     // Drop the tokens, because the new cluster must not accept tokens that it didn't issue.
     keys::TOKENS,
     keys::TOKEN_PREFIX,
+    // A waiter may have won after the backup, so its key must stay.
+    keys::WAITER_PREFIX,
 ];
 
 /// Durably resets the state in `dir`, as if only the first entry of a new cluster's log had been applied. That

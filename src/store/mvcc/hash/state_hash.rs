@@ -87,6 +87,9 @@ fn walk(view: &ReadView<'_>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<boo
     auth::rows::each(rows, &mut |key, row| {
         emit(b'r', &[key, row]);
     })?;
+    for (key, waiter) in view.waiters()? {
+        emit(b'w', &[&key, &waiter.row()]);
+    }
     let mut current = rows.cursor(Family::Current, Bounds::default(), Scan::Bulk)?;
     while let Some((key, value)) = current.row() {
         let found = Found::in_current(key, value)?;

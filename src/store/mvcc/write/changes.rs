@@ -54,8 +54,8 @@ pub(super) struct Changes {
     pub(super) staged: Vec<EventSpan>,
     pub(super) auth: Arc<AuthStore>,
     pub(super) tokens: TokenRounds,
-    /// Changed rows of users, roles and tokens, by key. `None` deletes the row.
-    pub(super) auth_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+    /// Changed rows of users, roles, tokens and waiters, by key. `None` deletes the row.
+    pub(super) meta_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
     pub(super) quotas: Quotas,
     /// Whether this batch must write the rows of the quotas.
     pub(super) stores_quotas: bool,
@@ -146,7 +146,7 @@ impl Changes {
         if let Some(members) = &self.members {
             members.write(batch);
         }
-        for (key, row) in &self.auth_rows {
+        for (key, row) in &self.meta_rows {
             match row {
                 Some(row) => batch.put(Family::Meta, key, row),
                 None => batch.delete(Family::Meta, key),

@@ -10,6 +10,7 @@ mod leases;
 mod lineage;
 mod quotas;
 mod replay;
+mod waiters;
 
 use super::changes::{Changes, Committed};
 use super::overlay::{Live, Overlay, PendingEvent, Superseded};
@@ -141,7 +142,7 @@ impl<'w> WriteTxn<'w> {
             staged: Vec::new(),
             auth: writer.latest.auth.clone(),
             tokens: writer.latest.tokens,
-            auth_rows: BTreeMap::new(),
+            meta_rows: BTreeMap::new(),
             quotas: writer.latest.quotas.clone(),
             stores_quotas: false,
         };

@@ -5,8 +5,8 @@ use super::words::{Reader, put_alarm, put_flag, put_key_range, put_list, put_que
 use super::{CodecError, LEVELS_MAX};
 use crate::mvcc::{Counted, Cut, Quota, Shortage};
 use crate::state_machine::command::{
-    AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, LeaseMark,
-    MemberAttributes, Operation, Put, Relation, TokenId, Txn,
+    AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, Host,
+    LeaseMark, MemberAttributes, Operation, Put, Relation, TokenId, Txn, WaiterChange, WaiterStep,
 };
 use crate::storage::varint::{put_bytes, put_i64, put_u64};
 use bytes::{BufMut, BytesMut};
@@ -41,6 +41,7 @@ const END_TOKEN: u8 = 22;
 const SET_QUOTA: u8 = 23;
 const REMOVE_QUOTA: u8 = 24;
 const MARK_LAPSED: u8 = 25;
+const WAITER: u8 = 26;
 
 /// Whether a command exists only in the second format of batches.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -57,6 +58,7 @@ pub(super) fn needs_level(command: &Command) -> bool {
             | Command::IssueToken { .. }
             | Command::EndToken { .. }
             | Command::MarkLapsed { .. }
+            | Command::Waiter(_)
             | Command::AgeTokens { .. }
     )
 }
@@ -196,6 +198,20 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
             put_u64(out, *node);
             put_flag(out, *has_lapsed);
         }
+        Command::Waiter(change) => {
+            out.put_u8(WAITER);
+            put_bytes(out, &change.key);
+            put_i64(out, change.written);
+            match change.step {
+                WaiterStep::Wait(host) => {
+                    out.put_u8(0);
+                    put_u64(out, host.member);
+                    put_u64(out, host.run);
+                }
+                WaiterStep::Win => out.put_u8(1),
+                WaiterStep::Abandon => out.put_u8(2),
+            }
+        }
         Command::ClaimMember { node, incarnation } => {
             out.put_u8(CLAIM_MEMBER);
             put_u64(out, *node);
@@ -313,6 +329,19 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
             node: reader.input.u64()?,
             has_lapsed: reader.flag()?,
         },
+        WAITER => Command::Waiter(WaiterChange {
+            key: reader.bytes()?,
+            written: reader.input.i64()?,
+            step: match reader.input.u8()? {
+                0 => WaiterStep::Wait(Host {
+                    member: reader.input.u64()?,
+                    run: reader.input.u64()?,
+                }),
+                1 => WaiterStep::Win,
+                2 => WaiterStep::Abandon,
+                _ => return Err(CodecError::Malformed),
+            },
+        }),
         CLAIM_MEMBER => Command::ClaimMember {
             node: reader.input.u64()?,
             incarnation: reader.input.u64()?,

@@ -281,6 +281,16 @@ fn command() -> impl Strategy<Value = Command> {
             Command::SetQuota(Box::new(crate::mvcc::Counted { quota, revision }))
         }),
         bytes().prop_map(|prefix| Command::RemoveQuota { prefix }),
+        (bytes(), any::<(i64, u64, u64)>(), 0..3usize).prop_map(
+            |(key, (written, member, run), step)| {
+                use crate::mvcc::waiters::{
+                    Host, WaiterChange,
+                    WaiterStep::{Abandon, Wait, Win},
+                };
+                let step = [Wait(Host { member, run }), Win, Abandon][step];
+                Command::Waiter(WaiterChange { key, written, step })
+            }
+        ),
         any::<(u64, u64)>()
             .prop_map(|(node, incarnation)| Command::ClaimMember { node, incarnation }),
         any::<(u64, bool)>()

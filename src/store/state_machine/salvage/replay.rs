@@ -172,7 +172,7 @@ impl Replay<'_> {
             Command::Fill(_) => Err(Error::Corrupt {
                 what: "an import from etcd cannot be replayed over lost rows",
             }),
-            // Skip these commands, because the backup made from this state has no history, members or tokens.
+            // Skip these commands, because the backup made from this state has no history, members, tokens or waiters.
             Command::Compact { .. }
             | Command::SetUndoRetention { .. }
             | Command::DropHistory { .. }
@@ -183,6 +183,7 @@ impl Replay<'_> {
             | Command::Archived { .. }
             | Command::IssueToken { .. }
             | Command::EndToken { .. }
+            | Command::Waiter(_)
             | Command::AgeTokens { .. } => Ok(()),
         }
     }

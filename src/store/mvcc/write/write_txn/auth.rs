@@ -126,7 +126,7 @@ impl WriteTxn<'_> {
     }
 
     fn token(&self, id: &TokenId) -> Result<Option<Token>, Error> {
-        match self.changes.auth_rows.get(&tokens::key(id)) {
+        match self.changes.meta_rows.get(&tokens::key(id)) {
             Some(row) => row.as_deref().map(tokens::read_row).transpose(),
             None => tokens::token(&self.view(), id),
         }
@@ -142,7 +142,7 @@ impl WriteTxn<'_> {
             }
         })?;
         // Members batch entries differently, so this batch's rows must count as if they were already in the engine.
-        let written = self.changes.auth_rows.keys();
+        let written = self.changes.meta_rows.keys();
         candidates.extend(written.filter_map(|key| tokens::id(key)));
         let mut over = Vec::new();
         for id in candidates {
@@ -162,7 +162,7 @@ impl WriteTxn<'_> {
     pub(super) fn set_row(&mut self, key: Vec<u8>, row: Option<Vec<u8>>) {
         self.add_to_digest(&key, row.as_deref().unwrap_or_default());
         self.batch_bytes += (key.len() + row.as_ref().map_or(0, Vec::len)) as u64;
-        self.changes.auth_rows.insert(key, row);
+        self.changes.meta_rows.insert(key, row);
     }
 
     /// Whether `is_so` holds for every key attached to a lease. Stops at the first key that fails.
