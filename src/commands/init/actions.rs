@@ -26,7 +26,9 @@ pub(crate) fn run_at(options: &Options, now: DateTime<Utc>) -> Result<String> {
         finish(&cluster, steps)
     };
     if let Some(member) = &options.add_member {
-        change(&|it| add_member(it, &member.parse()?))
+        change(&|it| add_member(it, &member.parse()?, options.replica))
+    } else if let Some(member) = &options.replace_member {
+        change(&|it| replace_member(it, member))
     } else if let Some(name) = &options.add_client {
         change(&|it| add_client(it, name, !options.no_user))
     } else if let Some(name) = &options.renew {
@@ -41,6 +43,7 @@ pub(crate) fn run_at(options: &Options, now: DateTime<Utc>) -> Result<String> {
         repair(&dir, now)
     } else {
         ensure!(!options.new_keys, "--new-keys needs --renew");
+        ensure!(!options.replica, "--replica needs --add-member");
         create(dir, options, now)
     }
 }
@@ -162,7 +165,7 @@ fn outcome(added: Added, steps: String) -> Result<String> {
     Ok(steps)
 }
 
-fn add_member(cluster: &mut Cluster, member: &Member) -> Result<String> {
+fn add_member(cluster: &mut Cluster, member: &Member, is_replica: bool) -> Result<String> {
     let (owner, mut others) = (format!("members/{}", member.name), cluster.members.clone());
     others.retain(|it| it != member);
     ensure!(
@@ -175,7 +178,10 @@ fn add_member(cluster: &mut Cluster, member: &Member) -> Result<String> {
     let all = [&others[..], std::slice::from_ref(member)].concat();
     let added = add(cluster, &owner, |cluster| {
         others.iter().try_for_each(|it| member.check_against(it))?;
-        let settings = settings::for_member(member, &all, "existing", &shared);
+        let settings = match is_replica {
+            true => settings::for_replica(member, &all, &shared),
+            false => settings::for_member(member, &all, "existing", &shared),
+        };
         let key = cluster.path("members").join(&source.name).join(ARCHIVE_KEY);
         let key = exists(&key).then(|| read(&key)).transpose()?;
         cluster.member_folder(member, settings, key.as_deref())
@@ -184,8 +190,55 @@ fn add_member(cluster: &mut Cluster, member: &Member) -> Result<String> {
         cluster.members = all;
     }
     cluster.update_members(&member.name)?;
-    let steps = steps::added_member(cluster, member, &others, &left_out, added);
+    let steps = match is_replica {
+        true => steps::join(cluster, member, allow_joining(cluster, member)?),
+        false => steps::add_voter(cluster, member, &others),
+    };
+    let steps = steps::added_member(cluster, member, source, &left_out, added, &steps);
     outcome(added, steps)
+}
+
+/// Keeps the member's keys and settings. The new machine has the member's name, so the leader gives it the member's role.
+fn replace_member(cluster: &mut Cluster, text: &str) -> Result<String> {
+    let name = text.split_once('=').map_or(text, |it| it.0);
+    let at = cluster.members.iter().position(|it| it.name == name);
+    let at = at.with_context(|| {
+        let dir = &cluster.dir;
+        format!("{dir}/members has no member named {name:?}: to add one, use --add-member")
+    })?;
+    let old = cluster.members.remove(at);
+    let new = match text == name {
+        true => old.clone(),
+        false => text.parse()?,
+    };
+    ensure!(
+        !cluster.members.is_empty(),
+        "{name} is the only member, so a new machine has no cluster to join: restore a backup instead"
+    );
+    (cluster.members.iter()).try_for_each(|it| new.check_against(it))?;
+    cluster.members.insert(at, new.clone());
+    let settings = settings::replacing(&cluster.settings_of(&old)?, &old, &new, &cluster.members);
+    let (owner, mut slots) = (format!("members/{name}"), cluster.slots()?);
+    slots.retain(|it| it.owner == owner);
+    cluster.renew(&slots, false)?;
+    // The address comes last, so that repeating an interrupted command still sees the change.
+    let folder = cluster.path(&owner);
+    folder::replace(&[
+        (folder.join("settings"), settings),
+        (folder.join("address"), format!("{new}\n")),
+    ])?;
+    cluster.update_members(name)?;
+    let steps = steps::join(cluster, &new, allow_joining(cluster, &new)?);
+    Ok(steps::replaced_member(cluster, name, &steps))
+}
+
+/// Adds `--allow-join` to the settings that lack it. Returns whether a member other than `newcomer` was among them.
+fn allow_joining(cluster: &Cluster, newcomer: &Member) -> Result<bool> {
+    let is_closed = |it: String| settings::with_allow_join(&it) != it;
+    let mut others = cluster.members.iter().filter(|it| *it != newcomer);
+    let was_closed = others.any(|it| cluster.settings_of(it).is_ok_and(is_closed));
+    cluster.edit_settings(settings::with_allow_join)?;
+    Ok(was_closed)
 }
 
 fn add_client(cluster: &mut Cluster, name: &str, is_user: bool) -> Result<String> {

@@ -412,6 +412,7 @@ impl Cluster {
     /// Brings the members' settings and the clients' endpoints up to date, after the member `name` has come or gone.
     pub(crate) fn update_members(&self, name: &str) -> Result<()> {
         self.edit_settings(|it| settings::with_members(it, &self.members, name))?;
+        self.edit_settings(|it| settings::with_contacts(it, &self.members))?;
         let mut files = Vec::new();
         for path in folder::list(&self.path("clients"))?
             .iter()

@@ -1,10 +1,13 @@
 #!/bin/sh
 # Installs this member's certificates and settings for the Debian package, and starts the service. Run it as root.
 # If this member is already installed, it replaces the certificates, keys and revocation lists, but never with older lists.
+# It then also installs the settings that have changed in the folder, and keeps all others as they are on the machine.
 set -eu
 CDPATH='' cd -- "$(dirname -- "$0")"
 certificates=/etc/quorate
 settings=/etc/default/quorate
+# The folder's settings at the last run.
+earlier=$certificates/settings.installed
 data=/var/lib/quorate/default
 files='client-ca.crt peer-ca.crt client.crl peer.crl server.key server.crt peer.key peer.crt'
 
@@ -82,11 +85,49 @@ use_list() {
         || fail "cannot add $1 to $settings, so nothing is revoked yet"
 }
 
-# Whether the member needs a restart to read the lists. The mark outlasts a run that is interrupted before that.
 use_lists() {
     use_list ETCD_CLIENT_CRL_FILE client.crl
     use_list ETCD_PEER_CRL_FILE peer.crl
-    [ -e "$certificates/needs-restart" ]
+}
+
+# put_private TARGET: writes the standard input. Settings can contain a bucket's credentials. Shells load them too, and fail on
+# Windows line ends.
+put_private() {
+    rm -f "$1.new"
+    (umask 077 && tr -d '\r' > "$1.new")
+    mv -f "$1.new" "$1"
+}
+
+# line_of FILE VARIABLE: the line that decides its value.
+line_of() {
+    grep -Es "^[[:space:]]*(export )?$2=" "$1" | tail -n 1 | tr -d '\r'
+}
+
+# Whether a change of this variable matters to a member that has data.
+is_read_at_every_start() {
+    case $1 in ETCD_INITIAL_CLUSTER | ETCD_INITIAL_CLUSTER_STATE | QUORATE_JOIN) return 1 ;; esac
+}
+
+# change_setting VARIABLE: installs it if it has changed in the folder. The mark for the restart outlasts an interrupted run.
+change_setting() {
+    new=$(line_of settings "$1") old=$(line_of "$earlier" "$1") now=$(line_of "$settings" "$1")
+    [ "$new" != "$old" ] && [ "$new" != "$now" ] || return 0
+    case $1:$old in *_CRL_FILE:) return 0 ;; esac # See use_list.
+    if [ ! -e "$earlier" ] && is_read_at_every_start "$1" && grep -Eq "^[#[:space:]]*(export )?$1=" "$settings"; then
+        echo "Kept $1 in $settings. It differs from the folder's, and there is no record of which is newer."
+        return
+    fi
+    for line in "$new" "$now"; do
+        { [ "${line%\\}" = "$line" ] && sh -nc "$line" 2> /dev/null; } \
+            || fail "the certificates are installed, but $1 has more than one line: change it in $settings yourself"
+    done
+    ! is_read_at_every_start "$1" || touch "$certificates/needs-restart"
+    others=$(sed -E "/^[[:space:]]*(export )?$1=/d" "$settings")
+    # The copy has the owner and the mode of the original.
+    cp -p "$settings" "$settings.new"
+    printf '%s\n' "$others" ${new:+"$new"} > "$settings.new"
+    mv -f "$settings.new" "$settings"
+    echo "Changed $1 in $settings."
 }
 
 [ "$(id -u)" = 0 ] || fail "run this as root"
@@ -131,21 +172,27 @@ if $installed && grep -qs '^# revoked' client.crl peer.crl \
     fail "the files are installed, but $settings names a revocation list of your own, so nothing is revoked yet." \
         "Append client.crl and peer.crl to your lists"
 fi
-if $installed && use_lists; then
-    echo "Restarting $name, so that it reads the revocation lists. Wait until 'quorate endpoint health' passes before the next member."
+if $installed; then
+    variables=$(grep -hs = settings "$earlier" | sed -En 's/^[[:space:]]*(export )?([A-Za-z_][A-Za-z0-9_]*)=.*/\2/p' | sort -u)
+    for variable in $variables; do
+        change_setting "$variable"
+    done
+else
+    put_private "$settings" < ./settings
+fi
+put_private "$earlier" < settings
+use_lists
+if $installed && [ -e "$certificates/needs-restart" ]; then
+    echo "Restarting $name, so that it reads its new settings. Wait until 'quorate endpoint health' passes before the next member."
     systemctl try-restart quorate
     rm "$certificates/needs-restart"
     exit
 elif $installed; then
-    echo "Installed the certificates of $name, and kept $settings. A running member loads them without a restart."
+    echo "Installed the certificates of $name. A running member loads them without a restart."
     echo "If it isn't running, start it with: systemctl start quorate"
     exit
 fi
-# The settings can contain a bucket's credentials. Shells load them too, and fail on Windows line ends.
-rm -f "$settings.new"
-(umask 077 && tr -d '\r' < ./settings > "$settings.new")
-mv -f "$settings.new" "$settings"
-! use_lists || rm "$certificates/needs-restart"
+rm -f "$certificates/needs-restart"
 systemctl enable quorate
 # The first start waits for the other members.
 systemctl start --no-block quorate

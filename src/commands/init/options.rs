@@ -5,6 +5,8 @@ use clap::{ArgGroup, Parser, ValueEnum};
 const EXAMPLES: &str = "\
 Examples:
   quorate init n1=10.0.0.1 n2=10.0.0.2 n3=db3.example.com
+  quorate init --add-member n4=10.0.0.4 --replica
+  quorate init --replace-member n1
   quorate init --add-client app
   quorate init --renew
   quorate init --revoke app
@@ -22,10 +24,11 @@ To make the certificates valid for more hosts, add them after commas: n1=10.0.0.
     before_help = EXAMPLES,
     after_help = ADDRESSES,
     override_usage = "quorate init [OPTIONS] NAME=ADDRESS...\n       \
-        quorate init [OPTIONS] --add-member NAME=ADDRESS | --add-client NAME | --renew [NAME]\n       \
+        quorate init [OPTIONS] --add-member NAME=ADDRESS | --replace-member NAME[=ADDRESS]\n       \
+        quorate init [OPTIONS] --add-client NAME | --renew [NAME]\n       \
         quorate init [OPTIONS] --revoke NAME | --revoke-replaced | --replace-ca [STEP] | --repair",
     arg_required_else_help = true,
-    group = ArgGroup::new("action").args(["members", "add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])
+    group = ArgGroup::new("action").args(["members", "add_member", "replace_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])
 )]
 pub struct Options {
     /// The members of a new cluster
@@ -35,22 +38,28 @@ pub struct Options {
     #[arg(long, value_name = "FOLDER", default_value = "quorate-cluster")]
     pub(crate) dir: String,
     /// Copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///, encrypted with a new key
-    #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["add_member", "replace_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
     pub(crate) archive: Option<String>,
     /// Write a folder for a member that will join the running cluster
     #[arg(long, value_name = "NAME=ADDRESS")]
     pub(crate) add_member: Option<String>,
+    /// With --add-member: the member joins by itself, as a replica that votes only in place of a failed voter
+    #[arg(long, conflicts_with_all = ["members", "replace_member", "add_client", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
+    pub(crate) replica: bool,
+    /// Prepare a member's folder for an empty machine, which takes over the member's role
+    #[arg(long, value_name = "NAME[=ADDRESS]")]
+    pub(crate) replace_member: Option<String>,
     /// Write a folder for a client, with a certificate that identifies it as the user NAME
     #[arg(long, value_name = "NAME")]
     pub(crate) add_client: Option<String>,
     /// With --add-client: name no user in the certificate, because the client logs in with a password
-    #[arg(long, conflicts_with_all = ["members", "add_member", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
+    #[arg(long, conflicts_with_all = ["members", "add_member", "replace_member", "renew", "revoke", "revoke_replaced", "replace_ca", "repair"])]
     pub(crate) no_user: bool,
     /// Replace the certificates of one member or client, or of all. Their keys and settings don't change
     #[arg(long, value_name = "NAME")]
     pub(crate) renew: Option<Option<String>>,
     /// With --renew: replace the keys too
-    #[arg(long, conflicts_with_all = ["members", "add_member", "add_client", "revoke", "revoke_replaced", "replace_ca", "repair"])]
+    #[arg(long, conflicts_with_all = ["members", "add_member", "replace_member", "add_client", "revoke", "revoke_replaced", "replace_ca", "repair"])]
     pub(crate) new_keys: bool,
     /// Revoke the keys and certificates of a member or a client, and move its folder aside
     #[arg(long, value_name = "NAME")]

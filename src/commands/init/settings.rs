@@ -24,6 +24,11 @@ ETCD_CLIENT_CRL_FILE=/etc/quorate/client.crl
 ETCD_PEER_CRL_FILE=/etc/quorate/peer.crl
 ";
 
+const LIST: &str = "ETCD_INITIAL_CLUSTER";
+const STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
+const JOIN: &str = "QUORATE_JOIN";
+const ALLOW_JOIN: &str = "QUORATE_ALLOW_JOIN";
+
 const COMPACTION: &str = "
 # How much history to keep for watches and `quorate revert`.
 ETCD_AUTO_COMPACTION_MODE=periodic
@@ -89,7 +94,8 @@ pub(crate) fn archive_key() -> String {
 
 /// The settings that are the same on every member.
 pub(crate) fn shared(token: &str, archive: Option<&Archive>) -> String {
-    let mut text = setting("ETCD_INITIAL_CLUSTER_TOKEN", token) + TLS + COMPACTION;
+    let mut text = setting("ETCD_INITIAL_CLUSTER_TOKEN", token) + TLS;
+    text += &(setting(ALLOW_JOIN, "true") + COMPACTION);
     if let Some(archive) = archive {
         text += "\n";
         text += &setting("QUORATE_ARCHIVE", &archive.url);
@@ -106,13 +112,15 @@ const OWN: [&str; 7] = [
     "ETCD_ADVERTISE_CLIENT_URLS",
     "ETCD_LISTEN_PEER_URLS",
     "ETCD_INITIAL_ADVERTISE_PEER_URLS",
-    "ETCD_INITIAL_CLUSTER",
-    "ETCD_INITIAL_CLUSTER_STATE",
+    LIST,
+    STATE,
 ];
+
+const METRICS: &str = "ETCD_LISTEN_METRICS_URLS";
 
 fn metrics(member: &Member) -> String {
     let url = member.metrics_port.map(|it| member.listen_url("http", it));
-    url.map_or_else(String::new, |it| setting("ETCD_LISTEN_METRICS_URLS", &it))
+    url.map_or_else(String::new, |it| setting(METRICS, &it))
 }
 
 /// The name and the unquoted value in a line of settings.
@@ -175,8 +183,6 @@ pub(crate) fn with_lists(settings: &str) -> String {
 /// cluster. Such a list therefore stays while all its members exist, and may still be needed for the first start. Once
 /// one of them is gone, the list changes together with the state.
 pub(crate) fn with_members(settings: &str, members: &[Member], changed: &str) -> String {
-    const LIST: &str = "ETCD_INITIAL_CLUSTER";
-    const STATE: &str = "ETCD_INITIAL_CLUSTER_STATE";
     let is_literal = |it: &&str| !it.is_empty() && !it.contains(['$', '`', '\\', '"', '\'', ' ']);
     let Some(before) = value_of(settings, LIST).filter(is_literal) else {
         return settings.to_owned();
@@ -206,6 +212,42 @@ pub(crate) fn with_members(settings: &str, members: &[Member], changed: &str) ->
     }
 }
 
+pub(crate) fn with_allow_join(settings: &str) -> String {
+    match value_of(settings, ALLOW_JOIN) {
+        Some(_) => settings.to_owned(),
+        None => with_value(settings, ALLOW_JOIN, "true"),
+    }
+}
+
+fn contacts(members: &[Member]) -> String {
+    Vec::from_iter(members.iter().map(Member::peer_url)).join(",")
+}
+
+/// Updates the URLs at which a member joins. A list that names none of the members is left alone, because the user wrote it.
+pub(crate) fn with_contacts(settings: &str, members: &[Member]) -> String {
+    let is_ours = |list: &str| members.iter().any(|it| list.contains(&it.peer_url()));
+    match value_of(settings, JOIN).is_some_and(is_ours) {
+        true => with_value(settings, JOIN, &contacts(members)),
+        false => settings.to_owned(),
+    }
+}
+
+/// The settings of `old`, for an empty machine that joins `all` in its place.
+pub(crate) fn replacing(settings: &str, old: &Member, new: &Member, all: &[Member]) -> String {
+    let mut text = settings.to_owned();
+    if old != new {
+        for (name, value) in OWN.into_iter().zip(addresses(new)) {
+            text = with_value(&text, name, &value);
+        }
+        let lines = text.lines().map(|it| format!("{it}\n"));
+        text = lines.filter(|it| *it != metrics(old)).collect();
+        if value_of(&text, METRICS).is_none() {
+            text += &metrics(new);
+        }
+    }
+    with_value(&text, JOIN, &contacts(all))
+}
+
 /// Flags that describe one member, or that were set for one event in its life. Quorate's own flags can have either
 /// prefix, so these names have none.
 const NOT_INHERITED: [&str; 7] = [
@@ -227,6 +269,7 @@ pub(crate) fn inherited(source: &Member, settings: &str) -> (String, BTreeSet<St
         let (name, value) = assignment(line).unwrap_or_default();
         let flag = name.strip_prefix("ETCD_").or(name.strip_prefix("QUORATE_"));
         let is_generated = OWN.contains(&name)
+            || name == JOIN
             || line == HEADING.trim_end()
             || (!line.is_empty() && line == metrics.trim_end());
         if is_generated {
@@ -246,30 +289,35 @@ pub(crate) fn inherited(source: &Member, settings: &str) -> (String, BTreeSet<St
     (shared, left_out)
 }
 
-/// `state` is `new` or `existing`.
-pub(crate) fn for_member(member: &Member, all: &[Member], state: &str, shared: &str) -> String {
-    let cluster = Vec::from_iter(
-        all.iter()
-            .map(|it| format!("{}={}", it.name, it.peer_url())),
-    );
-    let values: [String; OWN.len()] = [
+/// The values of the first settings in [`OWN`].
+fn addresses(member: &Member) -> [String; 5] {
+    [
         member.name.clone(),
         member.listen_url("https", member.client_port),
         member.client_url(),
         member.listen_url("https", member.peer_port),
         member.peer_url(),
-        cluster.join(","),
-        state.to_owned(),
-    ];
-    let own = OWN
+    ]
+}
+
+/// `first_start` says how the member finds its cluster.
+fn complete(member: &Member, first_start: &str, shared: &str) -> String {
+    let own = OWN.iter().zip(addresses(member));
+    let own = String::from_iter(own.map(|(name, value)| setting(name, &value)));
+    format!("{HEADING}{own}{first_start}{}{shared}", metrics(member))
+}
+
+/// `state` is `new` or `existing`.
+pub(crate) fn for_member(member: &Member, all: &[Member], state: &str, shared: &str) -> String {
+    let entries = all
         .iter()
-        .zip(values)
-        .map(|(name, value)| setting(name, &value));
-    format!(
-        "{HEADING}{}{}{shared}",
-        own.collect::<String>(),
-        metrics(member)
-    )
+        .map(|it| format!("{}={}", it.name, it.peer_url()));
+    let list = setting(LIST, &Vec::from_iter(entries).join(","));
+    complete(member, &(list + &setting(STATE, state)), shared)
+}
+
+pub(crate) fn for_replica(member: &Member, all: &[Member], shared: &str) -> String {
+    complete(member, &setting(JOIN, &contacts(all)), shared)
 }
 
 const ENDPOINTS: &str = "export ETCDCTL_ENDPOINTS=";

@@ -135,42 +135,67 @@ fn joined(names: impl IntoIterator<Item: AsRef<str>>) -> String {
     Vec::from_iter(names.into_iter().map(|it| it.as_ref().to_owned())).join(", ")
 }
 
-/// The first of `others` has passed on its settings, except those that are `left_out`.
+fn install(member: &Member) -> String {
+    format!(
+        "Copy the folder to its machine, and run this there as root:{}{WITHOUT_PACKAGE}",
+        install_commands(std::slice::from_ref(member))
+    )
+}
+
+fn announce(dir: &str, member: &Member, others: &[Member]) -> String {
+    format!(
+        "Make sure that your clients' endpoints include {}. Those in {dir}/clients are up to date. Then check the cluster:{}{}",
+        member.client_url(),
+        load_root(dir),
+        doctor(others)
+    )
+}
+
+pub(crate) fn add_voter(cluster: &Cluster, member: &Member, others: &[Member]) -> Vec<String> {
+    let (dir, name) = (&cluster.dir, &member.name);
+    let add = format!(
+        "Add it to the cluster. If it replaces a member, remove that one first:{}\n     \
+         $ {} | grep '^ETCD_' >> {}    # repeat until accepted",
+        load_root(dir),
+        command(
+            &self::cluster(others),
+            ["member", "add", name, "--peer-urls", &member.peer_url()]
+        ),
+        path(dir, &format!("members/{name}/settings"))
+    );
+    let mut steps = vec![add, install(member)];
+    steps.extend((cluster.must_install_lists()).then(|| reinstall(cluster, others)));
+    steps.push(announce(dir, member, others));
+    steps
+}
+
+/// The steps for a member that joins by itself. `was_closed` says that the others' settings have just got `--allow-join`.
+pub(crate) fn join(cluster: &Cluster, member: &Member, was_closed: bool) -> Vec<String> {
+    let mut others = cluster.members.clone();
+    others.retain(|it| it != member);
+    let mut steps = Vec::new();
+    if was_closed {
+        steps.push(format!(
+            "{}\n   That sets QUORATE_ALLOW_JOIN, and restarts the member. Go one at a time, and wait until each is back.",
+            reinstall(cluster, &others)
+        ));
+    } else if cluster.must_install_lists() {
+        steps.push(reinstall(cluster, &others));
+    }
+    steps.extend([install(member), announce(&cluster.dir, member, &others)]);
+    steps
+}
+
+/// `source` has passed on its settings, except those that are `left_out`.
 pub(crate) fn added_member(
     cluster: &Cluster,
     member: &Member,
-    others: &[Member],
+    source: &Member,
     left_out: &BTreeSet<String>,
     outcome: Added,
+    steps: &[String],
 ) -> String {
-    let (dir, name) = (&cluster.dir, &member.name);
-    let mut steps = vec![
-        format!(
-            "Add it to the cluster. If it replaces a member, remove that one first:{}\n     \
-             $ {} | grep '^ETCD_' >> {}    # repeat until accepted",
-            load_root(dir),
-            command(
-                &self::cluster(others),
-                ["member", "add", name, "--peer-urls", &member.peer_url()]
-            ),
-            path(dir, &format!("members/{name}/settings"))
-        ),
-        format!(
-            "Copy the folder to its machine, and run this there as root:{}{WITHOUT_PACKAGE}",
-            install_commands(std::slice::from_ref(member))
-        ),
-    ];
-    steps.extend(
-        cluster
-            .must_install_lists()
-            .then(|| reinstall(cluster, others)),
-    );
-    steps.push(format!(
-        "Add {} to your clients' endpoints. Those in {dir}/clients are up to date. Then check the cluster:{}",
-        member.client_url(),
-        doctor(others)
-    ));
-    let source = others.first().map_or("", |it| &it.name);
+    let (dir, name, source) = (&cluster.dir, &member.name, &source.name);
     let without = match left_out.is_empty() {
         true => String::new(),
         false => format!(", but without its {}", joined(left_out)),
@@ -179,7 +204,20 @@ pub(crate) fn added_member(
         "Wrote {dir}/members/{name}, based on the settings of {source}{without}. Its certificates expire on {}.",
         cluster.expiry()
     );
-    added(cluster, &format!("members/{name}"), outcome, wrote, &steps)
+    added(cluster, &format!("members/{name}"), outcome, wrote, steps)
+}
+
+pub(crate) fn replaced_member(cluster: &Cluster, name: &str, steps: &[String]) -> String {
+    format!(
+        "Prepared {}/members/{name} for an empty machine, which takes over once the old {name} has been silent for a minute.\n{}\n\
+         The keys haven't changed. If the old disk could be in the wrong hands, replace them, and follow the steps that this prints:{}\n",
+        cluster.dir,
+        numbered(steps),
+        init(
+            cluster,
+            &["--renew", &format!("members/{name}"), "--new-keys"]
+        )
+    )
 }
 
 pub(crate) fn added_client(cluster: &Cluster, name: &str, is_user: bool, outcome: Added) -> String {

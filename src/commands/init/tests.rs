@@ -281,6 +281,7 @@ fn bad_input_is_explained_and_writes_nothing() {
         ("a=h:1:1", "different ports"),
         ("a=h:1:2:1", "different ports"),
         ("--new-keys", "needs --renew"),
+        ("--replica", "needs --add-member"),
         ("a=", "not an IP address or a host name"),
         ("a=h,", "not an IP address or a host name"),
         ("a=10.0.0.256", "not an IP address or a host name"),
@@ -535,7 +536,7 @@ pub(crate) fn install(site: &Site, member: &str, machine: &Path) -> Result<Strin
 }
 
 #[test]
-fn the_installer_starts_a_member_once_and_later_replaces_only_certificates() {
+fn the_installer_starts_a_member_once_and_a_renewal_keeps_its_settings() {
     let (site, machine) = (Site::with(THREE), tempfile::tempdir().unwrap());
     let machine = machine.path();
     let settings = machine.join("etc/default/quorate");
@@ -587,4 +588,84 @@ fn the_installer_starts_a_member_once_and_later_replaces_only_certificates() {
     fs::remove_dir_all(site.dir.join("members/n1")).unwrap();
     site.init("--add-member n1=10.0.0.1").unwrap();
     refuses(&site, "n1", "another member or cluster");
+}
+
+#[test]
+fn the_installer_installs_the_folders_changes_and_keeps_the_machines() {
+    let (site, machine) = (Site::with(THREE), tempfile::tempdir().unwrap());
+    let (machine, folder) = (machine.path(), site.dir.join("members/n1/settings"));
+    let settings = machine.join("etc/default/quorate");
+    fs::create_dir_all(machine.join("etc/default")).unwrap();
+    let edit = |path: &Path, from: &str, to: &str| {
+        let text = fs::read_to_string(path).unwrap();
+        assert!(text.contains(from), "{text}");
+        fs::write(path, text.replace(from, to)).unwrap();
+    };
+    let restarts = || {
+        install(&site, "n1", machine)
+            .unwrap()
+            .contains("try-restart")
+    };
+    let values = || {
+        let script = r#". ./etc/default/quorate
+            echo "$ETCD_AUTO_COMPACTION_RETENTION,$ETCD_AUTO_COMPACTION_MODE,$OWN,$NEW""#;
+        shell("sh", machine, script).unwrap()
+    };
+    assert!(!restarts());
+    edit(&settings, "RETENTION=1h", "RETENTION=2h\nOWN=1");
+    edit(&folder, "ETCD_AUTO_COMPACTION_MODE=periodic", "NEW='a b'\r");
+    assert!(restarts());
+    assert_eq!(values(), "2h,,1,a b\n");
+    assert_eq!(tree(machine)[&settings].0, 0o600);
+    assert!(!restarts());
+
+    site.init("--replace-member n2=10.0.0.9").unwrap();
+    assert!(!restarts());
+    assert!(tree(machine)[&settings].1.contains("10.0.0.9"));
+
+    // The installer of 0.2.0 kept no copy.
+    fs::remove_file(machine.join("etc/quorate/settings.installed")).unwrap();
+    edit(&settings, "NEW='a b'", "");
+    assert!(restarts());
+    assert_eq!(values(), "2h,,1,a b\n");
+
+    edit(&folder, "NEW='a b'", "NEW='a\nb'");
+    let error = install(&site, "n1", machine).unwrap_err();
+    assert!(error.contains("more than one line"), "{error}");
+    assert_eq!(values(), "2h,,1,a b\n");
+}
+
+#[test]
+fn replicas_and_replacements_join_by_themselves() {
+    let site = Site::with("a=h1 b=h2 c=h3");
+    let join = |member| {
+        (site.setting(member, "QUORATE_JOIN").replace("https://", "")).replace(":2380", "")
+    };
+    let printed = site.init("--add-member d=h4 --replica").unwrap();
+    assert!(!printed.contains("member add") && !printed.contains("a/install.sh"));
+    assert_eq!([join("a"), join("d")], ["", "h1,h2,h3,h4"]);
+    assert_eq!(site.setting("d", "QUORATE_ALLOW_JOIN"), "true");
+
+    // Settings from 0.2.0 admit no newcomers.
+    let closed = site
+        .read("members/b/settings")
+        .replace("QUORATE_ALLOW_JOIN=true\n", "");
+    fs::write(site.dir.join("members/b/settings"), closed).unwrap();
+    let [key, certificate] = ["key", "crt"].map(|it| site.read(&format!("members/a/peer.{it}")));
+    let printed = site.init("--replace-member a=10.0.0.5").unwrap();
+    assert!(printed.contains("b/install.sh"), "{printed}");
+    assert_eq!(site.setting("b", "QUORATE_ALLOW_JOIN"), "true");
+    assert_eq!([join("a"), join("d")], ["10.0.0.5,h2,h3,h4"; 2]);
+    assert!(!site.read("members/a/settings").contains("h1"));
+    let metrics = site.setting("a", "ETCD_LISTEN_METRICS_URLS");
+    assert_eq!(metrics, "http://10.0.0.5:2381");
+    assert_eq!(site.read("members/a/peer.key"), key);
+    assert_ne!(site.read("members/a/peer.crt"), certificate);
+    assert!(site.read("clients/root/env").contains("10.0.0.5:2379"));
+
+    site.init("--add-member e=h6").unwrap();
+    assert_eq!(join("e"), "");
+    site.rejects("--replace-member x", "no member named");
+    site.rejects("--replace-member b=h3", "both use");
+    Site::with("a=h1").rejects("--replace-member a", "restore a backup");
 }
