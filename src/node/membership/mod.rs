@@ -11,7 +11,7 @@
 //! | [`reconfigurer`] | the leader's side of a change |
 //! | [`spares`] | when a replica takes a failed voter's vote, and how many failures a cluster survives |
 //! | [`spare_check`] | the leader applies that rule |
-//! | [`pod_join`] | admits a pod of a StatefulSet |
+//! | [`admission`] | admits a pod of a StatefulSet |
 //! | [`peer_calls`] | serves changes and pod admission on the peer port |
 //! | [`api`] [`move_leader`] | [`Membership`]: changes that clients request |
 
@@ -20,7 +20,7 @@ mod hand_over;
 mod member_id;
 mod move_leader;
 mod peer_calls;
-mod pod_join;
+mod admission;
 mod reconfigurer;
 mod rules;
 mod spare_check;
@@ -28,12 +28,12 @@ mod spares;
 
 pub use api::{LostVote, Member, Membership, ReconfigureError};
 pub use move_leader::MoveFailure;
-pub use pod_join::{has_outdated_urls, proof};
+pub use admission::{has_outdated_urls, proof};
 pub use reconfigurer::Reconfigurer;
 pub use rules::{REPLICAS_MAX, Reconfiguration, Refused, Rules};
 pub use spares::{Tolerance, tolerance};
 
 pub(super) use hand_over::{hand_over, hand_over_to_intact, successor};
 pub(super) use peer_calls::PeerCalls;
-pub(super) use pod_join::PodAdmission;
+pub(super) use admission::PodAdmission;
 pub(super) use spare_check::SpareCheck;

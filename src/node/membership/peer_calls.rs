@@ -1,6 +1,6 @@
 //! Membership changes on the peer port: the leader's handler, and the wire format in both directions.
 
-use super::pod_join::{self, PodAdmission};
+use super::admission::{self, PodAdmission};
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::{Reconfiguration, Refused};
 use futures_util::future::BoxFuture;
@@ -38,7 +38,7 @@ impl MembershipHandler for PeerCalls {
 
     fn admit(&self, request: peer::AdmitRequest, pins: Pins) -> BoxFuture<'_, peer::AdmitResponse> {
         Box::pin(async move {
-            let admitted = pod_join::admit(&self.reconfigurer, self.pods.as_ref(), request, pins);
+            let admitted = admission::admit(&self.reconfigurer, self.pods.as_ref(), request, pins);
             let (member, reason) = match admitted.await {
                 Ok(member) => (member, String::new()),
                 Err(reason) => (0, reason),
