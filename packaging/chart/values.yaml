@@ -31,8 +31,10 @@ image:
   pullSecrets: []
   debug: false
 
-# Number of members: 1, 3 or 5. You can change it at any time, and the cluster resizes without a restart.
+# Number of voters: 1, 3 or 5. You can change it at any time, and the cluster resizes without a restart.
 replicaCount: 1
+# Number of further pods, up to 16. They serve all calls, but vote only in place of a failed voter. You can change it at any time too.
+readReplicaCount: 0
 
 auth:
   rbac:
@@ -223,6 +225,7 @@ rbac:
 pdb:
   # Not created for a single member, because its node could never be drained.
   create: true
+  # With readReplicaCount, 51% means a majority of the voters, whichever pods they are.
   minAvailable: 51%
   maxUnavailable: ""
 

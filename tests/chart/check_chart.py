@@ -91,6 +91,22 @@ def faults(objects: list[Object]) -> Iterator[str]:
                     yield f"{service['metadata']['name']}: selects no member"
 
 
+def faults_of_read_replicas(helm: str, chart: str) -> Iterator[str]:
+    """Read replicas restart no pod, don't change the number of votes, and don't let a drain take the quorum."""
+    values = "replicaCount=3,auth.rbac.rootPassword=a,readReplicaCount="
+    without, objects = (render(helm, chart, "--set", values + count)[0] for count in ("0", "4"))
+    before, after = only(without, "StatefulSet"), only(objects, "StatefulSet")
+    if before["spec"]["template"] != after["spec"]["template"]:
+        yield "the pods' template depends on readReplicaCount"
+    sizes = [(it["spec"]["replicas"], it["metadata"].get("annotations")) for it in (before, after)]
+    if sizes != [(3, None), (7, {"quorate/voters": "3"})]:
+        yield f"the pods and votes are {sizes}"
+    if only(objects, "PodDisruptionBudget")["spec"].get("maxUnavailable") != 1:
+        yield "a drain can evict a majority of the voters"
+    if environment(objects).get("QUORATE_ALLOW_JOIN") != "true":
+        yield "the members don't allow joining"
+
+
 def faults_of_growth(helm: str, chart: str) -> Iterator[str]:
     """A changed replicaCount restarts no pod, and each pod may ask for it."""
     templates = []
@@ -352,6 +368,7 @@ def main() -> None:
     if names != expected:
         wrong.append(f"the objects are {names}")
     wrong += faults_of_growth(helm, chart)
+    wrong += faults_of_read_replicas(helm, chart)
     wrong += faults_of_images(helm, chart)
     wrong += faults_of_archive(helm, chart)
     wrong += faults_of_archive_settings(helm, chart)

@@ -21,6 +21,8 @@ REFUSED = {
     "auth: {rbac: {rootPassword: no}}": "auth.rbac.rootPassword",
     "auth: {token: {ttl: '10m\"'}}": "/auth/token/ttl",
     "auth: {token: {signMethod: rs256}}": "/auth/token/signMethod",
+    "{readReplicaCount: 1, rbac: {create: false}}": "readReplicaCount",
+    "readReplicaCount: 17": "/readReplicaCount",
     "initialClusterToken: 1.10": "initialClusterToken",
     "autoCompactionRetention: never": "/autoCompactionRetention",
     "containerPorts: {metrics: 2379}": "containerPorts",

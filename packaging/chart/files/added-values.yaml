@@ -1,5 +1,6 @@
 # The defaults of all values that an earlier release of the chart lacks. `helm upgrade --reuse-values` replaces values.yaml
 # with the old release's, so the templates fill in missing keys from here. Keep these the same as in values.yaml.
+readReplicaCount: 0
 auth:
   client:
     serverCaFilename: ""

@@ -13,6 +13,9 @@
 {{- if ne 3 (list (int $ports.client) (int $ports.peer) (int $ports.metrics) | uniq | len) -}}
 {{- fail "containerPorts.client, peer and metrics must all differ" -}}
 {{- end -}}
+{{- if and (int .Values.readReplicaCount) (not (include "etcd.followsSize" .)) -}}
+{{- fail "readReplicaCount needs rbac.create on and startFromSnapshot off, because the pods ask Kubernetes how many of them vote" -}}
+{{- end -}}
 {{- if and .Values.startFromSnapshot.enabled (not .Values.startFromSnapshot.snapshotFilename) -}}
 {{- fail "startFromSnapshot.enabled needs startFromSnapshot.snapshotFilename" -}}
 {{- end -}}
@@ -56,7 +59,7 @@
 {{- end -}}
 {{- end -}}
 {{- if include "etcd.hasArchive" . -}}
-{{- if and $archive.autoRestore (ne .Values.podManagementPolicy "Parallel") (gt (int .Values.replicaCount) 1) -}}
+{{- if and $archive.autoRestore (ne .Values.podManagementPolicy "Parallel") (gt (int (include "etcd.pods" .)) 1) -}}
 {{- fail "archive.autoRestore needs podManagementPolicy=Parallel, because no pod is ready until all have restored" -}}
 {{- end -}}
 {{- $interval := include "etcd.milliseconds" $archive.interval | int64 -}}

@@ -172,6 +172,10 @@ imagePullSecrets:
 {{- if and .Values.rbac.create (not .Values.startFromSnapshot.enabled) -}}yes{{- end -}}
 {{- end -}}
 
+{{- define "etcd.pods" -}}
+{{- add .Values.replicaCount .Values.readReplicaCount -}}
+{{- end -}}
+
 {{/* A security context without its switch, and on OpenShift without users: (list SECURITY CONTEXT). */}}
 {{- define "etcd.security" -}}
 {{- $context := index . 1 -}}

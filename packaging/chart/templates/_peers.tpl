@@ -6,7 +6,7 @@ to start at all. `helm template` can't look anything up, so it never fails here.
 {{- define "etcd.checkPeerChange" -}}
 {{- $name := include "common.names.fullname" . -}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- $pods := max .Values.replicaCount (dig "spec" "replicas" 0 $set) (dig "status" "replicas" 0 $set) -}}
+{{- $pods := max (include "etcd.pods" .) (dig "spec" "replicas" 0 $set) (dig "status" "replicas" 0 $set) -}}
 {{- if and (dig "status" "readyReplicas" 0 $set) (gt $pods 1) -}}
 {{- $tls := .Values.auth.peer -}}
 {{- $scheme := $tls.secureTransport | ternary "https" "http" -}}
@@ -17,8 +17,9 @@ to start at all. `helm template` can't look anything up, so it never fails here.
 {{- $first := lookup "v1" "Pod" .Release.Namespace (printf "%s-0" $name) -}}
 {{- if ne (include "etcd.peerTransportOfPod" $first) $wanted -}}
 {{- $manual := include "etcd.followsSize" . | empty | ternary " (turn rbac.create on and startFromSnapshot off before that)" "" -}}
+{{- $readers := int .Values.readReplicaCount | empty | ternary "" " and readReplicaCount=0" -}}
 {{- fail (print "cannot change the peer connections of a running cluster from " $running " to " $wanted ", because a restarted "
-  "pod could not reach the other members. First upgrade with only replicaCount=1" $manual ", and wait until the other pods are "
+  "pod could not reach the other members. First upgrade with only replicaCount=1" $readers $manual ", and wait until the other pods are "
   "gone. Then make this change, still with replicaCount=1. When the pod is ready, raise replicaCount again. "
   "See \"Turn on peer TLS\" in docs/helm-chart.md") -}}
 {{- end -}}

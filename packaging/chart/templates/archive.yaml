@@ -60,7 +60,7 @@ spec:
               {{- if $proof.compare }}
               {{- $domain := printf "%s.%s.svc.%s" (include "etcd.headless" .) .Release.Namespace .Values.clusterDomain }}
               {{- $endpoints := list }}
-              {{- range until (int .Values.replicaCount) }}
+              {{- range until (int (include "etcd.pods" .)) }}
               {{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:%v" ($tls.secureTransport | ternary "https" "http") $name . $domain $.Values.containerPorts.client) }}
               {{- end }}
               args:

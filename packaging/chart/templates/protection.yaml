@@ -8,6 +8,9 @@ metadata:
 spec:
   {{- if .Values.pdb.maxUnavailable }}
   maxUnavailable: {{ .Values.pdb.maxUnavailable }}
+  {{- else if and (int .Values.readReplicaCount) (eq (toString .Values.pdb.minAvailable) "51%") }}
+  # Any pod can be a voter.
+  maxUnavailable: {{ div (sub .Values.replicaCount 1) 2 }}
   {{- else }}
   minAvailable: {{ .Values.pdb.minAvailable }}
   {{- end }}

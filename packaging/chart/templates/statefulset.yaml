@@ -13,9 +13,10 @@
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "etcd.metadata" (list . $name) | nindent 2 }}
+  {{- $votes := empty (int .Values.readReplicaCount) | ternary dict (dict "quorate/voters" (int .Values.replicaCount | toString)) }}
+  {{- include "etcd.metadata" (list . $name $votes) | nindent 2 }}
 spec:
-  replicas: {{ .Values.replicaCount }}
+  replicas: {{ include "etcd.pods" . }}
   selector:
     matchLabels:
       {{- include "etcd.selector" . | nindent 6 }}
@@ -132,6 +133,8 @@ spec:
             # Nothing here may depend on replicaCount: all pods would restart when it changes.
             - name: QUORATE_STATEFULSET
               value: {{ $name | quote }}
+            - name: QUORATE_ALLOW_JOIN
+              value: "true"
             {{- else }}
             {{- $members := list }}
             {{- range $number := until (int .Values.replicaCount) }}

@@ -1,0 +1,3 @@
+replicaCount: 3
+readReplicaCount: 2
+auth: {rbac: {rootPassword: "12345"}}
