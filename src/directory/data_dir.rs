@@ -32,6 +32,9 @@ pub struct IdentityFile {
     /// The member has learned that it was removed from the cluster, so the directory cannot be used again.
     #[serde(default)]
     pub removed: bool,
+    /// The peer URLs at which the machine joins again. Empty unless the member was removed only for its silence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rejoin_at: Vec<String>,
     /// If set, the directory lacks data that its member had acknowledged, and must not vote until that is repaired.
     /// Holds the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -72,6 +75,7 @@ impl IdentityFile {
             incarnation: randomness.next_u64().max(1),
             bootstrapped: false,
             removed: false,
+            rejoin_at: Vec::new(),
             lost: None,
             damage: None,
             origin: 0,
@@ -170,8 +174,8 @@ impl DataDir {
     }
 
     /// Durably records that the member was removed.
-    pub fn mark_removed(&mut self) -> io::Result<()> {
-        self.identity.removed = true;
+    pub fn mark_removed(&mut self, rejoin_at: Vec<String>) -> io::Result<()> {
+        (self.identity.removed, self.identity.rejoin_at) = (true, rejoin_at);
         self.store()
     }
 
@@ -325,11 +329,12 @@ pub fn sync_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Moves a removed member's data aside, so that a new member can use the directory. [`delete_removed`] deletes it
-/// later.
-pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()> {
+/// later. Unless `always` is set, this applies only to a member that was removed for its silence.
+pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk, always: bool) -> anyhow::Result<()> {
     let member_dir = data_dir.join(Layout::Member);
     let identity = read_identity(disk, &member_dir)?;
-    let Some(identity) = identity.filter(|identity| identity.removed) else {
+    let Some(identity) = identity.filter(|it| it.removed && (always || !it.rejoin_at.is_empty()))
+    else {
         return Ok(());
     };
     let aside = data_dir.join(format!(
@@ -349,24 +354,41 @@ pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()>
     tracing::info!(
         member = %HexId(identity.node),
         kept = %aside.display(),
-        "this pod's member was removed from the cluster; rejoining, and keeping the old data \
-         until the new member can vote"
+        "this member was removed from the cluster; rejoining, and keeping the old data until the new member has caught up"
     );
     Ok(())
 }
 
-/// Deletes what [`put_removed_aside`] has kept.
+/// What [`put_removed_aside`] has kept.
+pub fn removed_dirs(data_dir: &Path, disk: &dyn Disk) -> Vec<PathBuf> {
+    let mut names = disk.list(data_dir).unwrap_or_default();
+    names.retain(|name| name.starts_with(Layout::Removed.name()));
+    names.iter().map(|name| data_dir.join(name)).collect()
+}
+
+/// The identity of the member that was removed from this directory for its silence, if there is one. A half-deleted
+/// directory has none.
+fn lapsed(data_dir: &Path, disk: &dyn Disk) -> Option<IdentityFile> {
+    let dirs = removed_dirs(data_dir, disk).into_iter();
+    let mut identities = dirs.filter_map(|dir| read_identity(disk, &dir).ok()?);
+    identities.find(|it| !it.rejoin_at.is_empty())
+}
+
+/// See [`IdentityFile::rejoin_at`].
+pub fn rejoin_urls(data_dir: &Path, disk: &dyn Disk) -> Vec<String> {
+    lapsed(data_dir, disk).map_or_else(Vec::new, |it| it.rejoin_at)
+}
+
+/// The member ID that a directory without data had last, or 0.
+pub fn former_id(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<NodeId> {
+    let unstarted = read_identity(disk, &data_dir.join(Layout::Member))?;
+    Ok((unstarted.or_else(|| lapsed(data_dir, disk))).map_or(0, |it| it.node))
+}
+
 pub fn delete_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
-    let names = disk.list(data_dir)?;
-    for name in names
-        .iter()
-        .filter(|name| name.starts_with(Layout::Removed.name()))
-    {
-        disk.remove_dir_all(&data_dir.join(name))?;
-        tracing::info!(
-            name,
-            "this member can now vote; deleted the previous member's data"
-        );
+    for dir in removed_dirs(data_dir, disk) {
+        disk.remove_dir_all(&dir)?;
+        tracing::info!(dir = %dir.display(), "this member has caught up; deleted the previous member's data");
     }
     Ok(())
 }
@@ -590,10 +612,28 @@ mod tests {
     }
 
     #[test]
+    fn member_that_was_removed_for_its_silence_remembers_where_to_join() {
+        let dir = tempfile::tempdir().unwrap();
+        let sample = include_bytes!(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../tests/data/level-16/lapsed-identity.json"
+        ));
+        let mut member = open(dir.path(), 1, 2).unwrap();
+        member.identity = serde_json::from_slice(sample).unwrap();
+        member.store().unwrap();
+        drop(member);
+        put_removed_aside(dir.path(), &RealDisk, false).unwrap();
+        assert_eq!(rejoin_urls(dir.path(), &RealDisk), ["http://n1:2380"]);
+        assert_eq!(former_id(dir.path(), &RealDisk).unwrap(), 2);
+        drop(open(dir.path(), 1, 3).unwrap());
+        assert_eq!(former_id(dir.path(), &RealDisk).unwrap(), 3);
+    }
+
+    #[test]
     fn only_a_removed_members_data_is_moved_aside_and_later_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let names = || RealDisk.list(dir.path()).unwrap();
-        put_removed_aside(dir.path(), &RealDisk).unwrap();
+        put_removed_aside(dir.path(), &RealDisk, true).unwrap();
         let mut first = open(dir.path(), 1, 2).unwrap();
         let incarnation = first.identity.incarnation;
         assert_eq!(
@@ -601,11 +641,13 @@ mod tests {
             Contents::Nothing { incarnation }
         );
         first.mark_bootstrapped().unwrap();
-        put_removed_aside(dir.path(), &RealDisk).unwrap();
+        put_removed_aside(dir.path(), &RealDisk, true).unwrap();
         assert_eq!(names(), ["member"]);
-        first.mark_removed().unwrap();
+        first.mark_removed(Vec::new()).unwrap();
         drop(first);
-        put_removed_aside(dir.path(), &RealDisk).unwrap();
+        put_removed_aside(dir.path(), &RealDisk, false).unwrap();
+        assert_eq!(names(), ["member"]);
+        put_removed_aside(dir.path(), &RealDisk, true).unwrap();
         assert_eq!(names(), ["member.removed.2"]);
         drop(open(dir.path(), 1, 3).unwrap());
         delete_removed(dir.path(), &RealDisk).unwrap();

@@ -75,7 +75,7 @@ pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
 pub use peer::hashes::{HashUnknown, Marks};
 pub use peer::histories::Conflict;
 pub use peer::identity::attempt::RestoreAttempt;
-pub use peer::identity::{MemberRegistry, Pins, REMOVED, SelfIdentity};
+pub use peer::identity::{LAPSED, MemberRegistry, Pins, REMOVED, SelfIdentity};
 pub use peer::inspect::InspectSource;
 pub use peer::large_packets::{LargePackets, Padded};
 pub use peer::levels::{UpgradeHandler, roster_request, supported_level};

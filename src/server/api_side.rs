@@ -6,7 +6,7 @@ use crate::api::{EtcdService, Limits};
 use crate::http::Site;
 use crate::loops::raft_loop::RaftLoop;
 use crate::start::provisional::Provisional;
-use crate::start::{first_user, peer_url, stateful_set};
+use crate::start::{first_user, newcomer, peer_url, stateful_set};
 use anyhow::Context;
 use futures_util::future::OptionFuture;
 use quorate_base::config::Config;
@@ -122,6 +122,11 @@ impl<'a> ApiSide<'a> {
         let background = BackgroundTasks::new(node.clone(), config, env)
             .context("cannot start the background tasks")?;
         tasks.spawn_on(background.run(), &self.raft_loop.runtime);
+        tasks.spawn(newcomer::delete_former_data(
+            config.clone(),
+            node.clone(),
+            env.clone(),
+        ));
         let set = Deployment::of(config).stateful_set();
         if set.is_some() {
             tasks.spawn(follow_set(config.clone(), node.clone(), env.clone()));
@@ -162,7 +167,7 @@ impl<'a> ApiSide<'a> {
             _ => front.close(node).await,
         }
         if let Some(set) = set.filter(|_| !*over.borrow())
-            && stateful_set::leave_if_unwanted(set, node, env).await
+            && stateful_set::leave_if_unwanted(config, set, node, env).await
         {
             drop(timeout(REMOVAL_TIMEOUT, over.wait_for(|over| *over)).await);
         }

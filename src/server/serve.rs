@@ -241,6 +241,7 @@ impl Member<'_> {
             }
         }
         let is_alone = (Deployment::of(config).has_fixed_list()
+            && config.join.is_empty()
             && config.initial_cluster.len() == 1)
             || consensus.status().voters == [api.member_id()];
         drop(consensus);

@@ -1,8 +1,10 @@
 //! `quorate init`: real members run from its folders, and its steps work as printed.
 
+use crate::bootstrap::joining::roles;
 use crate::harness::process::{BINARY, TIMEOUT, command, etcd, free_port};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 struct Running(Child);
@@ -158,4 +160,185 @@ fn the_printed_steps_give_a_cluster_with_tls_users_and_an_encrypted_archive() {
     }
     as_root("quorate user add app --no-password").unwrap();
     run(&format!("{lease} grant 60")).unwrap();
+}
+
+/// A cluster's folder, and the administrator's shell.
+struct Site(tempfile::TempDir);
+
+impl Site {
+    const LOAD: &str = ". quorate-cluster/clients/root/env";
+
+    fn address(name: &str) -> String {
+        format!("{name}=127.0.0.1:{}:{}", free_port(), free_port())
+    }
+
+    fn run(&self, script: &str) -> Result<String, String> {
+        run_in(self.0.path(), &format!("{}; {script}", Self::LOAD))
+    }
+
+    fn spawn(&self, script: &str) -> Running {
+        Running(shell(self.0.path(), script).spawn().unwrap())
+    }
+
+    fn start(&self, name: &str) -> Running {
+        self.spawn(&format!(
+            "exec sh quorate-cluster/members/{name}/serve.sh 2>> {name}.log"
+        ))
+    }
+
+    /// Repeats `script` until it succeeds with an output that is `wanted`.
+    #[track_caller]
+    fn wait(&self, script: &str, is_wanted: impl Fn(&str) -> bool) {
+        let deadline = Instant::now() + TIMEOUT * 2;
+        loop {
+            let output = self.run(script);
+            if output.as_deref().is_ok_and(&is_wanted) {
+                return;
+            }
+            let logs = || self.run("tail -n 15 ./*.log").unwrap();
+            assert!(
+                Instant::now() < deadline,
+                "{script}: {output:?}\n{}",
+                logs()
+            );
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    #[track_caller]
+    fn wait_for_roles(&self, expected: &str) {
+        self.wait("quorate member list 2> /dev/null", |it| {
+            roles(it) == expected
+        });
+    }
+
+    fn add_replica(&self, name: &str) -> Running {
+        let add = format!(
+            "quorate init --add-member {} --replica",
+            Self::address(name)
+        );
+        self.run(&add).unwrap();
+        self.start(name)
+    }
+
+    /// Returns the keys whose writes were acknowledged.
+    fn write_until(&self, is_done: &AtomicBool) -> Vec<String> {
+        let numbers = (0..).take_while(|_| !is_done.load(Ordering::SeqCst));
+        let keys = numbers.map(|number: u32| format!("shop/{number:05}"));
+        let put = |key: &String| self.run(&format!("quorate put {key} v")).is_ok();
+        keys.filter(put).collect()
+    }
+}
+
+/// Sets its flag when it is dropped, so that a failed test doesn't wait for its writer forever.
+struct Done<'a>(&'a AtomicBool);
+
+impl Drop for Done<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::SeqCst);
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_machine_is_replaced_under_load_and_the_archive_still_restores_by_itself() {
+    let site = Site(tempfile::tempdir().unwrap());
+    let create = format!(
+        r#"mkdir archive; quorate init {} --archive "file://$PWD/archive"
+        printf 'QUORATE_%s\n' REPLACE_AFTER=3s REMOVE_AFTER=6s ARCHIVE_AUTO_RESTORE=true | tee -a quorate-cluster/members/*/settings"#,
+        ["n1", "n2", "n3"].map(Site::address).join(" ")
+    );
+    run_in(site.0.path(), &create).unwrap();
+    let mut machines = Vec::from(["n1", "n2", "n3"].map(|it| site.start(it)));
+    site.wait("quorate endpoint health", |_| true);
+    let users = "quorate user add root --interactive=false < quorate-cluster/clients/root/password
+        quorate auth enable; quorate quota set shop/ 5MB; quorate init --add-client guest";
+    site.run(users).unwrap();
+    // These two know only the first three machines.
+    let follow = |words: &str| {
+        site.spawn(&format!(
+            "{}; exec quorate --follow-members {words}",
+            Site::LOAD
+        ))
+    };
+    let mut holder = follow("lock --ttl 30 deploy > lock");
+    let watcher = follow("watch --prefix shop/ --rev 1 > watched");
+    site.wait("cat lock", |it| it.starts_with("deploy/"));
+
+    let is_done = AtomicBool::new(false);
+    let written = std::thread::scope(|scope| {
+        let (writer, done) = (scope.spawn(|| site.write_until(&is_done)), Done(&is_done));
+        for (name, with_spare, after_death) in [
+            ("n4", "n1 n2 n3 (n4)", "(n1) n2 n3 n4"),
+            ("n5", "n2 n3 n4 (n5)", "(n2) n3 n4 n5"),
+            ("n6", "n3 n4 n5 (n6)", "(n3) n4 n5 n6"),
+        ] {
+            machines.push(site.add_replica(name));
+            site.wait_for_roles(with_spare);
+            drop(machines.remove(0));
+            site.wait_for_roles(after_death);
+        }
+        machines.push(site.add_replica("n7"));
+        site.wait_for_roles("n4 n5 n6 (n7)");
+        drop(done);
+        writer.join().unwrap()
+    });
+    assert!(written.len() > 10, "{written:?}");
+    site.wait("quorate put shop/last v", |_| true);
+    let keys = |text: &str| {
+        Vec::from_iter(
+            text.lines()
+                .filter(|it| it.starts_with("shop/"))
+                .map(str::to_owned),
+        )
+    };
+    let list = "quorate get --prefix shop/ --keys-only";
+    let stored = keys(&site.run(list).unwrap());
+    assert!(written.iter().all(|it| stored.contains(it)));
+    site.wait("cat watched", |it| {
+        // A put that was repeated after an unknown outcome has two events.
+        let mut watched = keys(it);
+        watched.dedup();
+        watched == stored
+    });
+    assert!(holder.0.try_wait().unwrap().is_none());
+    let locks = site
+        .run("quorate get --prefix deploy/ --keys-only")
+        .unwrap();
+    assert_eq!(
+        locks.lines().next(),
+        site.run("cat lock").unwrap().lines().next()
+    );
+
+    site.run(r#"quorate archive base "file://$PWD/archive""#)
+        .unwrap();
+    drop((machines, holder, watcher));
+    site.run("rm -r quorate-cluster/members/*/*.etcd").unwrap();
+    let _machines = ["n4", "n5", "n6", "n7"].map(|it| site.start(it));
+    site.wait_for_roles("n4 n5 n6 (n7)");
+    site.wait(list, |it| keys(it) == stored);
+    site.wait("quorate quota list", |it| it.contains("shop/"));
+    let denied = site.run(&format!(". quorate-cluster/clients/guest/env; {list}"));
+    assert!(denied.unwrap_err().contains("permission denied"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_machine_with_a_revoked_certificate_cannot_join() {
+    let site = Site(tempfile::tempdir().unwrap());
+    let script = format!(
+        "quorate init {}; quorate init --add-member {} --replica
+        cp -r quorate-cluster/members/n2 stolen; quorate init --revoke n2",
+        Site::address("n1"),
+        Site::address("n2")
+    );
+    run_in(site.0.path(), &script).unwrap();
+    let _first = site.start("n1");
+    site.wait("quorate endpoint health", |_| true);
+    let _stolen = site.spawn("exec sh stolen/serve.sh 2> stolen.log");
+    site.wait("cat n1.log", |it| {
+        it.contains("rejected connection on peer endpoint")
+    });
+    let _third = site.add_replica("n3");
+    site.wait_for_roles("n1 (n3)");
 }

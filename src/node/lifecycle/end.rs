@@ -11,7 +11,7 @@ use quorate_base::config::Config;
 use quorate_base::env::LostFile;
 use quorate_base::mark::reached;
 use quorate_directory::data_dir::DataDir;
-use quorate_raft::{Consensus, FatalError, Links, REMOVED, Stopped};
+use quorate_raft::{Consensus, FatalError, LAPSED, Links, REMOVED, Stopped};
 use quorate_store::storage::Failure;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -34,6 +34,8 @@ pub enum Ended {
 pub(super) enum End {
     Asked,
     Removed,
+    /// It was removed only for its silence, so it joins again.
+    Lapsed,
     /// Another process is running with a copy of the data directory.
     Duplicate(String),
     /// Another member's message or the disk revealed a problem.
@@ -68,6 +70,7 @@ impl End {
             Err(reason) = claim_own_id(consensus, links) => Self::Fatal(Stopped { reason: reason.to_string(), failure: None }),
             dismissal = removal::wait_for_dismissal(consensus, links) => match dismissal {
                 Dismissal::Removed => Self::Removed,
+                Dismissal::Lapsed => Self::Lapsed,
                 Dismissal::Duplicate(reason) => Self::Duplicate(reason),
             },
             _ = stop.wait_for(|stop| *stop) => Self::Asked,
@@ -84,7 +87,7 @@ impl End {
     pub(super) fn keeps_directory(&self) -> bool {
         !matches!(
             self,
-            Self::Removed | Self::Duplicate(_) | Self::Lost(Loss::Directory(_))
+            Self::Removed | Self::Lapsed | Self::Duplicate(_) | Self::Lost(Loss::Directory(_))
         )
     }
 
@@ -108,6 +111,7 @@ impl End {
             }
             Self::Fatal(reason) => Err(anyhow::Error::new(reason).context("consensus had to stop")),
             Self::Superseded => Ok(Ended::StartAgain("its data was superseded".to_owned())),
+            Self::Lapsed => closed.map(|()| Ended::StartAgain(LAPSED.to_owned())),
             Self::Asked | Self::Removed => closed.map(|()| Ended::Stopped),
         }
     }
@@ -147,10 +151,12 @@ impl End {
                     }
                 }
                 reached("member-learns-of-removal");
-                if let Err(error) = data_dir.mark_removed() {
-                    // The other members report the removal again at the next start.
-                    tracing::warn!(%error, "cannot mark data directory as removed");
-                }
+                mark_removed(data_dir, Vec::new());
+            }
+            Self::Lapsed => {
+                tracing::warn!("{LAPSED}");
+                let members = consensus.members().into_iter();
+                mark_removed(data_dir, members.flat_map(|it| it.peer_urls).collect());
             }
             Self::Halted(FatalError::LogLost(reason)) => {
                 if let Err(error) = data_dir.mark_lost(reason) {
@@ -163,6 +169,13 @@ impl End {
             | Self::Duplicate(_)
             | Self::Fatal(_) => {}
         }
+    }
+}
+
+fn mark_removed(data_dir: &mut DataDir, rejoin_at: Vec<String>) {
+    if let Err(error) = data_dir.mark_removed(rejoin_at) {
+        // The other members report the removal again at the next start.
+        tracing::warn!(%error, "cannot mark data directory as removed");
     }
 }
 

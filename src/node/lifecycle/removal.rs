@@ -8,7 +8,7 @@
 use futures_util::StreamExt;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
-use quorate_raft::{Consensus, Links, Rejection, Seen, survey};
+use quorate_raft::{Consensus, LAPSED, Links, Rejection, Seen, survey};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -23,6 +23,8 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum Dismissal {
     Removed,
+    /// It was removed only for its silence.
+    Lapsed,
     /// Holds the peer's explanation.
     Duplicate(String),
 }
@@ -34,8 +36,10 @@ pub(super) async fn wait_for_dismissal(consensus: &Consensus, links: &Links) -> 
     let mut asked: Option<Instant> = None;
     let mut is_prompted = false;
     loop {
-        if consensus.store().load().members().is_removed(me) {
-            return Dismissal::Removed;
+        match consensus.store().load().members() {
+            roster if !roster.is_removed(me) => {}
+            roster if roster.has_lapsed(me) => return Dismissal::Lapsed,
+            _ => return Dismissal::Removed,
         }
         // The leader is `None` after two election timeouts without contact.
         let asks_all = is_prompted || consensus.status().leader.is_none();
@@ -79,6 +83,9 @@ async fn ask(
     let (mut answers, mut responded) = (survey(time_limit, Vec::from_iter(calls)), Vec::new());
     while let Some((node, seen)) = answers.next().await {
         match seen {
+            Seen::Rejected(Rejection::Removed, why) if why == LAPSED => {
+                return Err(Dismissal::Lapsed);
+            }
             Seen::Rejected(Rejection::Removed, _) => {
                 warn_of_own_history(links, node).await;
                 return Err(Dismissal::Removed);

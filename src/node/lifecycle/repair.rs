@@ -126,8 +126,8 @@ impl Repair<'_> {
                     self.progress.set_lacks_copy(true);
                     break sleep(CARRY_ON_PAUSE).await;
                 }
-                Ok(RepairOutcome::Removed) => {
-                    self.data_dir.mark_removed()?;
+                Ok(RepairOutcome::Removed(rejoin_at)) => {
+                    self.data_dir.mark_removed(rejoin_at)?;
                     bail!("{REMOVED}");
                 }
                 Ok(RepairOutcome::Waiting(_)) if accepts_loss => {

@@ -16,7 +16,7 @@ use super::{evacuation, file_system, force_new_cluster, initial_check, lost_quor
 use crate::Deployment;
 use crate::availability::Relayed;
 use crate::disk_budget::DiskBudget;
-use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules, SpareCheck};
+use crate::membership::{Admission, PeerCalls, Reconfigurer, Rules, SpareCheck};
 use crate::replica::MemberIdentity;
 use crate::upkeep::{Compactor, Housekeeping, LogLimits};
 use anyhow::Context;
@@ -344,7 +344,7 @@ impl OpenMember {
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
         self.keep_notes(&mut tasks, data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
-        let reconfigurer = self.reconfigurer(&consensus, &peers);
+        let reconfigurer = self.reconfigurer(&mut tasks, &consensus, &peers);
         let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers)?;
         tasks.spawn(scrubber.run(self.config.scrub_interval, halt.clone()));
         let compactor = self.start_tasks(
@@ -661,7 +661,12 @@ impl OpenMember {
     }
 
     /// Creates the leader's side of membership changes, and enables consensus calls on the peer port.
-    fn reconfigurer(&self, consensus: &Consensus, peers: &PeerService) -> Reconfigurer {
+    fn reconfigurer(
+        &self,
+        tasks: &mut TaskSet<()>,
+        consensus: &Consensus,
+        peers: &PeerService,
+    ) -> Reconfigurer {
         self.peers.pins.set_registry(consensus.downgrade());
         let rules = Rules {
             is_strict: self.config.strict_reconfig_check,
@@ -673,9 +678,12 @@ impl OpenMember {
             rules,
             self.env.clock.clone(),
         );
+        let pins = self.peers.pins.clone();
+        let admission = Admission::new(reconfigurer.clone(), self.config.clone(), pins);
+        tasks.spawn(admission.clone().run());
         let calls = PeerCalls {
             reconfigurer: reconfigurer.clone(),
-            pods: PodAdmission::of(&self.config, self.env.clock.clone()),
+            admission,
         };
         peers.set_consensus(consensus.clone(), Arc::new(calls));
         reconfigurer

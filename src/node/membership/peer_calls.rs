@@ -1,6 +1,6 @@
 //! Membership changes on the peer port: the leader's handler, and the wire format in both directions.
 
-use super::admission::{self, PodAdmission};
+use super::admission::Admission;
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::{Reconfiguration, Refused};
 use futures_util::future::BoxFuture;
@@ -8,14 +8,14 @@ use quorate_proto::peer;
 use quorate_proto::peer::change_members_request::Change as WireChange;
 use quorate_proto::peer::change_members_response::Answer;
 use quorate_proto::peer::change_refused::Reason;
-use quorate_raft::{MembershipHandler, Pins, position_from_proto, position_to_proto};
+use quorate_raft::{MembershipHandler, position_from_proto, position_to_proto};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
 pub(crate) struct PeerCalls {
     pub(crate) reconfigurer: Reconfigurer,
-    /// `None` unless the cluster follows a StatefulSet.
-    pub(crate) pods: Option<PodAdmission>,
+    pub(crate) admission: Arc<Admission>,
 }
 
 impl MembershipHandler for PeerCalls {
@@ -36,10 +36,9 @@ impl MembershipHandler for PeerCalls {
         })
     }
 
-    fn admit(&self, request: peer::AdmitRequest, pins: Pins) -> BoxFuture<'_, peer::AdmitResponse> {
+    fn admit(&self, request: peer::AdmitRequest) -> BoxFuture<'_, peer::AdmitResponse> {
         Box::pin(async move {
-            let admitted = admission::admit(&self.reconfigurer, self.pods.as_ref(), request, pins);
-            let (member, reason) = match admitted.await {
+            let (member, reason) = match self.admission.admit(request).await {
                 Ok(member) => (member, String::new()),
                 Err(reason) => (0, reason),
             };

@@ -42,6 +42,16 @@ pub(super) enum Attempt {
     Unknown,
 }
 
+/// Why the leader makes a change.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Cause {
+    Request,
+    /// The leader has found the member silent or failed.
+    Silence,
+    /// For a removal: this newcomer gets the member's role, in the same entry.
+    Successor(NodeId, MemberNode),
+}
+
 /// Executes membership changes. Every member has one, but only the leader's does anything. Cheap to clone.
 #[derive(Clone)]
 pub struct Reconfigurer {
@@ -75,24 +85,30 @@ impl Reconfigurer {
         vetted: bool,
         deadline: Instant,
     ) -> Attempt {
-        self.run(change, vetted, false, deadline).await
+        self.run(change, vetted, Cause::Request, deadline).await
     }
 
     /// Gives the vote of the failed voter `old` to the replica `new`.
     pub(super) async fn replace(&self, old: NodeId, new: NodeId) -> Attempt {
         let deadline =
             Instant::now() + OWN_CHANGE_TIMEOUT.max(self.consensus.election_duration() * 4);
-        self.run(Reconfiguration::Swap { old, new }, false, true, deadline)
-            .await
+        self.run(
+            Reconfiguration::Swap { old, new },
+            false,
+            Cause::Silence,
+            deadline,
+        )
+        .await
     }
 
-    async fn run(
+    pub(super) async fn run(
         &self,
         change: Reconfiguration,
         vetted: bool,
-        is_automatic: bool,
+        cause: Cause,
         deadline: Instant,
     ) -> Attempt {
+        let is_automatic = cause == Cause::Silence;
         let skips_calls = is_automatic && planted(Canary::SwapSkipsRollCall);
         let Ok(_turn) = timeout_at(deadline, self.one_at_a_time.lock()).await else {
             return Attempt::NotTaken;
@@ -119,7 +135,22 @@ impl Reconfigurer {
             hand_over(&self.consensus).await;
             return Attempt::HandedOver;
         }
-        let what = self.to_raft_change(&change, &seen.membership, is_automatic);
+        if let Reconfiguration::Remove { id } = change
+            && timeout_at(
+                deadline,
+                self.record_reason(id, is_automatic, &seen.membership),
+            )
+            .await
+                != Ok(true)
+        {
+            return Attempt::NotTaken;
+        }
+        let what = match (&change, cause) {
+            (Reconfiguration::Remove { id }, Cause::Successor(new, member)) => {
+                MembershipChange::Replace(*id, new, member)
+            }
+            _ => self.to_raft_change(&change, &seen.membership, is_automatic),
+        };
         let to = match &what {
             MembershipChange::Swap(_, lost) => Some(self.consensus.name_of(lost.to)),
             _ => None,
@@ -145,6 +176,24 @@ impl Reconfigurer {
             }
             Ok(Err(ChangeFailure::Rejected)) => Attempt::NotTaken,
             Ok(Err(ChangeFailure::Unknown)) | Err(_) => Attempt::Unknown,
+        }
+    }
+
+    /// Records in the log whether the removal of `id` is only for its silence. Returns whether the removal can follow.
+    async fn record_reason(
+        &self,
+        id: NodeId,
+        has_lapsed: bool,
+        now: &quorate_raft::Membership,
+    ) -> bool {
+        let is_replica = now.get_node(&id).is_some_and(|it| it.is_replica);
+        // An interrupted attempt can have left the other reason in the state, or on its way there.
+        let is_marked = self.consensus.store().load().members().has_lapsed(id);
+        match is_replica {
+            // It has got a vote since the leader chose it.
+            false if has_lapsed => false,
+            false if !is_marked => true,
+            _ => self.consensus.mark_lapsed(id, has_lapsed).await,
         }
     }
 

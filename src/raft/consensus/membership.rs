@@ -63,6 +63,8 @@ pub enum MembershipChange {
     /// The first entry of a swap, in which this voter loses its vote.
     Swap(NodeId, LostVote),
     Remove(NodeId),
+    /// Removes the first member, and adds the second in its role. If that has a vote, the second must catch up first.
+    Replace(NodeId, NodeId, MemberNode),
     /// Changes a member's peer URLs.
     Update(NodeId, MemberNode),
 }
@@ -196,7 +198,7 @@ impl Consensus {
         // Look up the member before making the change, because `Links` forgets a member as soon as its removal is in
         // the log.
         let leaver = match &change {
-            MembershipChange::Remove(node) => {
+            MembershipChange::Remove(node) | MembershipChange::Replace(node, ..) => {
                 let member = seen.membership.get_node(node);
                 member.and_then(|member| self.links().to(*node, member).ok())
             }
@@ -245,6 +247,11 @@ impl MemberRegistry for WeakConsensus {
         consensus.is_some_and(|consensus| consensus.store().load().members().is_removed(node))
     }
 
+    fn has_lapsed(&self, node: NodeId) -> bool {
+        let consensus = self.upgrade();
+        consensus.is_some_and(|consensus| consensus.store().load().members().has_lapsed(node))
+    }
+
     fn claim(&self, node: NodeId) -> Option<u64> {
         self.upgrade()?.store().load().members().claim(node)
     }
@@ -284,6 +291,11 @@ pub(super) fn next(now: &Membership, change: MembershipChange) -> Option<Members
             voters.remove(&node);
             let new = nodes.get_mut(&lost.to)?;
             (new.votes, new.is_replica) = (true, false);
+        }
+        MembershipChange::Replace(node, successor, mut member) => {
+            let old = nodes.remove(&node)?;
+            (member.votes, member.is_replica) = (voters.remove(&node) || old.votes, old.is_replica);
+            nodes.insert(successor, member);
         }
         MembershipChange::Remove(node) => {
             voters.remove(&node);
@@ -348,6 +360,13 @@ mod tests {
         assert_eq!(ids(&promoted), (vec![1, 2, 3, 4], vec![1, 2, 3, 4]));
         let left = next(&promoted, MembershipChange::Remove(1)).unwrap();
         assert_eq!(ids(&left), (vec![2, 3, 4], vec![2, 3, 4]));
+        let replaced = next(
+            &promoted,
+            MembershipChange::Replace(4, 5, MemberNode::default()),
+        )
+        .unwrap();
+        assert_eq!(ids(&replaced), (vec![1, 2, 3], vec![1, 2, 3, 5]));
+        assert!(replaced.get_node(&5).unwrap().votes);
         let learner_left = next(&four, MembershipChange::Remove(4)).unwrap();
         assert_eq!(ids(&learner_left), (vec![1, 2, 3], vec![1, 2, 3]));
     }

@@ -1,6 +1,6 @@
 //! The peer calls for the member list, ID claims and membership changes.
 
-use super::identity::{CallingPeer, Pins};
+use super::identity::CallingPeer;
 use super::links::Client;
 use crate::consensus::facade::Consensus;
 use crate::consensus::leader_watch::LeaderHint;
@@ -31,8 +31,7 @@ pub trait MembershipHandler: Send + Sync {
         request: peer::ChangeMembersRequest,
     ) -> BoxFuture<'_, peer::ChangeMembersResponse>;
 
-    /// `pins` maps member IDs to their data directories.
-    fn admit(&self, request: peer::AdmitRequest, pins: Pins) -> BoxFuture<'_, peer::AdmitResponse>;
+    fn admit(&self, request: peer::AdmitRequest) -> BoxFuture<'_, peer::AdmitResponse>;
 }
 
 /// Runs on the leader and binds the caller's ID to its data directory. Returns `AGAIN` if the outcome is unknown.
@@ -63,6 +62,13 @@ impl Consensus {
         }
     }
 
+    /// Records whether `node`'s coming removal is only for its silence. Returns false unless that is certainly committed.
+    pub async fn mark_lapsed(&self, node: NodeId, has_lapsed: bool) -> bool {
+        let mut batch = BatchBuilder::new();
+        batch.push(&Command::MarkLapsed { node, has_lapsed });
+        self.commit_here(batch.finish()).await.is_some()
+    }
+
     async fn commit(&self, batch: Bytes, limit: Duration) -> Option<Vec<Reply>> {
         if let Some(mut leader) = self.hidden_leader() {
             let timeout_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
@@ -79,6 +85,10 @@ impl Consensus {
             };
             return decode_replies(replies).ok();
         }
+        self.commit_here(batch).await
+    }
+
+    async fn commit_here(&self, batch: Bytes) -> Option<Vec<Reply>> {
         let (done, outcome) = oneshot::channel();
         // The receiver is gone if the deadline has passed.
         self.propose(batch, move |result| drop(done.send(result)))

@@ -717,9 +717,8 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::AdmitRequest>,
     ) -> Result<Response<peer::AdmitResponse>, Status> {
-        let pins = self.shared.pins.clone();
         let handler = self.membership_handler()?;
-        let answer = handler.admit(request.into_inner(), pins).await;
+        let answer = handler.admit(request.into_inner()).await;
         Ok(Response::new(answer))
     }
 

@@ -4,7 +4,7 @@
 //! protocol.
 
 use super::identity::attempt::{LATECOMER, OTHER_ATTEMPT};
-use super::identity::{BOOTSTRAPPED, DUPLICATE, OTHER_CLUSTER, OTHER_HISTORY, REMOVED};
+use super::identity::{BOOTSTRAPPED, DUPLICATE, LAPSED, OTHER_CLUSTER, OTHER_HISTORY, REMOVED};
 use crate::wire::position_from_proto;
 use futures_util::Stream;
 use futures_util::stream::FuturesUnordered;
@@ -54,7 +54,7 @@ impl Rejection {
         let text = status.message();
         Some(match status.code() {
             // A proxy can deny permission too, and a member that believes it was removed never starts again.
-            Code::PermissionDenied if text == REMOVED => Self::Removed,
+            Code::PermissionDenied if [REMOVED, LAPSED].contains(&text) => Self::Removed,
             Code::FailedPrecondition if text.starts_with(DUPLICATE) => Self::Duplicate,
             Code::FailedPrecondition if text.starts_with(LATECOMER) => Self::Latecomer,
             Code::FailedPrecondition if text.starts_with(OTHER_CLUSTER) => Self::OtherCluster,

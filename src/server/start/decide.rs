@@ -7,6 +7,7 @@
 //! | a member | | restarts, and ignores the flags that describe the initial cluster |
 //! | a restored snapshot | | bootstraps the cluster that it was restored for |
 //! | etcd's data | `--take-over-etcd` | converts the data and bootstraps a cluster |
+//! | nothing | `--join`, or its member was removed for its silence | [asks for admission](super::newcomer) |
 //! | nothing | the cluster is running | joins it, and gets its data from the leader |
 //! | nothing | `--archive-auto-restore`, and the archive has data | [restores it](super::auto_restore) with the others, or waits |
 //! | nothing | `startFromSnapshot` | restores the file and bootstraps a cluster, unless that was [left set](super::empty_start) |
@@ -26,7 +27,7 @@
 
 use super::auto_restore::{self, Outcome};
 use super::empty_start::{self, Next};
-use super::{Start, discovery, from_etcd, join, stateful_set};
+use super::{Start, discovery, from_etcd, join, newcomer, stateful_set};
 use anyhow::{Context, bail, ensure};
 use quorate_base::config::{ClusterState, Config};
 use quorate_base::env::{Env, Listener};
@@ -154,9 +155,7 @@ fn inspect_data_dir(start: &Start<'_>) -> anyhow::Result<Contents> {
     let dir = &config.data_dir;
     from_etcd::finish_take_over(dir, start.env)
         .with_context(|| format!("cannot use data directory {}", dir.display()))?;
-    if Deployment::of(config).clears_removed_data() {
-        data_dir::put_removed_aside(dir, disk)?;
-    }
+    data_dir::put_removed_aside(dir, disk, Deployment::of(config).clears_removed_data())?;
     Contents::of(dir, disk)
 }
 
@@ -165,6 +164,13 @@ async fn without_data(
     incarnation: u64,
     peers: &mut [Box<dyn Listener>],
 ) -> anyhow::Result<StartMode> {
+    let contacts = newcomer::contacts(start);
+    if !contacts.is_empty() {
+        return match Box::pin(newcomer::join(start, &contacts, incarnation, peers)).await? {
+            Some(mode) => Ok(mode),
+            None => Box::pin(decide(start, peers)).await,
+        };
+    }
     let is_pod = !Deployment::of(start.config).has_fixed_list() && start.config.discovery.is_none();
     loop {
         let (initial, state) = listed(start, Some(incarnation)).await?;

@@ -106,7 +106,7 @@ fn lists_as_new(initial: &InitialCluster, roster: &peer::RosterResponse) -> bool
 }
 
 /// The member list, confirmed by the leader that `roster` names.
-async fn confirm(
+pub(super) async fn confirm(
     start: &Start<'_>,
     roster: peer::RosterResponse,
     time_limit: Duration,
@@ -128,7 +128,7 @@ async fn confirm(
     confirmed.map_err(|why| format!("its leader is at {}: {why}", leader.join(",")))
 }
 
-async fn ask_roster(
+pub(super) async fn ask_roster(
     start: &Start<'_>,
     urls: &[String],
     time_limit: Duration,

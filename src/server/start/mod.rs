@@ -6,6 +6,7 @@
 //! | [`context`] | the context shared by all steps |
 //! | [`discovery`] [`stateful_set`] | finds the members when no flag lists them |
 //! | [`join`] | finds a running cluster, and this member in it |
+//! | `newcomer` | asks a running cluster to admit this machine |
 //! | [`from_etcd`] | members that replace etcd agree on its newest data |
 //! | `archive_repair` | rebuilds the archive's state for a damaged member |
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
@@ -28,6 +29,7 @@ pub mod first_user;
 mod from_etcd;
 mod join;
 mod lost_directory;
+pub(crate) mod newcomer;
 mod peer_http;
 pub mod peer_url;
 pub(crate) mod provisional;

@@ -6,6 +6,7 @@ mod first_start;
 mod force_new_cluster;
 mod held_restore;
 mod interrupted;
+pub mod joining;
 mod last_release;
 mod membership;
 mod moved;

@@ -3,7 +3,8 @@
 use crate::harness::eventually;
 use crate::harness::pods::Pods;
 use quorate::client::Client;
-use quorate::proto::etcdserverpb::{PutRequest, RangeRequest};
+use quorate::proto::etcdserverpb::{MemberListRequest, PutRequest, RangeRequest};
+use quorate::proto::quorate::SwapRequest;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -200,4 +201,40 @@ async fn leftover_volumes_never_form_a_second_cluster() {
     }
     pods.become_voters(3).await;
     assert_eq!(pods.inspect(2).await.unwrap().cluster_id, new_cluster_id);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn read_replicas_keep_the_number_of_votes_and_hand_a_vote_back() {
+    let mut pods = Pods::wanted(4).await;
+    pods.set.voters.store(3, Ordering::SeqCst);
+    pods.scale(4).await;
+    let ids = pods.become_members(4, &[0, 1, 2]).await;
+    pods.scale(5).await;
+    pods.become_members(5, &[0, 1, 2]).await;
+    let (stop, stopping) = watch::channel(false);
+    let client = tokio::spawn(count_upwards(pods.client(), stopping));
+
+    let admin = pods.client();
+    eventually("a vote at a read replica", async || {
+        let (old, new) = (ids[1], ids[3]);
+        admin.member_swap(SwapRequest { old, new }).await.ok();
+        (pods.inspect(0).await?.voters.contains(&ids[3])).then_some(())
+    })
+    .await;
+    pods.become_members(5, &[0, 2, 3]).await;
+    pods.set.voters.store(0, Ordering::SeqCst);
+    pods.scale(3).await;
+    // The vote is back as soon as the pod has stopped, and not only after the leader's next check.
+    let list = admin
+        .member_list(MemberListRequest { linearizable: true })
+        .await;
+    assert!(list.unwrap().members.iter().all(|it| !it.is_learner));
+    assert_eq!(pods.become_voters(3).await, ids[..3]);
+    let seen = pods.inspect(0).await.unwrap();
+    assert_eq!(seen.learners, [0; 0]);
+
+    stop.send_replace(true);
+    let last = client.await.unwrap();
+    assert_eq!(count(&pods.client()).await, last);
 }

@@ -38,6 +38,8 @@ const SCALING_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Set {
     pub replicas: AtomicU32,
     pub pods: AtomicU32,
+    /// The chart's `replicaCount`, if it has a `readReplicaCount`. Otherwise 0.
+    pub voters: AtomicU32,
     /// Whether the API responds with 403 Forbidden.
     pub is_forbidden: AtomicBool,
     /// Whether the API responds to the next request with 429 Too Many Requests.
@@ -54,6 +56,10 @@ impl Set {
         assert_eq!(request.headers()["host"], format!("{API_SERVER}:443"));
         let shown = request.headers().get("authorization").unwrap();
         assert_eq!(shown, &format!("Bearer {TOKEN}"));
+        let annotations = match self.voters.load(Ordering::SeqCst) {
+            0 => serde_json::json!({}),
+            voters => serde_json::json!({"quorate/voters": voters.to_string()}),
+        };
         let (status, body) = match self.is_forbidden.load(Ordering::SeqCst) {
             true => (
                 StatusCode::FORBIDDEN,
@@ -67,6 +73,7 @@ impl Set {
                 StatusCode::OK,
                 serde_json::json!({
                     "kind": "StatefulSet",
+                    "metadata": {"annotations": annotations},
                     "spec": {"replicas": self.replicas.load(Ordering::SeqCst)},
                     "status": {"replicas": self.pods.load(Ordering::SeqCst)},
                 }),
@@ -173,6 +180,8 @@ impl Pods {
             ("MY_POD_NAME", name(pod)),
             ("MY_STS_NAME", "my-etcd".to_owned()),
             ("QUORATE_STATEFULSET", "my-etcd".to_owned()),
+            ("QUORATE_ALLOW_JOIN", "true".to_owned()),
+            ("QUORATE_REPLACE_AFTER", "2s".to_owned()),
             ("KUBERNETES_SERVICE_HOST", API_SERVER.to_owned()),
             ("KUBERNETES_SERVICE_PORT", "443".to_owned()),
             ("ETCD_CLUSTER_DOMAIN", DOMAIN.to_owned()),
@@ -289,7 +298,12 @@ impl Pods {
 
     /// Waits until the first `pods` pods are the voters of one cluster, and returns their IDs.
     pub async fn become_voters(&mut self, pods: u32) -> Vec<u64> {
-        let what = format!("a cluster of {pods} pods");
+        self.become_members(pods, &Vec::from_iter(0..pods)).await
+    }
+
+    /// Waits until the first `pods` pods are in one cluster in which the pods `voting` vote, and returns the IDs of all.
+    pub async fn become_members(&mut self, pods: u32, voting: &[u32]) -> Vec<u64> {
+        let what = format!("a cluster of {pods} pods, with the voters {voting:?}");
         eventually_within(SCALING_TIMEOUT, &what, async || {
             self.restart_ended();
             let mut ids = Vec::new();
@@ -299,7 +313,7 @@ impl Pods {
                 ids.push(seen.member_id);
                 voters.push((seen.cluster_id, seen.voters));
             }
-            let mut sorted = ids.clone();
+            let mut sorted = Vec::from_iter(voting.iter().map(|pod| ids[*pod as usize]));
             sorted.sort_unstable();
             let expected = (voters[0].0, sorted);
             voters.iter().all(|seen| *seen == expected).then_some(ids)

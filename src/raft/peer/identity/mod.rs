@@ -47,6 +47,10 @@ use tonic::{Request, Status};
 /// The error that etcd returns to a removed member, which then logs it.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 
+/// The error for a replica that was removed only for its silence.
+pub const LAPSED: &str =
+    "the member was removed from the cluster because it was silent for too long";
+
 /// Incremented when a change makes the peer protocol incompatible.
 const PEER_PROTOCOL: u64 = 1;
 
@@ -248,6 +252,10 @@ pub trait MemberRegistry: Send + Sync {
     fn is_member(&self, node: NodeId) -> bool;
     /// Whether a node was removed. Its ID is never reused.
     fn is_removed(&self, node: NodeId) -> bool;
+    /// Whether a node was removed only for its silence.
+    fn has_lapsed(&self, _: NodeId) -> bool {
+        false
+    }
     /// The incarnation that has claimed a node's ID.
     fn claim(&self, node: NodeId) -> Option<u64>;
     /// This member's applied history. `None` once consensus has stopped.
@@ -567,8 +575,13 @@ impl Pins {
             )));
         }
         let registry = self.inner.registry.get();
-        if registry.is_some_and(|registry| registry.is_removed(node)) {
-            return Err(Status::permission_denied(REMOVED));
+        if let Some(registry) = registry.filter(|registry| registry.is_removed(node)) {
+            let why = if registry.has_lapsed(node) {
+                LAPSED
+            } else {
+                REMOVED
+            };
+            return Err(Status::permission_denied(why));
         }
         let known = match self.awaits(node) && !has_joined {
             true if is_claim => None,

@@ -12,6 +12,7 @@ use super::plan::{self, Copies, Route, Step, end_of};
 use super::survey::{IntactState, Survey};
 use crate::apply::state_dir::StateDir;
 use crate::log::{Fact, LogBuilder, Vote};
+use crate::peer::identity::LAPSED;
 use crate::peer::links::{Client, Links};
 use crate::peer::survey::{Rejection, Seen};
 use crate::type_config::Membership;
@@ -34,7 +35,8 @@ pub enum RepairOutcome {
     NoBetterState,
     /// The repair can't proceed yet, for this reason.
     Waiting(String),
-    Removed,
+    /// Holds the peer URLs at which the machine can join again, if it was removed only for its silence.
+    Removed(Vec<String>),
 }
 
 pub struct Mender {
@@ -108,8 +110,9 @@ impl Mender {
                 }
                 Step::Wait => return Ok(RepairOutcome::Waiting(self.lack(&copies))),
             }
-            let Some(answers) = self.ask().await else {
-                return Ok(RepairOutcome::Removed);
+            let answers = match self.ask().await {
+                Ok(answers) => answers,
+                Err(rejoin_at) => return Ok(RepairOutcome::Removed(rejoin_at)),
             };
             ((copies, silent), has_asked) = (answers, true);
         }
@@ -162,8 +165,8 @@ impl Mender {
         }
     }
 
-    /// Returns the answers and the silent members, or `None` if this member was removed.
-    async fn ask(&mut self) -> Option<(Copies, Vec<NodeId>)> {
+    /// Returns the answers and the silent members, or the URLs for [`RepairOutcome::Removed`].
+    async fn ask(&mut self) -> Result<(Copies, Vec<NodeId>), Vec<String>> {
         let (mut copies, mut silent) = (Copies::new(), Vec::new());
         for (node, answer) in fetch::holdings(&self.links, self.survey.log.term).await {
             match answer {
@@ -178,11 +181,15 @@ impl Mender {
                         self.survey.membership = Some((at, membership));
                     }
                 }
-                Seen::Rejected(Rejection::Removed, _) => return None,
+                Seen::Rejected(Rejection::Removed, why) => {
+                    let known = self.survey.membership.iter().filter(|_| why == LAPSED);
+                    let members = known.flat_map(|it| it.1.nodes());
+                    return Err(members.flat_map(|it| it.1.peer_urls.clone()).collect());
+                }
                 Seen::Rejected(..) | Seen::Failed(_) | Seen::Late(_) => silent.push(node),
             }
         }
-        Some((copies, silent))
+        Ok((copies, silent))
     }
 
     fn lack(&self, copies: &Copies) -> String {

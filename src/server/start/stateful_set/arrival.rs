@@ -2,7 +2,7 @@
 
 use super::others::{Others, Port};
 use super::size::{Kubernetes, Size};
-use crate::start::Start;
+use crate::start::{Start, newcomer};
 use anyhow::Context;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -11,8 +11,8 @@ use quorate_base::config::{ClusterState, Config, StatefulSet};
 use quorate_base::types::{ClusterId, HexId};
 use quorate_directory::InitialCluster;
 use quorate_node::Deployment;
-use quorate_node::{self as node};
 use quorate_proto::peer;
+use quorate_proto::peer::admit_request::Kind;
 use std::error::Error;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -185,9 +185,17 @@ pub(in crate::start) async fn wait_for_cluster(start: &Start<'_>) -> anyhow::Res
 
 /// Asks all other pods for admission, and returns early once the leader responds.
 async fn ask_all(others: &Others, config: &Config, size: &Size, incarnation: u64) -> Vec<Answer> {
+    let kind = match size.voters().contains(&others.pods.me) {
+        true => Kind::Pod,
+        false => Kind::ReplicaPod,
+    };
+    let request = peer::AdmitRequest {
+        kind: kind.into(),
+        ..newcomer::request(config, others.pods.peer_urls(others.pods.me), incarnation)
+    };
     let pods = size.all().filter(|pod| *pod != others.pods.me);
     let mut asked: FuturesUnordered<_> = pods
-        .map(|pod| ask(others, config, pod, incarnation))
+        .map(|pod| ask(others, config, pod, request.clone()))
         .collect();
     let mut answers = Vec::new();
     while let Some(answer) = asked.next().await {
@@ -200,16 +208,7 @@ async fn ask_all(others: &Others, config: &Config, size: &Size, incarnation: u64
     answers
 }
 
-async fn ask(others: &Others, config: &Config, pod: u32, incarnation: u64) -> Answer {
-    let own = others.pods.peer_urls(others.pods.me);
-    let password = config.root_password.as_ref();
-    let request = peer::AdmitRequest {
-        incarnation,
-        proof: password
-            .map_or_else(Vec::new, |password| node::proof(password, &own))
-            .into(),
-        peer_urls: own,
-    };
+async fn ask(others: &Others, config: &Config, pod: u32, request: peer::AdmitRequest) -> Answer {
     let mut client = others.client(pod);
     let answer = match timeout(others.call_timeout(), client.admit(request)).await {
         Ok(Ok(answer)) => answer.into_inner(),
@@ -239,6 +238,7 @@ mod tests {
         Size {
             wanted: 0..wanted,
             pods,
+            votes: None,
         }
     }
 

@@ -2,11 +2,12 @@
 
 use super::pods::Pods;
 use super::size::{Kubernetes, Size};
+use super::votes::{self, correction, heirs};
 use anyhow::Context;
 use quorate_base::config::{Config, StatefulSet};
 use quorate_base::env::Env;
 use quorate_base::types::{HexId, NodeId};
-use quorate_node::{Node, NodeError, Reconfiguration, ReconfigureError, Refused};
+use quorate_node::{Member, Node, NodeError, Reconfiguration, ReconfigureError, Refused};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,13 +27,13 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(14);
 const RETRY: Duration = Duration::from_millis(200);
 /// How often the leader checks for unreachable members.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a failed request to Kubernetes.
+/// The pause after a failed request to Kubernetes, and between two requests while the cluster has no reason for one.
 const KUBERNETES_RETRY: Duration = Duration::from_secs(60);
 /// How long a member must be unreachable to count as gone. This gives a scaled-down pod enough time to leave the
 /// cluster by itself, before the leader removes it.
 const SILENCE_MIN: Duration = Duration::from_secs(10);
-/// The timeout for removing a member that is gone.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for a change that the leader makes.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether the pod was scaled down. A set with zero replicas is only paused, so its pods keep their membership.
 fn is_unwanted(pod: u32, size: &Size) -> bool {
@@ -40,10 +41,10 @@ fn is_unwanted(pod: u32, size: &Size) -> bool {
 }
 
 /// Removes this stopping member from the cluster if its pod was scaled down. Returns whether it was removed.
-pub async fn leave_if_unwanted(set: &StatefulSet, node: &Node, env: &Env) -> bool {
+pub async fn leave_if_unwanted(config: &Config, set: &StatefulSet, node: &Node, env: &Env) -> bool {
     let until = Instant::now() + LEAVE_TIMEOUT;
-    match last_size(set, env).await {
-        Ok(size) if is_unwanted(set.ordinal, &size) => {}
+    let size = match last_size(set, env).await {
+        Ok(size) if is_unwanted(set.ordinal, &size) => size,
         Ok(_) => return false,
         Err(error) => {
             tracing::warn!(
@@ -52,10 +53,18 @@ pub async fn leave_if_unwanted(set: &StatefulSet, node: &Node, env: &Env) -> boo
             );
             return false;
         }
-    }
+    };
     tracing::info!("this pod was scaled down; leaving the cluster");
-    let id = node.replica.identity.member_id;
+    let (id, pods) = (node.replica.identity.member_id, Pods::of(set, config));
     loop {
+        // If no replica can take the vote, the leader promotes one as soon as it can.
+        let seats = pods.as_ref().map(|pods| votes::seats(node, pods));
+        for new in heirs(id, &seats.unwrap_or_default(), &size) {
+            let swap = Reconfiguration::Swap { old: id, new };
+            if node.membership.reconfigure(swap, until).await.is_ok() {
+                break;
+            }
+        }
         match node
             .membership
             .reconfigure(Reconfiguration::Remove { id }, until)
@@ -91,54 +100,49 @@ async fn last_size(set: &StatefulSet, env: &Env) -> anyhow::Result<Size> {
     }
 }
 
-/// Background work for a member of a StatefulSet, which runs until it is dropped. Once the member is a voter, this
-/// deletes the data of the pod's former member. While the member is the leader, this removes members that are
-/// unreachable and were scaled down.
+/// Background work for a member of a StatefulSet, which runs until it is dropped. While the member is the leader, this
+/// removes members that are unreachable and were scaled down, and corrects the number of votes.
 pub async fn follow(config: Config, node: Arc<Node>, env: Env) -> anyhow::Result<()> {
     let set = config
         .stateful_set
         .as_ref()
         .context("there is no StatefulSet")?;
     let (pods, kubernetes) = (Pods::of(set, &config)?, Kubernetes::new(set, &env)?);
-    let worker = env.threads.worker("removed-data")?;
-    let mut has_old_data = true;
     let mut silent = BTreeMap::new();
+    // The members when the number of votes was last found right, and that time.
+    let mut checked: Option<(Vec<Member>, Instant)> = None;
     loop {
         sleep(CHECK_INTERVAL).await;
-        let status = node.replica.raft_status();
-        if has_old_data && status.voters.contains(&node.replica.identity.member_id) {
-            let (disk, data_dir) = (env.disk.clone(), config.data_dir.clone());
-            let forgotten = worker
-                .run(move || quorate_directory::data_dir::delete_removed(&data_dir, disk.as_ref()));
-            if let Err(error) = forgotten.await? {
-                tracing::warn!(%error, "cannot delete former member's data");
-            }
-            has_old_data = false;
-        }
-        let gone = match node.replica.is_leader() {
-            true => gone(&mut silent, &node, &pods),
-            false => {
-                silent.clear();
-                BTreeMap::new()
-            }
-        };
-        if gone.is_empty() {
+        if !node.replica.is_leader() {
+            silent.clear();
             continue;
         }
-        match kubernetes.size().await {
-            Ok(size) => {
-                let mut gone = gone.into_iter();
-                if let Some((pod, id)) = gone.find(|(pod, _)| is_unwanted(*pod, &size)) {
-                    remove(pod, id, &node).await;
-                }
-            }
+        let (gone, members) = (gone(&mut silent, &node, &pods), node.replica.members());
+        checked.take_if(|(known, at)| *known != members || at.elapsed() >= KUBERNETES_RETRY);
+        if gone.is_empty() && checked.is_some() {
+            continue;
+        }
+        let size = match kubernetes.size().await {
+            Ok(size) => size,
             Err(error) => {
                 tracing::warn!(
                     error = format!("{error:#}"),
-                    "cannot check whether an unreachable member was scaled down"
+                    "cannot check whether the StatefulSet was scaled"
                 );
                 sleep(KUBERNETES_RETRY).await;
+                continue;
             }
+        };
+        if let Some((pod, id)) = gone.iter().find(|(pod, _)| is_unwanted(**pod, &size)) {
+            remove(*pod, *id, &node).await;
+        } else if let Some(change) = correction(&votes::seats(&node, &pods), &size) {
+            let until = Instant::now() + CHANGE_TIMEOUT;
+            if let Err(error) = node.membership.reconfigure(change, until).await {
+                tracing::warn!(%error, votes = size.voters().len(), "cannot change the number of votes yet");
+            }
+        } else {
+            // A pod that is down may need a vote when it returns.
+            checked = silent.is_empty().then(|| (members, Instant::now()));
         }
     }
 }
@@ -159,7 +163,7 @@ fn gone(silent: &mut BTreeMap<NodeId, Instant>, node: &Node, pods: &Pods) -> BTr
 }
 
 async fn remove(pod: u32, id: NodeId, node: &Node) {
-    let until = Instant::now() + REMOVAL_TIMEOUT;
+    let until = Instant::now() + CHANGE_TIMEOUT;
     let removed = node
         .membership
         .reconfigure(Reconfiguration::Remove { id }, until);
@@ -180,7 +184,11 @@ mod tests {
 
     #[test]
     fn a_scaled_down_pod_leaves_unless_the_set_has_zero_replicas() {
-        let size = |wanted| Size { wanted, pods: 5 };
+        let size = |wanted| Size {
+            wanted,
+            pods: 5,
+            votes: None,
+        };
         for (pod, wanted, expected) in [
             (2, 0..3, false),
             (3, 0..3, true),

@@ -11,6 +11,7 @@
 //! | a desired pod stops | nothing, because it will be back |
 //! | a scaled-down pod stops | it asks to be removed first, and votes until that is committed ([`departure`]) |
 //! | a scaled-down pod is gone | the leader removes its member ([`departure`]) |
+//! | the set has read replicas | the leader keeps the number of [`votes`], and a scaled-down pod hands its vote back |
 //!
 //! A set with zero replicas is paused, so no member leaves. While Kubernetes is unreachable, no member leaves either,
 //! and a pod without data waits. [`size`] queries Kubernetes, [`pods`] derives the other pods' names from this one's,
@@ -22,6 +23,7 @@ mod others;
 mod pods;
 mod recovery;
 mod size;
+mod votes;
 
 pub(super) use arrival::{arrive, wait_for_cluster, wait_for_same_cluster};
 pub use departure::{follow, leave_if_unwanted};

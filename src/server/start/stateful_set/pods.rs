@@ -61,7 +61,7 @@ impl Pods {
     }
 }
 
-/// The URLs at which other members are likely to be: those in `--initial-cluster`, and those of the set's first pods.
+/// The URLs at which other members are likely to be: those in `--initial-cluster` and `--join`, and those of the set's first pods.
 /// The latter are needed because the Helm chart lists no members.
 pub(crate) fn likely_peers(config: &Config) -> Vec<String> {
     const FIRST_PODS: u32 = 5;
@@ -74,6 +74,7 @@ pub(crate) fn likely_peers(config: &Config) -> Vec<String> {
         .initial_cluster
         .iter()
         .flat_map(|it| it.1.clone())
+        .chain(config.join.clone())
         .chain(pods)
         .collect()
 }

@@ -15,6 +15,8 @@ use quorate_base::env::network::secure_address;
 use quorate_base::env::{Env, Network, settings_file};
 use quorate_base::tls::{ClientTls, ClientTlsSettings};
 use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,6 +30,8 @@ const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const REASON_CHARS_MAX: usize = 300;
 /// A larger replica count is assumed to be a typo.
 const PODS_MAX: u32 = 100;
+/// The annotation with the number of votes. It isn't on the pod template, because changing that restarts all pods.
+const VOTES: &str = "quorate/voters";
 
 /// The size of a set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,13 +40,23 @@ pub(super) struct Size {
     pub wanted: Range<u32>,
     /// The number of existing pods, including those that were scaled down.
     pub pods: u32,
+    /// The number of votes, if the set has read replicas. Otherwise every pod has a vote.
+    pub votes: Option<u32>,
 }
 
 #[derive(Deserialize)]
 struct Object {
+    #[serde(default)]
+    metadata: Metadata,
     spec: Spec,
     #[serde(default)]
     status: Status,
+}
+
+#[derive(Default, Deserialize)]
+struct Metadata {
+    #[serde(default)]
+    annotations: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -78,10 +92,23 @@ impl Size {
         let end = ordinals.start.checked_add(replicas);
         let end = end.filter(|_| replicas <= PODS_MAX);
         let end = end.with_context(|| format!("{replicas} members are too many for a cluster"))?;
+        let votes = object.metadata.annotations.get(VOTES);
+        let votes = votes.map(|it| it.parse().map(NonZeroU32::get)).transpose();
         Ok(Self {
+            votes: votes
+                .with_context(|| format!("the annotation {VOTES} is not a positive number"))?,
             wanted: ordinals.start..end,
             pods: object.status.replicas.min(PODS_MAX),
         })
+    }
+
+    /// The pods that get a vote when they join. There are as many as there are votes.
+    pub(super) fn voters(&self) -> Range<u32> {
+        let end = self
+            .wanted
+            .start
+            .saturating_add(self.votes.unwrap_or(u32::MAX));
+        self.wanted.start..end.min(self.wanted.end)
     }
 
     /// The ordinals of all pods that might exist.
@@ -176,13 +203,27 @@ mod tests {
     #[test]
     fn desired_pods_start_at_the_first_ordinal() {
         let read = |object: &str| Size::read(object.as_bytes());
-        let size = |wanted, pods| Size { wanted, pods };
+        let size = |wanted, pods| Size {
+            wanted,
+            pods,
+            votes: None,
+        };
         let plain = r#"{"kind":"StatefulSet","spec":{"replicas":3},"status":{"replicas":5}}"#;
         assert_eq!(read(plain).unwrap(), size(0..3, 5));
         assert_eq!(read(plain).unwrap().all(), 0..5);
         let later = r#"{"spec":{"replicas":2,"ordinals":{"start":4}}}"#;
         assert_eq!(read(later).unwrap(), size(4..6, 0));
         assert_eq!(read(later).unwrap().all(), 4..6);
+        let voters = |votes: &str| {
+            let metadata = format!(r#""metadata":{{"annotations":{{"{VOTES}":"{votes}"}}}}"#);
+            read(&format!(r#"{{{metadata},"spec":{{"replicas":5}}}}"#))
+                .ok()
+                .map(|it| it.voters())
+        };
+        assert_eq!(
+            ["3", "7", "0", "x"].map(voters),
+            [Some(0..3), Some(0..5), None, None]
+        );
         for wrong in [
             "",
             "[]",

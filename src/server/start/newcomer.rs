@@ -1,0 +1,209 @@
+//! A machine without data asks a running cluster to admit it: because of `--join`, or because its former member was
+//! removed for its silence. It never founds an empty cluster.
+
+use super::Start;
+use super::auto_restore::{self, Outcome};
+use super::join::{ask_roster, confirm};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use quorate_base::config::Config;
+use quorate_base::env::{Env, Listener};
+use quorate_base::types::HexId;
+use quorate_directory::{InitialCluster, data_dir};
+use quorate_node::{self as node, Deployment, Joining, Node, StartMode};
+use quorate_proto::peer::admit_request::Kind;
+use quorate_proto::peer::{AdmitRequest, RosterResponse};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The pause between two requests for admission.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How often a member that has its former member's data checks whether it can delete that.
+const DELETION_INTERVAL: Duration = Duration::from_secs(5);
+
+enum Answer {
+    Admitted(Joining),
+    /// The cluster is running.
+    NotYet(String),
+    Nothing(String),
+}
+
+/// The peer URLs at which a member without data must ask for admission. Empty if it starts in another way.
+pub(super) fn contacts(start: &Start<'_>) -> Vec<String> {
+    let config = start.config;
+    let mut urls = config.join.clone();
+    if Deployment::of(config).has_fixed_list() {
+        urls.extend(data_dir::rejoin_urls(
+            &config.data_dir,
+            start.env.disk.as_ref(),
+        ));
+    }
+    urls.sort();
+    urls.dedup();
+    urls
+}
+
+/// The request of a member with these peer URLs, whose empty data directory has this `incarnation`.
+pub(super) fn request(config: &Config, peer_urls: Vec<String>, incarnation: u64) -> AdmitRequest {
+    let password = config.root_password.as_ref();
+    let proof = password.map_or_else(Vec::new, |it| node::proof(it, &peer_urls));
+    AdmitRequest {
+        peer_urls,
+        incarnation,
+        proof: proof.into(),
+        ..AdmitRequest::default()
+    }
+}
+
+/// Waits until the member is admitted. Returns `None` if the data directory must be inspected again.
+pub(super) async fn join(
+    start: &Start<'_>,
+    contacts: &[String],
+    incarnation: u64,
+    peers: &mut [Box<dyn Listener>],
+) -> anyhow::Result<Option<StartMode>> {
+    let (config, disk) = (start.config, start.env.disk.as_ref());
+    quorate_directory::check_nothing_is_misplaced(disk, &config.data_dir)?;
+    let request = AdmitRequest {
+        kind: Kind::Machine.into(),
+        name: config.name.clone(),
+        former_id: data_dir::former_id(&config.data_dir, disk)?,
+        ..request(config, config.advertise_peer_urls.clone(), incarnation)
+    };
+    let mut archive = auto_restore::archive(start)?;
+    let restores = archive.is_some();
+    start.progress.set_stage("looking for the cluster");
+    loop {
+        let why = match (ask(start, contacts, &request).await, archive) {
+            (Answer::Admitted(joining), _) => {
+                if restores {
+                    auto_restore::clean_up(start).await?;
+                }
+                return Ok(Some(StartMode::Join(joining)));
+            }
+            // This machine may have been a voter of a cluster that has lost all its data. The others then need it for
+            // the restore.
+            (Answer::Nothing(why), Some(settings)) => {
+                let initial = InitialCluster::of(config);
+                let restored = Box::pin(auto_restore::run(start, settings, &initial, peers));
+                let outcome = tokio::select! {
+                    biased;
+                    outcome = restored => outcome?,
+                    () = until_led(start, contacts) => return Ok(None),
+                };
+                if let Outcome::Restored(cluster) = outcome {
+                    return Ok(Some(StartMode::Bootstrap(cluster)));
+                }
+                archive = None;
+                why
+            }
+            (Answer::NotYet(why) | Answer::Nothing(why), _) => why,
+        };
+        let stage = format!("waiting to join the cluster: {why}");
+        start.progress.set_stage(&stage);
+        sleep(PAUSE).await;
+    }
+}
+
+async fn until_led(start: &Start<'_>, contacts: &[String]) {
+    while find_leader(start, contacts).await.is_err() {
+        sleep(PAUSE).await;
+    }
+}
+
+/// The leader's member list. Any contact can name the leader.
+async fn find_leader(start: &Start<'_>, contacts: &[String]) -> Result<RosterResponse, Answer> {
+    let (limit, mut asked) = (start.config.request_timeout(), FuturesUnordered::new());
+    for url in contacts {
+        // This member's own port is open, but doesn't answer yet.
+        if !start.config.advertise_peer_urls.contains(url) {
+            asked.push(async move {
+                match ask_roster(start, std::slice::from_ref(url), limit).await {
+                    Ok(roster) => (url, true, confirm(start, roster, limit).await),
+                    Err(why) => (url, false, Err(why)),
+                }
+            });
+        }
+    }
+    let (mut is_running, mut errors) = (false, Vec::new());
+    while let Some((url, is_member, roster)) = asked.next().await {
+        match roster {
+            Ok(roster) => return Ok(roster),
+            Err(why) => errors.push(format!("{url}: {why}")),
+        }
+        is_running |= is_member;
+    }
+    errors.sort();
+    Err(match (is_running, errors.join("; ")) {
+        (true, errors) => Answer::NotYet(format!("no leader answers ({errors})")),
+        (false, errors) if errors.is_empty() => {
+            Answer::Nothing("--join lists no other member".to_owned())
+        }
+        (false, errors) => Answer::Nothing(format!("no member answers ({errors})")),
+    })
+}
+
+/// Asks for admission once.
+async fn ask(start: &Start<'_>, contacts: &[String], request: &AdmitRequest) -> Answer {
+    match find_leader(start, contacts).await {
+        Ok(roster) => {
+            let admitted = ask_leader(start, &roster, request).await;
+            admitted.map_or_else(Answer::NotYet, Answer::Admitted)
+        }
+        Err(answer) => answer,
+    }
+}
+
+async fn ask_leader(
+    start: &Start<'_>,
+    roster: &RosterResponse,
+    request: &AdmitRequest,
+) -> Result<Joining, String> {
+    let leader = roster.members.iter().find(|it| it.id == roster.leader);
+    let urls = &leader.ok_or("the leader is changing")?.peer_urls;
+    let (limit, mut client) = (start.config.request_timeout(), start.peer(urls));
+    let answer = quorate_raft::ask(limit, client.admit(request.clone())).await;
+    let answer = answer.into_result()?;
+    match (answer.member, answer.reason.as_str()) {
+        (0, "") => return Err("the leader is changing".to_owned()),
+        (0, reason) => return Err(reason.to_owned()),
+        _ => {}
+    }
+    let roster = confirm(start, ask_roster(start, urls, limit).await?, limit).await?;
+    if roster.members.iter().all(|it| it.id != answer.member) {
+        return Err(format!(
+            "member {} has just been removed",
+            HexId(answer.member)
+        ));
+    }
+    Ok(Joining {
+        cluster: roster.cluster_id,
+        node: answer.member,
+        members: roster.members.into_iter().map(Into::into).collect(),
+    })
+}
+
+/// Deletes the data of this directory's former member, once the new member has caught up and has its role.
+pub(crate) async fn delete_former_data(config: Config, node: Arc<Node>, env: Env) {
+    let (disk, dir) = (env.disk.clone(), config.data_dir);
+    if data_dir::removed_dirs(&dir, disk.as_ref()).is_empty() {
+        return;
+    }
+    let me = node.replica.identity.member_id;
+    let is_ready = || {
+        let awaits_vote = node.replica.raft_status().added_voters().any(|it| it == me);
+        node.availability.now().has_started() && !awaits_vote
+    };
+    sleep(DELETION_INTERVAL).await;
+    while !is_ready() {
+        sleep(DELETION_INTERVAL).await;
+    }
+    let deleted = async {
+        let delete = move || data_dir::delete_removed(&dir, disk.as_ref());
+        env.threads.worker("removed-data")?.run(delete).await?
+    };
+    if let Err(error) = deleted.await {
+        tracing::warn!(%error, "cannot delete former member's data");
+    }
+}
