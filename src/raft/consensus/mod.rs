@@ -30,3 +30,5 @@ mod stop_reason;
 
 #[cfg(test)]
 mod suite_tests;
+#[cfg(test)]
+mod swap_model;
