@@ -146,8 +146,12 @@ impl LogPurge {
         .target();
         let state = || consensus.store().load().sizes().map_or(0, |it| it.on_disk);
         // Wait for a follower that is connected and has space. If the state is large, also wait while the follower
-        // restarts or is cut off, because copying the state again would be expensive.
-        let is_awaited = |node| consensus.peers().has_disk_space(node) || state() > limits.total;
+        // restarts or is cut off, because copying the state again would be expensive. A silent replica is never
+        // worth that, because no write depends on it.
+        let is_awaited = |node| {
+            consensus.peers().has_disk_space(node)
+                || (!status.is_replica(node) && state() > limits.total)
+        };
         let matched = status
             .matched
             .iter()

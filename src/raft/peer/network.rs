@@ -14,6 +14,7 @@ use crate::consensus::election::state::ElectionState;
 use crate::snapshot::dir::SnapshotDir;
 use crate::snapshot::refresh::Refresher;
 use crate::snapshot::send;
+use crate::snapshot::transfers::Turn;
 use crate::type_config::{MemberNode, TypeConfig, Vote};
 use crate::wire;
 use openraft::alias::SnapshotOf;
@@ -53,6 +54,8 @@ pub(crate) struct PeerNetwork {
     pub(super) read_ahead: ReadAhead,
     /// The next snapshot to send was just built. It isn't refreshed again, however much the log has grown since.
     pub(super) is_snapshot_fresh: bool,
+    /// A replica keeps its turn while openraft fetches the fresh snapshot.
+    pub(super) turn: Option<Turn>,
 }
 
 pub(crate) type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
@@ -153,6 +156,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let mut turn = self.turn.take();
         let links = self
             .links()
             .map_err(|error| StreamingError::Unreachable(Unreachable::from_string(error)))?;
@@ -162,6 +166,18 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         }
         // A deposed leader must not keep waiting for a hung disk.
         let mut cancel = std::pin::pin!(cancel);
+        if self.member.is_replica && turn.is_none() {
+            // A dead replica must not use up a turn just to time out.
+            if self.links.peers().connected_for(self.node).is_none() {
+                let silent = Unreachable::from_string("the replica doesn't respond");
+                return Err(StreamingError::Unreachable(silent));
+            }
+            let transfers = snapshot.snapshot.transfers().clone();
+            turn = tokio::select! {
+                closed = &mut cancel => return Err(StreamingError::Closed(closed)),
+                turn = transfers.turn_for_replica() => Some(turn),
+            };
+        }
         if !std::mem::take(&mut self.is_snapshot_fresh) {
             let refreshed = tokio::select! {
                 closed = &mut cancel => return Err(StreamingError::Closed(closed)),
@@ -171,7 +187,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                 Ok(false) => {}
                 // openraft tries again, with the newer snapshot. A timeout makes it do so without a delay.
                 Ok(true) => {
-                    self.is_snapshot_fresh = true;
+                    (self.is_snapshot_fresh, self.turn) = (true, turn);
                     return Err(StreamingError::Timeout(Timeout {
                         action: RPCTypes::InstallSnapshot,
                         id: self.links.me().node,

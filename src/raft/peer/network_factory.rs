@@ -32,6 +32,7 @@ impl PeerNetworks {
             refresher: self.refresher.clone(),
             read_ahead: self.read_ahead.clone(),
             is_snapshot_fresh: false,
+            turn: None,
         }
     }
 }

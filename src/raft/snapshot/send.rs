@@ -65,6 +65,7 @@ pub(crate) async fn send(
     let connection = channel::open(&links.dialler, ticket).await;
     let connection = connection.map_err(internal)?;
     reached("snapshot-sending");
+    let _sending = dir.transfers().sends_files();
     let files = send_files(&dir, &answer.held_bytes, connection, stall);
     let call = client.install_snapshot(peer::SnapshotInstall {
         ticket,

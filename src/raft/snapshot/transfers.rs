@@ -4,11 +4,14 @@
 //! its snapshot has arrived. Under load, the log would be purged past the end of the snapshot
 //! during the transfer, and the follower would need one snapshot after another.
 //!
+//! Replicas take turns, so that many of them can't use up the leader's disk and network. A voter never waits.
+//!
 //! This module also records whether a file to be sent turned out to be corrupt on disk.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
 /// How long a finished transfer still holds back the purge. By then the leader knows the follower's new position.
@@ -18,7 +21,13 @@ const LINGER: Duration = Duration::from_secs(10);
 #[derive(Clone, Default)]
 pub struct SnapshotTransfers {
     table: Arc<Mutex<Table>>,
+    replicas: Arc<tokio::sync::Mutex<()>>,
+    /// Each transfer that is sending files holds a receiver.
+    sending: watch::Sender<()>,
 }
+
+/// While this exists, no other replica gets a snapshot.
+pub(crate) type Turn = OwnedMutexGuard<()>;
 
 #[derive(Default)]
 struct Table {
@@ -54,6 +63,19 @@ impl SnapshotTransfers {
             transfers: self.clone(),
             number,
         }
+    }
+
+    /// Waits for the replicas that asked earlier, and then until no files are being sent.
+    pub(crate) async fn turn_for_replica(&self) -> Turn {
+        let turn = self.replicas.clone().lock_owned().await;
+        self.sending.closed().await;
+        turn
+    }
+
+    /// Keeps replicas waiting until the result is dropped. Call this only once the receiver has accepted the offer, so
+    /// that a voter that is dead or hangs holds up nobody.
+    pub(super) fn sends_files(&self) -> impl Send + use<> {
+        self.sending.subscribe()
     }
 
     /// Records that a file to be sent no longer contains what this member wrote.
@@ -97,6 +119,20 @@ impl Drop for TransferGuard {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
+
+    #[tokio::test]
+    async fn a_replica_waits_for_other_replicas_and_for_voters() {
+        let transfers = SnapshotTransfers::default();
+        let turn = || transfers.turn_for_replica().now_or_never();
+        let first = turn().unwrap();
+        assert!(turn().is_none());
+        let voter = transfers.sends_files();
+        drop(first);
+        assert!(turn().is_none());
+        drop(voter);
+        assert!(turn().is_some());
+    }
 
     #[test]
     fn oldest_transfer_holds_back_the_purge_until_shortly_after_it_ends() {
