@@ -169,7 +169,8 @@ enum PeerStatus {
     /// It has no leader, and has committed writes that this member lacks.
     HasMore {
         fork: Box<Fork>,
-        is_other_history: bool,
+        /// False if it has another history, or knows that votes have moved since this member last heard.
+        can_elect_together: bool,
     },
     HasLeader,
     /// This member was removed, or another process is running in its place.
@@ -199,7 +200,7 @@ impl Others<'_> {
                 !matches!(
                     it,
                     PeerStatus::HasMore {
-                        is_other_history: true,
+                        can_elect_together: false,
                         ..
                     }
                 )
@@ -322,7 +323,8 @@ impl Others<'_> {
             None => PeerStatus::Starting,
             Some(_) if rules::would_drop(&own, &theirs) => PeerStatus::HasMore {
                 fork: Box::new(Fork::between(&own, &theirs)),
-                is_other_history: !rules::admits(&own, &theirs),
+                can_elect_together: rules::admits(&own, &theirs)
+                    && self.membership.voter_ids().eq(seen.voters.iter().copied()),
             },
             Some(_) => PeerStatus::Leaderless,
         })

@@ -326,6 +326,15 @@ impl Links {
         self.inner.members.lock().keys().copied().collect()
     }
 
+    pub(crate) fn ids_without_replicas(&self) -> BTreeSet<NodeId> {
+        let members = self.inner.members.lock();
+        members
+            .iter()
+            .filter(|it| !it.1.is_replica)
+            .map(|it| *it.0)
+            .collect()
+    }
+
     /// A member's peer URLs in the membership.
     pub(super) fn registered_urls(&self, node: NodeId) -> Option<Vec<String>> {
         Some(self.inner.members.lock().get(&node)?.peer_urls.clone())

@@ -29,7 +29,7 @@ impl Consensus {
         let end = own.ends().max().or(self.log().state().purged);
         let mut copies = fetch::offers(links, self.log().state().purged).await;
         copies.insert(me, own);
-        let decide = |copies: &Copies| plan::decide(me, end, copies, links.member_ids().len());
+        let decide = |copies: &Copies| plan::decide(me, end, copies, &links.ids_without_replicas());
         let step = match decide(&plan::without(&copies, |it| {
             it != me && self.has_hung_disk(it)
         })) {

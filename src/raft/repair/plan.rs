@@ -24,8 +24,13 @@ pub(super) enum Step {
     Wait,
 }
 
-/// Decides the next step. `end` is where this member's log ended, and `members` is the size of the cluster.
-pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members: usize) -> Step {
+/// Decides the next step. `end` is where this member's log ended. `voters` leaves out the replicas.
+pub(super) fn decide(
+    me: NodeId,
+    end: Option<Position>,
+    copies: &Copies,
+    voters: &BTreeSet<NodeId>,
+) -> Step {
     let later = ends(copies).filter(|it| Some(*it) > end);
     let targets = Vec::from_iter(end.into_iter().chain(later));
     let complete = |state: Option<Position>| match state >= end {
@@ -39,7 +44,7 @@ pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members
         return Step::Rebuild(route);
     }
     let donors = copies.iter().filter(|(_, it)| {
-        it.state.is_some() && !is_disputed(it, copies, members) && complete(it.state).is_some()
+        it.state.is_some() && !is_disputed(it, copies, voters) && complete(it.state).is_some()
     });
     // A follower's disk is less in demand than the leader's.
     let best = donors.max_by_key(|(_, it)| (!it.is_current_leader, it.state));
@@ -156,14 +161,17 @@ fn lineage(target: Position, copies: &Copies) -> BTreeMap<u64, u64> {
     }
 }
 
-/// Whether the hash of the donor's state differs from another member's at the same entry, and no majority has the
-/// donor's hash.
-fn is_disputed(donor: &Holdings, copies: &Copies, members: usize) -> bool {
+/// Whether the hash of the donor's state differs from another member's at the same entry, and no majority of the voters
+/// has the donor's hash. Replicas don't count, because they can be copies of one state, and many can be dead.
+fn is_disputed(donor: &Holdings, copies: &Copies, voters: &BTreeSet<NodeId>) -> bool {
     donor.marks.iter().any(|own| {
-        let all = copies
-            .values()
-            .filter_map(|it| it.marks.iter().find(|mark| mark.at == own.at));
-        let equal = all.clone().filter(|it| it.hash == own.hash).count();
-        equal < all.count() && equal <= members / 2
+        let mut all = copies.iter().filter_map(|(node, it)| {
+            let mark = it.marks.iter().find(|mark| mark.at == own.at)?;
+            Some((node, mark.hash == own.hash))
+        });
+        let supporters = all
+            .clone()
+            .filter(|(node, is_equal)| *is_equal && voters.contains(*node));
+        supporters.count() <= voters.len() / 2 && all.any(|(_, is_equal)| !is_equal)
     })
 }

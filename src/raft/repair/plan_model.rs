@@ -214,7 +214,12 @@ impl Repairs {
             Damage::Entry(_) => member.last(),
             Damage::Torn => return None,
         };
-        let Step::Rebuild(route) = plan::decide(place as u64, Some(end), &copies, MEMBERS) else {
+        let Step::Rebuild(route) = plan::decide(
+            place as u64,
+            Some(end),
+            &copies,
+            &(0..MEMBERS as u64).collect(),
+        ) else {
             return None;
         };
         let entries = route

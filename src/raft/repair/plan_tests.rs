@@ -1,8 +1,13 @@
 use super::holdings::Holdings;
-use super::plan::{Copies, Step, bound_lost_end, decide, end_of, furthest};
+use super::plan::{self, Copies, Step, bound_lost_end, end_of, furthest};
 use crate::log::Span;
 use quorate_base::types::Position;
 use quorate_store::mvcc::hash::digest::Mark;
+
+/// The first `voters` members vote, and the rest are replicas.
+fn decide(me: u64, end: Option<Position>, copies: &Copies, voters: u64) -> Step {
+    plan::decide(me, end, copies, &(0..voters).collect())
+}
 
 fn at(term: u64, index: u64) -> Position {
     Position { term, index }
@@ -129,7 +134,7 @@ fn state_is_taken_only_if_the_log_continues_it_or_it_covers_the_log() {
 
 #[test]
 fn diverged_donors_need_a_majority() {
-    let step = |hashes: &[u64]| {
+    let step = |voters, hashes: &[u64]| {
         let donors = hashes.iter().map(|hash| Holdings {
             marks: vec![Mark {
                 at: at(0, 0),
@@ -138,10 +143,15 @@ fn diverged_donors_need_a_majority() {
             ..member(&[], 0)
         });
         let copies = cluster([Holdings::default()].into_iter().chain(donors));
-        decide(0, Some(at(0, 0)), &copies, copies.len())
+        decide(0, Some(at(0, 0)), &copies, voters)
     };
-    assert_eq!(step(&[7, 8]), Step::Wait);
-    assert_eq!(step(&[7, 7, 7, 8]), Step::TakeState(3));
+    assert_eq!(step(3, &[7, 8]), Step::Wait);
+    assert_eq!(step(5, &[7, 7, 7, 8]), Step::TakeState(3));
+    assert_eq!(
+        step(3, &[7, 7, 8, 8, 8, 8]),
+        Step::TakeState(2),
+        "replicas don't outvote voters"
+    );
 }
 
 #[test]

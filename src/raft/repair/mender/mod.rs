@@ -154,12 +154,12 @@ impl Mender {
         let (Fact::Known(_), Fact::Known(end)) = (self.survey.log.vote, self.end) else {
             return Step::Wait;
         };
-        let (me, members) = (self.links.me().node, self.links.member_ids().len());
+        let (me, voters) = (self.links.me().node, self.links.ids_without_replicas());
         let reliable = plan::without(copies, |it| self.failed.contains(&it));
-        match plan::decide(me, end, &reliable, members) {
+        match plan::decide(me, end, &reliable, &voters) {
             Step::Wait if copies.len() > 1 => {
                 self.failed.clear();
-                plan::decide(me, end, copies, members)
+                plan::decide(me, end, copies, &voters)
             }
             step => step,
         }

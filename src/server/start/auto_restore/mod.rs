@@ -5,12 +5,12 @@
 //! 1. It asks the members that its flags list. If one is running, the member starts as it would without the setting,
 //!    and doesn't need the bucket. It does the same if the archive has no timeline.
 //! 2. If none has data, it [rebuilds](source) the archive's newest state. That shows the lost cluster's voters, and the
-//!    members that it had removed. The [roll] is the voters and everyone whom a member's flags list, except for those
-//!    that were removed.
+//!    members that it had removed. The [roll] is the voters, the replicas, and everyone whom a member's flags list,
+//!    except for those that were removed.
 //! 3. The voter with the lowest peer URL is the *picker*. Once everyone is empty, it writes a request for a new base
 //!    to the bucket, which any live leader would answer. If the archive stays unchanged, the picker makes a [plan]: the
 //!    timeline, the entry, the revision bump, the members and a random cluster token. The members are those of the
-//!    roll, except for learners.
+//!    roll, except for learners and replicas.
 //! 4. Each member of the plan checks it against its own rebuilt state, [stages](workspace) the result together with the
 //!    plan, and shows the plan in its status.
 //! 5. A member that sees the same plan on all members moves its data into place, and bootstraps the new cluster.
@@ -33,7 +33,8 @@
 //! * **One membership change that the bucket missed is harmless**, because the old voters are still at least half of
 //!   the new ones. After several, a majority could consist of members that neither the archive nor any flag names. No
 //!   member can detect that. To make it less likely, all listed members must answer too, unless they were removed. A
-//!   learner or a removed member that has the old cluster's data blocks the restore.
+//!   learner or a removed member that has the old cluster's data blocks the restore. So does a silent replica, because
+//!   swaps make such changes without an operator.
 //!
 //! # Crashes
 //!

@@ -14,7 +14,10 @@ use std::collections::BTreeSet;
 pub(super) struct Record {
     /// Sorted by peer URL, so the picker is the first.
     pub voters: Vec<Peer>,
+    /// All members without a vote.
     pub learners: Vec<Peer>,
+    /// Those of them that are replicas. They can have become voters by themselves, too late for the archive.
+    pub replicas: Vec<Peer>,
     /// The IDs of all members, present and removed.
     pub ids: BTreeSet<NodeId>,
     pub notices: Notices,
@@ -73,7 +76,14 @@ pub(super) fn call(record: &Record, own: &Status, answers: &[(Peer, Answer)]) ->
         }
         named
     };
-    let required = named_by(&[&record.voters[..], std::slice::from_ref(me)].concat());
+    let required = named_by(
+        &[
+            &record.voters[..],
+            &record.replicas[..],
+            std::slice::from_ref(me),
+        ]
+        .concat(),
+    );
     // Start from the voters alone, which are the same for every member.
     let mut members = match record.voters.is_empty() {
         true => required.clone(),
@@ -159,12 +169,18 @@ mod tests {
         (peer(text.chars().next().unwrap()), answer)
     }
 
-    /// The voters, the learners, the founders that were removed, and the members with a notice.
+    /// The voters, the learners, the founders that were removed, and the members with a notice. A learner is a replica if
+    /// its name is a letter.
     fn record([voters, learners, founders, noticed]: [&str; 4]) -> Record {
         let urls = Vec::from_iter(noticed.chars().flat_map(|it| peer(it).urls));
         Record {
             voters: voters.chars().map(peer).collect(),
             learners: learners.chars().map(peer).collect(),
+            replicas: learners
+                .chars()
+                .filter(char::is_ascii_alphabetic)
+                .map(peer)
+                .collect(),
             ids: founders.chars().map(NodeId::from).collect(),
             notices: urls.iter().map(|it| Notice::Removed(it)).collect(),
             cluster: Some(LOST_CLUSTER),
@@ -191,6 +207,9 @@ mod tests {
             ("a silent learner", ["123", "4", "", ""], "1:123 2:123 3:123 4?", "123", ""),
             ("a listed learner", ["123", "4", "", ""], "1:123 2:1234 3:123 4?", "123", "4"),
             ("a learner with data", ["123", "4", "", ""], "1:123 2:123 3:123 4!", "123", "4"),
+            ("a silent replica", ["123", "r", "", ""], "1:123 2:123 3:123 r?", "123", "r"),
+            ("an empty replica", ["123", "r", "", ""], "1:123 2:123 3:123 r:123r", "123", ""),
+            ("a demoted founder", ["124", "r", "", ""], "1:12r 2:12r 4:12r4 r:12r", "124", ""),
             ("a release that shows no list", ["123", "", "", ""], "1:123 2: 3:123", "123", ""),
         ];
         for (case, archived, machines, members, awaited) in table {

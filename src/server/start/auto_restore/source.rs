@@ -201,7 +201,7 @@ fn membership(state: &Path, env: &Env) -> anyhow::Result<Record> {
     }
     let machine = StateMachine::open(state, &options)?;
     let voter_ids = voters_of(&machine)?;
-    let (mut voters, mut learners) = (Vec::new(), Vec::new());
+    let (mut voters, mut learners, mut replicas) = (Vec::new(), Vec::new(), Vec::new());
     let roster = machine.store().members();
     let mut ids = roster.removed().clone();
     for (id, member) in members_of(&machine)? {
@@ -218,6 +218,7 @@ fn membership(state: &Path, env: &Env) -> anyhow::Result<Record> {
             },
             urls: member.peer_urls,
         };
+        replicas.extend(member.is_replica.then(|| peer.clone()));
         // A member that is added as a voter becomes a Raft voter only after it has caught up. The archive may lack the
         // entry that promoted it, so count it as a voter already.
         match member.votes || voter_ids.contains(&id) {
@@ -230,6 +231,7 @@ fn membership(state: &Path, env: &Env) -> anyhow::Result<Record> {
     Ok(Record {
         voters,
         learners,
+        replicas,
         ids,
         ..Record::default()
     })
