@@ -5,6 +5,7 @@ use super::archive_monitor::ArchiveMonitor;
 use super::auth::Authenticator;
 use super::availability::AvailabilityWatch;
 use super::barrier::Barrier;
+use super::compactor::Compactor;
 use super::inspection::Inspector;
 use super::leases::Leases;
 use super::lifecycle::Running;
@@ -15,7 +16,6 @@ use super::read::{Backups, Hashes, Reads};
 use super::replica::Replica;
 use super::times::Times;
 use super::upgrade::Upgrade;
-use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
 use quorate_base::config::{Archive, AutoCompaction, Config};
 use quorate_base::env::Env;
@@ -64,7 +64,7 @@ impl Node {
         }
     }
 
-    /// Starts the API's side of a member on the current runtime, which should be Raft's.
+    /// Starts the parts' tasks on the current runtime, which should be Raft's.
     pub fn start(running: &Running, config: &Config, env: &Env) -> io::Result<Arc<Self>> {
         let (consensus, peers) = (&running.consensus, &running.peers);
         // Build the components that a request passes through, starting with the lowest layer.

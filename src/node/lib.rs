@@ -1,8 +1,7 @@
 //! A running member: reads, writes, leases, watches and membership.
 //!
-//! [`Node`] holds the parts that the API calls: `node.reads.range(…)`, `node.writes.propose(…)`. They live on the API's
-//! runtime. Consensus has its own runtime, which [`lifecycle`] runs, and a batch of commands crosses between the two as
-//! one message.
+//! [`Node`] holds the parts that the API calls: `node.reads.range(…)`, `node.writes.propose(…)`. Their tasks and
+//! consensus all run on one thread, Raft's loop. A client's call can come from another thread.
 //!
 //! Each row uses only the rows above it. In each directory, `api` defines the part that the API calls.
 //!
@@ -24,10 +23,10 @@
 //! | [`membership`] | membership changes and leadership transfer |
 //! | [`upgrade`] | raises the feature level, a week after an upgrade |
 //! | [`times`] [`archive_monitor`] [`inspection`] | revision timestamps; archive lag; data for the status page |
-//! | [`upkeep`] | maintenance on Raft's runtime: snapshots, purging the log, freeing space |
+//! | [`compactor`] | frees the space of compacted revisions |
 //! | [`lifecycle`] | the first start, joining; consensus from start to close |
 //! | [`handle`] | [`Node`] |
-//! | [`queues`] [`archive`] [`background`] | queue levels; uploading the log; tasks that use the node's API |
+//! | [`queues`] [`archive`] [`upkeep`] | queue levels; uploading the log; the table of periodic checks |
 //!
 //! **Requests reach the leader in three ways.**
 //!
@@ -45,9 +44,9 @@ mod archive;
 mod archive_monitor;
 mod auth;
 mod availability;
-mod background;
 mod barrier;
 mod coalesce;
+mod compactor;
 mod conflict;
 mod disk_budget;
 mod error;
@@ -79,8 +78,8 @@ pub use archive::ArchiveTask;
 pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
 pub use auth::{Authenticator, Credentials, Login, check_tokens};
 pub use availability::{Availability, AvailabilityWatch};
-pub use background::{BackgroundTasks, wait_for_room};
 pub use coalesce::Coalesced;
+pub use compactor::Compactor;
 pub use conflict::conflict_text;
 pub use disk_budget::delete_space::SpaceClaim;
 pub use error::NodeError;
@@ -107,5 +106,5 @@ pub use read::{
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times};
 pub use upgrade::{MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus};
-pub use upkeep::Compactor;
+pub use upkeep::{BackgroundTasks, wait_for_room};
 pub use watch::{EventReader, WatchStream, Watches};

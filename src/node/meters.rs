@@ -1,4 +1,4 @@
-//! The metrics of a member's API side.
+//! The metrics of a member's requests and checks.
 
 use super::NodeError;
 use quorate_base::telemetry::metrics::{Counter, Gauge, GaugeGuard, Latencies};

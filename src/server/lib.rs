@@ -9,7 +9,7 @@
 //! **Shutdown** follows etcd's order. The member stops accepting connections and calls, lets running calls finish, and
 //! ends streams after a short delay. Then it transfers leadership and stops consensus.
 //!
-//! **Threads.** Raft's side and the API's own tasks share one single-threaded runtime. Clients are served there too,
+//! **Threads.** Consensus and the node's tasks share one single-threaded runtime. Clients are served there too,
 //! or on the remaining processors while it is busy.
 //!
 //! | file | what |
@@ -22,7 +22,7 @@
 //! | [`recording`] | keeps the record of this run up to date |
 //! | [`open_files`] | adapts the connection limit to the files that the member needs |
 //! | [`mod@serve`] | the member, step by step |
-//! | [`raft_side`] [`api_side`] | its two halves: consensus, and serving clients |
+//! | [`consensus_task`] [`serving`] | runs consensus; serves clients meanwhile |
 //! | [`loops`] | its event loops |
 //! | [`ports`] | its ports and their TLS settings |
 //! | [`front`] | which handlers serve the client ports at each stage |
@@ -36,17 +36,17 @@ pub mod embedded;
 pub mod http;
 pub mod start;
 
-mod api_side;
+mod consensus_task;
 mod front;
 mod loops;
 mod next_step;
 mod open_files;
 mod ports;
-mod raft_side;
 mod recording;
 mod report;
 mod run;
 mod serve;
+mod serving;
 mod signals;
 
 pub use next_step::with_next_step;

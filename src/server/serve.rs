@@ -1,10 +1,10 @@
 //! A member from start to stop. Each [`Phase`] is one step, which returns the next.
 
-use super::api_side::ApiSide;
+use super::consensus_task::ConsensusTask;
 use super::front::Front;
 use super::ports::{Ports, SharedPorts};
-use super::raft_side::RaftSide;
 use super::report::Vitals;
+use super::serving::Serving;
 use crate::loops::raft_loop::RaftLoop;
 use crate::start::archive_repair;
 use crate::start::{
@@ -57,11 +57,11 @@ pub async fn serve_with_snapshot(
 enum Phase {
     /// Reads the data directory, and puts a new member's first data in place.
     Inspect,
-    /// On Raft's side: repairs the files, or checks that the member can vote and starts consensus.
+    /// Repairs the files, or checks that the member can vote and starts consensus.
     Start(StartMode),
-    Serve(RaftSide, Box<Running>),
-    /// Waits until Raft's side has released the directory.
-    Close(RaftSide),
+    Serve(ConsensusTask, Box<Running>),
+    /// Waits until consensus has released the directory.
+    Close(ConsensusTask),
     /// This pod tried to bootstrap a cluster, but another pod already belongs to one.
     Yield(ClusterExists),
     AwaitDirectory(DirectoryId),
@@ -147,7 +147,7 @@ struct Member<'a> {
     alone: Option<DirectoryId>,
     /// The peer URLs of the other initial members, until this one has asked them for their revocations.
     founders: Vec<Vec<String>>,
-    /// Why the API's side has ended, if that wasn't asked for.
+    /// Why serving has ended, if that wasn't asked for.
     failure: Option<anyhow::Error>,
 }
 
@@ -198,7 +198,7 @@ impl Member<'_> {
             stop: start.stop.clone(),
         };
         let progress = start.progress.clone();
-        let mut raft = RaftSide::start(
+        let mut raft = ConsensusTask::start(
             start.config,
             start.peer_env,
             startup,
@@ -213,12 +213,12 @@ impl Member<'_> {
         Ok(Phase::Serve(raft, Box::new(running)))
     }
 
-    async fn serve(&mut self, raft: RaftSide, running: Running) -> anyhow::Result<Phase> {
+    async fn serve(&mut self, raft: ConsensusTask, running: Running) -> anyhow::Result<Phase> {
         let Start { config, env, .. } = self.start;
         let (mut over, consensus) = (running.over.clone(), running.consensus.clone());
         let directory = DirectoryId::of(env.disk.as_ref(), &config.data_dir);
         let certificates = self.ports.certificates.clone();
-        let api = ApiSide::start(
+        let api = Serving::start(
             running,
             certificates,
             config,
@@ -249,15 +249,15 @@ impl Member<'_> {
         self.alone = directory.filter(|_| is_alone && !config.archive_auto_restore);
 
         api.archive.prepare_to_stop();
-        // The API's side outlives consensus, because other members forward commands to it until leadership is handed over.
+        // The node outlives consensus, because other members forward commands to it until leadership is handed over.
         raft.halt();
         over.wait_for(|over| *over).await.ok();
-        // The Raft side can close the state store only after the API side has been dropped.
+        // The state can close only after the node has been dropped.
         drop(api);
         Ok(Phase::Close(raft))
     }
 
-    async fn close(&mut self, raft: RaftSide) -> anyhow::Result<Phase> {
+    async fn close(&mut self, raft: ConsensusTask) -> anyhow::Result<Phase> {
         let has_served = self.peers.is_none();
         let next = raft.end().await.and_then(|ended| self.after(ended));
         if let Err(error) = &next

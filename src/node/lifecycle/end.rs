@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 /// How long to wait with no forwarded batch in progress, so that the last responses have been sent.
 const QUIET: Duration = Duration::from_millis(10);
 
-/// Why Raft's side of a member has ended without an error. The data directory has been released by then.
+/// Why consensus has ended without an error. The data directory has been released by then.
 #[derive(Debug)]
 pub enum Ended {
     /// It was asked to stop, or was removed.

@@ -1,4 +1,4 @@
-//! A member's lifecycle on Raft's runtime: opening the data directory, starting, running and closing.
+//! A member's lifecycle: opening the data directory, starting, running and closing.
 //!
 //! | file | contents |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! A member's lifecycle on Raft's runtime, in order: open the directory and the state, check that it can vote, start
+//! A member's lifecycle, in order: open the directory and the state, check that it can vote, start
 //! consensus, run until stopped, and close.
 
 use super::damage::{self, Damaged, Journal};
@@ -15,10 +15,11 @@ use super::state::{State, state_dir};
 use super::{evacuation, file_system, force_new_cluster, initial_check, lost_quorum, new_address};
 use crate::Deployment;
 use crate::availability::Relayed;
+use crate::compactor::Compactor;
 use crate::disk_budget::DiskBudget;
 use crate::membership::{Admission, PeerCalls, Reconfigurer, Rules, SpareCheck};
 use crate::replica::MemberIdentity;
-use crate::upkeep::{Compactor, Housekeeping, LogLimits};
+use crate::upkeep::{Housekeeping, LogLimits};
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::TaskSet;
@@ -71,7 +72,7 @@ pub struct Running {
     pub report_links: Links,
     pub hub: Arc<Hub>,
     pub memory: Arc<Memory>,
-    /// The peer port, for calls that the API's side answers.
+    /// The peer port, for calls that the node answers.
     pub peers: PeerService,
     pub compactor: Compactor,
     pub reconfigurer: Reconfigurer,

@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// Maximum number of previous values to read inline. More are read on the watch reader.
 const INLINE_PREVIOUS_MAX: usize = 8;
 
-/// Distributes events to the streams, on the API's runtime, until the member stops.
+/// Distributes events to the streams until the member stops.
 pub(crate) async fn distribute(hub: Arc<Hub>) {
     while poll_fn(|context| hub.poll_distribute(context)).await {
         // Let the woken streams run before the next batch.

@@ -52,7 +52,7 @@ pub struct LeaseCall {
 
 /// Marks a client's call that another member relays, and holds the client's address.
 pub const RELAYED_FOR: &str = "quorate-relayed-for-bin";
-/// The number of relayed calls that can wait for the API's runtime.
+/// The number of relayed calls that can wait for the main thread.
 const RELAYED_QUEUE_MAX: usize = 1024;
 
 pub struct RelayedCall {

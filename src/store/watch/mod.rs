@@ -14,7 +14,7 @@
 //! ```
 //!
 //! **Publishing** runs on the apply thread. Without watchers it costs a fence and an atomic load. Otherwise it puts the
-//! batch in the inbox and wakes a task on the API's side. That task does the matching, copying and queueing
+//! batch in the inbox and wakes a task on Raft's loop. That task does the matching, copying and queueing
 //! ([`Hub::poll_distribute`]), so the number of watchers doesn't affect the writer.
 //!
 //! **Matching.** Watchers with the same [`Interest`] form a group, and an index finds a key's groups in logarithmic

@@ -1,4 +1,4 @@
-//! Raft's side of a member: consensus, the peer port and housekeeping, on a single-threaded runtime.
+//! The task on Raft's loop that opens the data directory, runs consensus and the peer port, and closes them.
 
 use crate::loops::raft_loop::RaftLoop;
 use anyhow::Context;
@@ -8,13 +8,13 @@ use quorate_base::env::{Env, Listener};
 use quorate_node::{self as node, Ended, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
 
-pub(super) struct RaftSide {
+pub(super) struct ConsensusTask {
     halt: watch::Sender<bool>,
     started: oneshot::Receiver<Running>,
     ended: oneshot::Receiver<anyhow::Result<Ended>>,
 }
 
-impl RaftSide {
+impl ConsensusTask {
     pub(super) fn start(
         config: &Config,
         env: &Env,
@@ -37,7 +37,7 @@ impl RaftSide {
             halted,
         ));
         let life = async move {
-            // The receiver may be gone, if the API side has stopped waiting for consensus to end.
+            // The receiver may be gone, if the server has stopped waiting for consensus to end.
             end.send(life.await).ok();
         };
         // The task's handle isn't needed, because the `ended` channel reports when the task ends.

@@ -1,4 +1,4 @@
-//! The API half of a member. It admits clients once the member is ready, and serves them until it stops.
+//! A member whose consensus is running. It admits clients once the member is ready, and serves them until it stops.
 
 use super::front::Front;
 use super::report::Vitals;
@@ -37,7 +37,7 @@ const UNSTARTED_GRACE: Duration = Duration::from_millis(300);
 /// How often a starting member updates its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) struct ApiSide<'a> {
+pub(super) struct Serving<'a> {
     config: &'a Config,
     env: &'a Env,
     vitals: &'a Vitals,
@@ -50,7 +50,7 @@ pub(super) struct ApiSide<'a> {
     _tasks: TaskSet<()>,
 }
 
-impl<'a> ApiSide<'a> {
+impl<'a> Serving<'a> {
     pub(super) fn start(
         running: Running,
         certificates: Certificates,

@@ -1,7 +1,7 @@
 //! Measures disk usage, and applies the [rules for the disk reserve](crate::disk_budget::disk_reserve).
 
+use crate::compactor::Compactor;
 use crate::disk_budget::disk_reserve::{DiskFacts, Load, Space, reserve};
-use crate::upkeep::Compactor;
 use quorate_base::env::Disk;
 use quorate_base::layout::Layout;
 use quorate_store::mvcc::Store;
