@@ -4,41 +4,16 @@
 //! surviving member has no leader, so without this file operators would read and back up old data. Raft does not depend
 //! on the file: it is rarely synced, and it is ignored if it is missing or damaged.
 
+use quorate_base::env::Disk;
 use quorate_base::env::disk::{read_file, write_file_durably};
-use quorate_base::env::{Disk, Worker};
 use quorate_base::layout::Layout;
 use quorate_base::types::Position;
-use quorate_raft::Consensus;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::sleep;
+use std::path::Path;
 use xxhash_rust::xxh3::xxh3_64;
-
-/// The shortest time between two writes.
-const INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn read(disk: &dyn Disk, path: &Path) -> Option<Position> {
     decode(&read_file(disk, path).ok()??)
-}
-
-/// Keeps writing the applied position to the file, until the future is dropped.
-pub async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBuf, worker: Worker) {
-    let mut applied = consensus.applied();
-    while applied.changed().await.is_ok() {
-        let Some(position) = consensus.store().load().applied() else {
-            continue;
-        };
-        let (disk, path) = (disk.clone(), path.clone());
-        if let Ok(Err(error)) = worker
-            .run(move || write(disk.as_ref(), &path, position))
-            .await
-        {
-            tracing::debug!(%error, "cannot write the commit mark");
-        }
-        sleep(INTERVAL).await;
-    }
 }
 
 /// Durably marks an entry as committed although no leader has committed it. The next start then applies it before it
@@ -47,7 +22,8 @@ pub fn set(disk: &dyn Disk, member_dir: &Path, position: Position) -> io::Result
     write_file_durably(disk, &member_dir.join(Layout::Committed), &encode(position))
 }
 
-fn write(disk: &dyn Disk, path: &Path, position: Position) -> io::Result<()> {
+/// Doesn't sync.
+pub fn write(disk: &dyn Disk, path: &Path, position: Position) -> io::Result<()> {
     let file = disk.open(path).or_else(|_| disk.create(path))?;
     file.write_all_at(&encode(position), 0)
 }

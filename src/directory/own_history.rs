@@ -5,21 +5,15 @@
 //! it is missing or damaged.
 
 use super::commit_mark;
+use quorate_base::env::Disk;
 use quorate_base::env::disk::read_file;
-use quorate_base::env::{Disk, Worker};
 use quorate_base::layout::Layout;
 use quorate_raft::log::SegmentedLog;
-use quorate_raft::{Consensus, Survey, account_with_log};
+use quorate_raft::{Survey, account_with_log};
 use quorate_store::history::{Account, History, rules};
 use quorate_store::state_machine::StateMachine;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::time::sleep;
-
-/// The shortest time between two checks.
-const INTERVAL: Duration = Duration::from_millis(100);
+use std::path::Path;
 
 /// The history of a member whose log and state are open. Blocks.
 pub fn of_open(
@@ -55,27 +49,7 @@ fn newest(disk: &dyn Disk, member_dir: &Path, of_state: Option<History>) -> Opti
         .or(of_state)
 }
 
-/// Keeps the file up to date, until the future is dropped.
-pub async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, member_dir: PathBuf, worker: Worker) {
-    let (mut applied, mut written) = (consensus.applied(), None);
-    while applied.changed().await.is_ok() {
-        let history = consensus.history();
-        let last_run = history.lineage.runs.last().copied();
-        if std::mem::replace(&mut written, last_run) == last_run {
-            sleep(INTERVAL).await;
-            continue;
-        }
-        let (disk, path) = (disk.clone(), member_dir.join(Layout::History));
-        if let Ok(Err(error)) = worker
-            .run(move || write(disk.as_ref(), &path, &history))
-            .await
-        {
-            tracing::debug!(%error, "cannot write the history file");
-        }
-    }
-}
-
-fn write(disk: &dyn Disk, path: &Path, history: &History) -> io::Result<()> {
+pub fn write(disk: &dyn Disk, path: &Path, history: &History) -> io::Result<()> {
     let (file, bytes) = (
         disk.open(path).or_else(|_| disk.create(path))?,
         history.encode(),

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// Enough for two days of timestamp records, and for the digest samples (`marks`) of a full log.
 const KEPT_MAX: usize = 200_000;
 
@@ -151,14 +150,6 @@ impl ArchiveMonitor {
 
     pub(super) fn set_base_error(&self, error: Option<String>) {
         self.known.lock().base_error = error;
-    }
-
-    /// Runs until it is dropped.
-    pub(super) async fn run(&self) {
-        loop {
-            self.take_note();
-            self.replica.consensus.ticker().tick(NOTE_INTERVAL).await;
-        }
     }
 
     /// Records the applied position with the current time, and returns the index of the last applied entry.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
+/// The time between two steps of unfinished work.
 const PAUSE: Duration = Duration::from_secs(1);
 /// The time between attempts to reclaim space. A compaction or a defragmentation triggers one immediately.
 const RECLAIM_INTERVAL: Duration = Duration::from_secs(30);
@@ -64,33 +65,38 @@ impl Compactor {
     }
 
     /// Runs until it is dropped.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(&self) {
         self.merge_leftovers().await;
-        let mut reclaimed = Instant::now();
+        let (mut reclaimed, mut pause) = (Instant::now(), PAUSE);
         loop {
-            timeout(PAUSE, self.requests.arrived.notified()).await.ok();
+            timeout(pause, self.requests.arrived.notified()).await.ok();
             let defragments = self.is_defragmenting();
             let is_urgent =
                 self.requests.is_space_short.swap(false, Ordering::AcqRel) || defragments;
             let mut is_due = is_urgent || reclaimed.elapsed() >= RECLAIM_INTERVAL;
-            let now = self.store.load_full();
-            match self.worker.run(move || now.remove_compacted()).await {
-                Ok(Ok(Step::Idle | Step::Waiting)) => {}
-                Ok(Ok(Step::Removed)) => {
+            let store = self.store.load_full();
+            let step = move || (store.remove_compacted(), store.merge_small_files());
+            let Ok((removal, merge)) = self.worker.run(step).await else {
+                return;
+            };
+            pause = match (&removal, &merge) {
+                (Ok(Step::Idle), Ok(false)) => RECLAIM_INTERVAL,
+                _ => PAUSE,
+            };
+            match removal {
+                Ok(Step::Idle | Step::Waiting) => {}
+                Ok(Step::Removed) => {
                     reached("compaction-finished");
                     tracing::info!("finished scheduled compaction");
                     is_due = true;
                 }
                 // Nothing is lost: the rows stay until the next attempt.
-                Ok(Err(error)) => tracing::warn!(%error, "cannot remove compacted revisions"),
-                Err(_) => return,
+                Err(error) => tracing::warn!(%error, "cannot remove compacted revisions"),
             }
-            let now = self.store.load_full();
-            match self.worker.run(move || now.merge_small_files()).await {
-                Ok(Ok(false)) => {}
-                Ok(Ok(true)) => tracing::debug!("merged small files"),
-                Ok(Err(error)) => tracing::warn!(%error, "cannot merge small files"),
-                Err(_) => return,
+            match merge {
+                Ok(false) => {}
+                Ok(true) => tracing::debug!("merged small files"),
+                Err(error) => tracing::warn!(%error, "cannot merge small files"),
             }
             if is_due {
                 let outcome = self.reclaim(defragments, is_urgent).await;
@@ -112,7 +118,7 @@ impl Compactor {
     }
 
     /// Merges the small files that earlier shutdowns have left. This runs at startup, because the member may stop again
-    /// before the regular merge, which first waits for `PAUSE`.
+    /// before the regular merge.
     async fn merge_leftovers(&self) {
         let store = self.store.load_full();
         if store.has_many_files().is_ok_and(|it| it)
@@ -145,6 +151,11 @@ impl Compactor {
             tracing::info!("rebuilt the snapshot to reclaim disk space");
         }
         defragmented
+    }
+
+    /// Looks for work.
+    pub(crate) fn wake(&self) {
+        self.requests.arrived.notify_one();
     }
 
     /// Reclaims space now, even if there is little to gain.

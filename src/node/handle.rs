@@ -105,7 +105,7 @@ impl Node {
         tasks.spawn(distribute(running.hub.clone()));
         let auth = Authenticator::start(writes.clone(), config, env, &mut tasks)?;
         tasks.spawn(recovery);
-        tasks.spawn(availability.clone().follow());
+        tasks.spawn(availability.clone().probe_until_serving());
         tasks.spawn(availability.clone().cover_relayed());
         tasks.spawn(availability.clone().test_detours());
         let upgrade = Upgrade::start(&writes, &links, &running.upgrade_notes, &mut tasks);

@@ -8,6 +8,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] [`conflict`] | errors; metrics; which members disagree with the majority; what to do about two histories |
+//! | [`schedule`] | runs periodic checks |
 //! | [`accounts`] [`pacing`] | what each client uses; slows down a flood of requests |
 //! | [`coalesce`] | joins small messages on the client port and the peer port, so that they keep up beside a list |
 //! | [`disk_budget`] | the disk's reserve, the ballast file, and space for deletes |
@@ -65,6 +66,7 @@ mod queues;
 mod read;
 mod replica;
 mod rounds;
+mod schedule;
 mod times;
 mod upgrade;
 mod upkeep;
@@ -106,5 +108,5 @@ pub use read::{
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times};
 pub use upgrade::{MemberBuild, Upgrade, UpgradeError, UpgradeOverview, UpgradeStatus};
-pub use upkeep::{BackgroundTasks, wait_for_room};
+pub use upkeep::{Upkeep, wait_for_room};
 pub use watch::{EventReader, WatchStream, Watches};

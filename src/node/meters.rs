@@ -40,6 +40,8 @@ pub struct NodeMeters {
     pub free_bytes: Gauge,
     /// How much more free space this member needs before its disk stops counting as full.
     pub missing_bytes: Gauge,
+    /// How long the process was paused in the last 30 seconds.
+    pub paused_ms: Gauge,
 }
 
 impl NodeMeters {

@@ -12,7 +12,7 @@ pub struct Ticker {
 }
 
 impl Ticker {
-    pub(crate) fn start() -> Self {
+    pub fn start() -> Self {
         Self {
             epoch: Instant::now(),
         }

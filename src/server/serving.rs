@@ -16,7 +16,7 @@ use quorate_base::telemetry::audit::AuditLog;
 use quorate_base::types::{HexId, NodeId};
 use quorate_diagnosis::{Certificates, Monitor};
 use quorate_node::{
-    ArchiveTask, Availability, BackgroundTasks, Deployment, Node, NodeError, Running, conflict_text,
+    ArchiveTask, Availability, Deployment, Node, NodeError, Running, Upkeep, conflict_text,
 };
 use quorate_store::state_machine::command::{Caller, Command, MemberAttributes};
 use std::future::pending;
@@ -24,9 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// How often a running member updates the advice on `/readyz`.
+/// How often a member updates the advice on `/readyz` while it doesn't serve. Otherwise it waits five times as long.
 const ADVICE_INTERVAL: Duration = Duration::from_secs(1);
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 /// How long a member that has left the cluster waits for the other members to confirm its removal. That confirmation
@@ -71,10 +71,13 @@ impl<'a> Serving<'a> {
             Limits::of(config),
             audit.transpose()?.map(Arc::new),
         );
+        let upkeep = Upkeep::new(node.clone(), &running, config, env)
+            .context("cannot start the periodic checks")?;
         let Running {
             peers, consensus, ..
         } = running;
         let mut tasks = TaskSet::new();
+        tasks.spawn(upkeep.run());
         let provisional = Arc::new(Provisional::new(consensus, env.clock.clone()));
         if provisional.is_pending() {
             // Start now, so that a leader proposes the jump before any lease can expire.
@@ -119,9 +122,6 @@ impl<'a> Serving<'a> {
     ) -> anyhow::Result<Option<Front>> {
         let (config, env, node) = (self.config, self.env, &self.node);
         let mut tasks = TaskSet::new();
-        let background = BackgroundTasks::new(node.clone(), config, env)
-            .context("cannot start the background tasks")?;
-        tasks.spawn_on(background.run(), &self.raft_loop.runtime);
         tasks.spawn(newcomer::delete_former_data(
             config.clone(),
             node.clone(),
@@ -273,7 +273,12 @@ impl<'a> Serving<'a> {
             {
                 tracing::error!("{}", conflict_text(&conflict));
             }
-            sleep(ADVICE_INTERVAL).await;
+            let availability = &self.node.availability;
+            let state = availability.now();
+            let pause = ADVICE_INTERVAL * if state == Availability::Serving { 5 } else { 1 };
+            let next = self.node.replica.ticker().next(pause);
+            let stops = availability.becomes(|it| state == Availability::Serving && it != state);
+            timeout_at(next, stops).await.ok();
         }
     }
 

@@ -145,6 +145,8 @@ async fn liveness_check_fails_while_the_disk_hangs() {
     let life = tokio::spawn(life);
     let running = started.await.unwrap();
     let node = Node::start(&running, &config, &env).unwrap();
+    let upkeep = node::Upkeep::new(node.clone(), &running, &config, &env).unwrap();
+    let upkeep = tokio::spawn(upkeep.run());
     drop(running);
     node.availability.becomes(Availability::has_started).await;
     let limit = Duration::from_millis(100);
@@ -165,6 +167,7 @@ async fn liveness_check_fails_while_the_disk_hangs() {
     });
     granted.unwrap();
     becomes(true).await;
+    upkeep.abort();
     drop(node);
     stop.send_replace(true);
     life.await.unwrap().unwrap();

@@ -6,7 +6,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | [`self_check`] [`settings`] | what a member adds to its own report: pauses, certificates, connections and flags |
+//! | [`self_check`] [`settings`] | what a member adds to its own report: restarts, certificates, connections and flags |
 //! | [`handshakes`] | whether new connections to the peers would work |
 //! | [`revocations`] | which revocation lists a member has, and saving their entries |
 //! | [`start_files`] | whether the keys and log directories would allow a restart |

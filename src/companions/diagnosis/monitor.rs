@@ -109,7 +109,6 @@ impl Monitor {
     /// Runs until it is dropped. `publish` gets the members, the new events, and one frame per tick.
     pub async fn run(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
         tokio::join!(
-            self.own.follow_pauses(self.node.replica.ticker()),
             self.own.follow_certificates(&self.node),
             log_elections(&self.node.replica),
             self.sample(publish),
@@ -194,7 +193,10 @@ impl Monitor {
     }
 
     pub fn condition(&self) -> Condition {
-        self.own.condition(self.node.replica.unix_ms())
+        Condition {
+            paused_ms: self.node.replica.meters.paused_ms.value(),
+            ..self.own.condition(self.node.replica.unix_ms())
+        }
     }
 
     /// A [`Report`] as JSON. It counts a member as healthy only if that member answers after this call has begun, so a

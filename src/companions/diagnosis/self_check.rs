@@ -1,4 +1,4 @@
-//! What only a member can find out about itself: its pauses, restarts, connections and certificates.
+//! What only a member can find out about itself: its restarts, connections and certificates.
 
 use super::runs::{self, Run};
 use super::start_files::StartFiles;
@@ -14,14 +14,12 @@ use quorate_proto::peer::{
     Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
     RevocationReport,
 };
-use quorate_raft::Ticker;
-use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const EXPIRY_WARNING_MS: u64 = 30 * 86_400_000;
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,9 +29,6 @@ const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
 const HANDSHAKE_GAP_MIN: Duration = Duration::from_millis(200);
 /// How long a diagnosis waits for new handshakes.
 const HANDSHAKE_WAIT: Duration = Duration::from_secs(1);
-/// The process counts as paused if a sleep of this length takes more than twice as long.
-const PAUSE_STEP: Duration = Duration::from_millis(100);
-const PAUSES_KEPT: Duration = Duration::from_secs(30);
 
 /// What a member's process knows about itself.
 #[derive(Clone, Default)]
@@ -122,8 +117,6 @@ pub(super) struct SelfCheck {
     rehearsal: watch::Sender<Rehearsal>,
     wants_rehearsal: Notify,
     process: Process,
-    /// When each recent pause ended, and its length.
-    pauses: Mutex<VecDeque<(Instant, Duration)>>,
 }
 
 impl SelfCheck {
@@ -155,7 +148,6 @@ impl SelfCheck {
             worker: worker.transpose()?,
             tls,
             start_files,
-            pauses: Mutex::default(),
         })
     }
 
@@ -174,7 +166,6 @@ impl SelfCheck {
         certificates.retain(|it| {
             it.expires_ms.saturating_sub(unix_ms) < EXPIRY_WARNING_MS && !is_own(&it.file)
         });
-        let paused: Duration = self.pauses.lock().iter().map(|(_, length)| length).sum();
         let rehearsal = self.rehearsal.borrow();
         let ports = self
             .tls
@@ -188,7 +179,6 @@ impl SelfCheck {
             failed_handshakes: rehearsal.failed_handshakes.clone(),
             connections: self.process.connections.shortage().map(usage_message),
             restarts: runs::restarts(&self.process.runs, unix_ms),
-            paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX),
             certificates,
             settings: self.settings.clone(),
             silent_name_servers: network_dns::silent_servers(),
@@ -209,7 +199,6 @@ impl SelfCheck {
 
     pub(super) async fn follow_certificates(&self, node: &Node) {
         tokio::join!(
-            self.follow_expiries(node),
             self.save_revocations(),
             self.rehearse_restarts(node),
             self.renew_own()
@@ -250,9 +239,16 @@ impl SelfCheck {
         while let Some(worker) = &self.worker {
             let files = self.start_files.clone();
             let (begun, tls, unix_ms) = (Instant::now(), self.tls.clone(), replica.unix_ms());
-            let errors = worker
-                .run(move || [tls.errors(unix_ms), files.errors()].concat())
-                .await;
+            let read = move || {
+                (
+                    tls.read(unix_ms),
+                    [tls.errors(unix_ms), files.errors()].concat(),
+                )
+            };
+            let Ok((certificates, certificate_errors)) = worker.run(read).await else {
+                return;
+            };
+            *self.certificates.lock() = certificates;
             let mut peers = replica.members();
             peers.retain(|it| it.id != replica.identity.member_id);
             let tested = version();
@@ -271,7 +267,6 @@ impl SelfCheck {
                 node.peer_meters()
                     .note_accepted_certificates(peer, tested + renewals);
             }
-            let certificate_errors = errors.unwrap_or_default();
             failed_rounds = match certificate_errors.is_empty() && failed_handshakes.is_empty() {
                 true => 0,
                 false => failed_rounds.saturating_add(1),
@@ -289,30 +284,6 @@ impl SelfCheck {
             });
             sleep(HANDSHAKE_GAP_MIN).await;
             timeout(pause, self.wants_rehearsal.notified()).await.ok();
-        }
-    }
-
-    async fn follow_expiries(&self, node: &Node) {
-        while let Some(worker) = &self.worker {
-            sleep(CERTIFICATE_INTERVAL).await;
-            let (tls, unix_ms) = (self.tls.clone(), node.replica.unix_ms());
-            if let Ok(certificates) = worker.run(move || tls.read(unix_ms)).await {
-                *self.certificates.lock() = certificates;
-            }
-        }
-    }
-
-    pub(super) async fn follow_pauses(&self, ticker: Ticker) {
-        loop {
-            let due = ticker.next(PAUSE_STEP);
-            sleep_until(due).await;
-            let now = Instant::now();
-            let late = now - due;
-            let mut pauses = self.pauses.lock();
-            pauses.retain(|(at, _)| now - *at < PAUSES_KEPT);
-            if late > PAUSE_STEP {
-                pauses.push_back((now, late));
-            }
         }
     }
 }

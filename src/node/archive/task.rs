@@ -37,8 +37,7 @@ impl ArchiveTask {
         env: &Env,
     ) -> anyhow::Result<Self> {
         let (thread, dropped) = oneshot::channel();
-        let (mut tasks, monitored) = (TaskSet::new(), node.clone());
-        tasks.spawn(async move { monitored.archive.run().await });
+        let mut tasks = TaskSet::new();
         let archiver = match &config.archive {
             Archive::Unset => None,
             Archive::Ended => {

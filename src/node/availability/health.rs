@@ -84,6 +84,11 @@ impl Health {
         self.verdict
     }
 
+    /// Whether the member serves, and has no symptom whose duration must be measured.
+    pub(super) fn is_calm(&self) -> bool {
+        self.verdict.state == Serving && self.symptoms.are_absent()
+    }
+
     /// The maximum age of a peer's report that it has a leader. An older report could predate a cluster-wide loss of
     /// the leader.
     pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {

@@ -16,16 +16,16 @@ use super::NodeError;
 use super::barrier::Barrier;
 use super::replica::Replica;
 use detours::Detours;
+use health::Health;
 use parking_lot::Mutex;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Links, Stopwatch};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use verdict::Availability::{CutOff, Relaying, Serving, Starting, Stranded};
 use verdict::{Verdict, WriteFault};
 
@@ -60,9 +60,9 @@ pub struct AvailabilityWatch {
     relayed: watch::Sender<Relayed>,
     links: Links,
     detours: Detours,
-    /// The number of health checks that have found a leader. Streams check less often, and use this counter to notice
-    /// short-lived leaders.
-    leader_sightings: AtomicU64,
+    health: Mutex<Health>,
+    /// Whether the last check found neither a leader nor a detour.
+    lacks_leader: watch::Sender<bool>,
     reconnected: Mutex<Option<Instant>>,
     recovered: watch::Receiver<bool>,
 }
@@ -88,7 +88,8 @@ impl AvailabilityWatch {
             relayed,
             links,
             detours,
-            leader_sightings: AtomicU64::default(),
+            health: Mutex::default(),
+            lacks_leader: watch::Sender::default(),
             reconnected: Mutex::default(),
             recovered,
         };
@@ -341,18 +342,19 @@ impl AvailabilityWatch {
         let interval = consensus.timers().election;
         let limit =
             || consensus.election_duration().max(LEADERLESS_PERIOD_MIN) * LEADERLESS_PERIODS_MAX;
-        let (mut stopwatch, mut waited) = (Stopwatch::start(interval), Duration::ZERO);
-        let mut sightings = self.leader_sightings.load(Relaxed);
         let grace = || match consensus.peers_with_leader(Duration::MAX).is_empty() {
             true => Duration::ZERO,
             false => DETOUR_GRACE,
         };
-        while waited < limit() + grace() {
-            consensus.ticker().tick(interval).await;
-            waited += stopwatch.lap();
-            let before = std::mem::replace(&mut sightings, self.leader_sightings.load(Relaxed));
-            if sightings != before || self.replica.has_leader() || self.detour().is_some() {
-                waited = Duration::ZERO;
+        let mut lacks_leader = self.lacks_leader.subscribe();
+        while lacks_leader.wait_for(|it| *it).await.is_ok() {
+            let (mut stopwatch, mut waited) = (Stopwatch::start(interval), Duration::ZERO);
+            let tick = || consensus.ticker().next(interval);
+            while timeout_at(tick(), lacks_leader.changed()).await.is_err() {
+                waited += stopwatch.lap();
+                if waited >= limit() + grace() && !self.replica.has_leader() {
+                    return;
+                }
             }
         }
     }

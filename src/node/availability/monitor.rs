@@ -1,58 +1,77 @@
-//! The tasks that keep a member's availability up to date. They run until they are dropped.
+//! The check and the tasks that keep a member's availability up to date. The tasks run until they are dropped.
 
-use super::Availability::{CutOff, Relaying, Serving, Starting, Stranded};
+use super::Availability::{self, CutOff, Relaying, Serving, Starting, Stranded};
 use super::health::{DiskState, ElectionTimes, Health, Observation};
 use super::symptoms::{Leader, Progress};
 use super::verdict::{Verdict, WriteFault};
 use super::{AvailabilityWatch, Relayed};
+use crate::schedule::{Check, Facts};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
 use quorate_base::mark::reached;
 use quorate_base::types::{NodeId, Position};
-use quorate_raft::{DiskSpace, Lane, LeaderHint, Stopwatch};
-use std::pin::pin;
+use quorate_raft::{DiskSpace, Lane, LeaderHint, Status};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// The longest time between two checks of the member's health.
-const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+impl Check for &AvailabilityWatch {
+    async fn check(&mut self, facts: &Facts) {
+        self.step(&mut self.health.lock(), facts.passed, &facts.status);
+        let lacks_leader = facts.status.leader.is_none() && self.detour().is_none();
+        self.lacks_leader
+            .send_if_modified(|it| std::mem::replace(it, lacks_leader) != lacks_leader);
+    }
+
+    fn patience(&self) -> Duration {
+        match self.health.lock().is_calm() {
+            true => Duration::MAX,
+            false => Duration::ZERO,
+        }
+    }
+}
 
 impl AvailabilityWatch {
-    pub(crate) async fn follow(self: Arc<Self>) {
-        let interval = (self.replica.consensus.timers().election / 3).min(CHECK_INTERVAL_MAX);
-        let (mut health, mut stopwatch) = (Health::default(), Stopwatch::start(interval));
+    /// A new state can lead to another at once.
+    fn step(&self, health: &mut Health, mut passed: Duration, status: &Status) {
+        let mut state = None;
+        while state.replace(health.verdict().state) != state {
+            health.step(std::mem::take(&mut passed), &self.observe(health, status));
+            self.publish(health.verdict());
+        }
+    }
+
+    /// Probes while this member doesn't serve. Each state gets a new probe.
+    pub(crate) async fn probe_until_serving(self: Arc<Self>) {
         loop {
-            // Each state gets a new probe.
-            let (state, mut probe) = (health.verdict().state, pin!(self.probe(None)));
-            while health.verdict().state == state {
-                health.step(stopwatch.lap(), &self.observe(&health));
-                self.publish(health.verdict());
-                if self.replica.has_leader() {
-                    self.leader_sightings.fetch_add(1, Relaxed);
-                }
-                if health.verdict().state != state {
-                    break;
-                }
-                tokio::select! {
-                    () = self.replica.consensus.ticker().tick(interval) => {}
-                    took = &mut probe, if state != Serving => {
-                        if !(planted(Canary::StaysCutOff) && state == CutOff) {
-                            health.probed(took, &self.observe(&health));
-                        }
-                        self.publish(health.verdict());
-                        probe.set(self.probe(Some(PROBE_INTERVAL)));
-                    }
-                }
+            let state = self.becomes(|it| it != Serving).await;
+            tokio::select! {
+                biased;
+                _ = self.becomes(|it| it != state) => {}
+                () = self.keep_probing(state) => {}
             }
         }
     }
 
-    fn observe(&self, health: &Health) -> Observation {
+    async fn keep_probing(&self, state: Availability) {
+        loop {
+            let begun = Instant::now();
+            self.caught_up().await;
+            if !(planted(Canary::StaysCutOff) && state == CutOff) {
+                let (mut health, status) = (self.health.lock(), self.replica.raft_status());
+                let seen = self.observe(&health, &status);
+                health.probed(begun.elapsed(), &seen);
+                self.publish(health.verdict());
+                self.step(&mut health, Duration::ZERO, &status);
+            }
+            sleep(PROBE_INTERVAL).await;
+        }
+    }
+
+    fn observe(&self, health: &Health, status: &Status) -> Observation {
         let (consensus, me) = (&self.replica.consensus, self.replica.identity.member_id);
-        let status = self.replica.raft_status();
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let report_age = health.report_age_max(self.election());
         let led = consensus.peers_with_leader(report_age);
@@ -162,16 +181,6 @@ impl AvailabilityWatch {
         self.links
             .to(leader, &member)
             .is_ok_and(|it| it.works(lane))
-    }
-
-    /// Returns how long it took to catch up.
-    async fn probe(&self, delay: Option<Duration>) -> Duration {
-        if let Some(delay) = delay {
-            sleep(delay).await;
-        }
-        let begun = Instant::now();
-        self.caught_up().await;
-        begun.elapsed()
     }
 
     /// Returns once a linearizable read has succeeded, which proves that the member can serve.

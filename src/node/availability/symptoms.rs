@@ -64,6 +64,10 @@ pub(super) struct Symptoms {
 }
 
 impl Symptoms {
+    pub(super) fn are_absent(&self) -> bool {
+        self.leaderless.is_zero() && self.missed.targets.is_empty()
+    }
+
     pub(super) fn update(&mut self, passed: Duration, log: &Progress, leader: Leader) {
         self.missed.update(log.applied, log.leader_applied, passed);
         self.lost_leader_at

@@ -2,6 +2,7 @@
 //!
 //! Writes to open files still succeed then, so the member would keep acknowledging entries that no restart can find.
 
+use crate::schedule::{Check, Facts};
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, LostFile, Worker};
 use quorate_base::layout::Layout;
@@ -9,18 +10,12 @@ use quorate_base::mark::reached;
 use quorate_raft::{Consensus, Pins, Snapshots, StateDir};
 use quorate_store::state_machine::StateOptions;
 use serde::de::IgnoredAny;
-use std::convert::Infallible;
-use std::future::pending;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
 
-/// The time between checks while the log is written to.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// The time between checks while the member is idle. It is longer because a check takes about 50 system calls, and an
-/// idle member acknowledges nothing that it could lose.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A file counts as lost only if a second check this much later agrees, because the member also removes files itself.
 const CONFIRM_AFTER: Duration = Duration::from_millis(100);
 /// The delay before replacing a snapshot that has lost a file. If the whole directory is being deleted, this lets the
@@ -65,69 +60,6 @@ impl DirWatch {
         })
     }
 
-    /// Returns once the member has lost something that it needs. Meanwhile it replaces a snapshot that has lost files.
-    pub(super) async fn until_loss(
-        watch: Option<&Self>,
-        snapshots: &Snapshots,
-        worker: &Worker,
-    ) -> Loss {
-        let Some(watch) = watch else {
-            return pending().await;
-        };
-        tokio::select! {
-            loss = watch.confirmed_loss(worker) => loss,
-            never = watch.keep_snapshot(snapshots) => match never {},
-        }
-    }
-
-    async fn confirmed_loss(&self, worker: &Worker) -> Loss {
-        let mut suspected = None;
-        loop {
-            let (this, written) = (self.clone(), self.consensus.log().stats().bytes_written);
-            match worker.run(move || this.check().err()).await.unwrap_or(None) {
-                Some(loss @ Loss::Directory(_)) => return loss,
-                Some(loss) if suspected.as_ref() == Some(&loss) => return loss,
-                found => suspected = found,
-            }
-            match suspected {
-                Some(_) => sleep(CONFIRM_AFTER).await,
-                None => self.next_check(written).await,
-            }
-        }
-    }
-
-    /// Waits until the next check is due. `written` is the number of bytes that the log had written before the last
-    /// check.
-    async fn next_check(&self, written: u64) {
-        let (ticker, log) = (self.consensus.ticker(), self.consensus.log());
-        let latest = ticker.next(IDLE_INTERVAL);
-        loop {
-            ticker.tick(INTERVAL).await;
-            if Instant::now() >= latest || log.stats().bytes_written != written {
-                return;
-            }
-        }
-    }
-
-    async fn keep_snapshot(&self, snapshots: &Snapshots) -> Infallible {
-        loop {
-            let current = snapshots.current().filter(|_| snapshots.has_room());
-            let lost = snapshots
-                .worker()
-                .run(move || current?.snapshot.check_files().err())
-                .await;
-            if let Ok(Some(lost)) = lost {
-                sleep(REPLACE_AFTER).await;
-                reached("snapshot-lost-a-file");
-                match snapshots.build(self.consensus.store().clone()).await {
-                    Ok(_) => tracing::warn!(%lost, "replaced a snapshot that had lost a file"),
-                    Err(error) => tracing::warn!(%lost, %error, "cannot replace the snapshot"),
-                }
-            }
-            self.consensus.ticker().tick(IDLE_INTERVAL).await;
-        }
-    }
-
     /// Blocks.
     pub(super) fn check(&self) -> Result<(), Loss> {
         let (disk, dir) = (self.disk.as_ref(), &self.member_dir);
@@ -164,5 +96,58 @@ impl DirWatch {
             self.disk.clone(),
             StateOptions::default(),
         )
+    }
+}
+
+/// Stops the member once it has lost something that it needs.
+pub(crate) struct LostFiles<'a> {
+    pub(super) watch: &'a DirWatch,
+    pub(super) worker: &'a Worker,
+    pub(super) lost: &'a mpsc::Sender<Loss>,
+}
+
+impl Check for LostFiles<'_> {
+    async fn check(&mut self, _: &Facts) {
+        let mut suspected = None;
+        while !self.lost.is_closed() {
+            let watch = self.watch.clone();
+            let Ok(Err(loss)) = self.worker.run(move || watch.check()).await else {
+                return;
+            };
+            if matches!(loss, Loss::Directory(_)) || suspected.as_ref() == Some(&loss) {
+                return drop(self.lost.try_send(loss));
+            }
+            suspected = Some(loss);
+            sleep(CONFIRM_AFTER).await;
+        }
+    }
+}
+
+/// Replaces a snapshot that has lost files, unless the member is stopping.
+pub(crate) struct LostSnapshot<'a> {
+    pub(super) watch: &'a DirWatch,
+    pub(super) snapshots: &'a Snapshots,
+    pub(super) lost: &'a mpsc::Sender<Loss>,
+}
+
+impl Check for LostSnapshot<'_> {
+    async fn check(&mut self, _: &Facts) {
+        let snapshots = self.snapshots;
+        let Some(current) = snapshots.current().filter(|_| snapshots.has_room()) else {
+            return;
+        };
+        let check = move || current.snapshot.check_files();
+        let Ok(Err(lost)) = snapshots.worker().run(check).await else {
+            return;
+        };
+        sleep(REPLACE_AFTER).await;
+        if self.lost.is_closed() {
+            return;
+        }
+        reached("snapshot-lost-a-file");
+        match snapshots.build(self.watch.consensus.store().clone()).await {
+            Ok(_) => tracing::warn!(%lost, "replaced a snapshot that had lost a file"),
+            Err(error) => tracing::warn!(%lost, %error, "cannot replace the snapshot"),
+        }
     }
 }

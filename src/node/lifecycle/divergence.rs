@@ -5,6 +5,7 @@
 use super::initial_check;
 use super::scrub::Scrubber;
 use crate::majority::{Agreement, Hashes, Opinions, Sources, agreement, witnesses};
+use crate::schedule::{Check, Facts};
 use quorate_base::layout::Layout;
 use quorate_base::types::NodeId;
 use quorate_raft::MemberNode;
@@ -20,63 +21,102 @@ const MARKS_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const CONFIRM_PAUSE_MAX: Duration = Duration::from_secs(30);
 
+/// Stops this member for a repair once its state should be replaced.
+pub(crate) struct Divergence<'a> {
+    scrubber: &'a Scrubber,
+    state: String,
+    pause: Duration,
+    due: Instant,
+    may_have_copy: bool,
+}
+
+impl<'a> Divergence<'a> {
+    pub(crate) fn new(scrubber: &'a Scrubber) -> Self {
+        Self {
+            scrubber,
+            state: scrubber.state_name(),
+            pause: ALARM_CHECK_INTERVAL,
+            due: Instant::now(),
+            may_have_copy: true,
+        }
+    }
+
+    async fn compare(&mut self) {
+        let scrubber = self.scrubber;
+        let donors = match scrubber.progress.repair_pause() {
+            None => scrubber.donors().await,
+            Some(_) => BTreeSet::new(),
+        };
+        if donors.is_empty() && scrubber.status.has_diverged() {
+            return;
+        }
+        let begun = Instant::now();
+        if let Some(majority) = scrubber.differing_majority().await {
+            scrubber.set_diverged(Some(self.state.clone())).await;
+            if !majority.is_disjoint(&donors) {
+                scrubber.progress.set_majority(majority);
+                scrubber.stop_for_repair(DAMAGE.to_owned()).await;
+            }
+        }
+        self.due = Instant::now() + self.pause.max(10 * begun.elapsed());
+        self.pause = PAUSE_MAX.min(2 * self.pause);
+    }
+}
+
+impl Check for Divergence<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        // At the start, the state may not have replayed the alarm yet.
+        if facts.passed < ALARM_CHECK_INTERVAL / 2 {
+            return;
+        }
+        let (scrubber, me) = (self.scrubber, facts.status.id);
+        let alarms = scrubber.consensus.store().load().alarms();
+        let is_named = alarms
+            .iter()
+            .any(|it| it.kind == AlarmKind::Corrupt && it.member == me);
+        let is_replaced = std::mem::replace(&mut self.state, scrubber.state_name()) != self.state;
+        // Clear the diverged flag once the alarm is gone or the state has been replaced. Also clear it on a sole voter,
+        // which must serve requests so that an operator can disarm the alarm.
+        if !is_named || is_replaced || facts.status.voters == [me] {
+            scrubber.set_diverged(None).await;
+        }
+        if !is_named {
+            (self.pause, self.due) = (ALARM_CHECK_INTERVAL, Instant::now());
+            if std::mem::take(&mut self.may_have_copy) {
+                let (disk, aside) = (
+                    scrubber.disk.clone(),
+                    scrubber.data_dir.member_dir.join(Layout::Diverged),
+                );
+                // Ignore errors, because the directory usually doesn't exist.
+                scrubber
+                    .worker
+                    .run(move || disk.remove_dir_all(&aside).ok())
+                    .await
+                    .ok();
+            }
+        } else if self.due <= Instant::now() && scrubber.can_be_outvoted() {
+            Box::pin(self.compare()).await;
+        }
+    }
+}
+
+/// Checks a state that this member has copied against other members' states.
+pub(crate) struct CopyCheck<'a>(pub(crate) &'a Scrubber);
+
+impl Check for CopyCheck<'_> {
+    async fn check(&mut self, _: &Facts) {
+        if self.0.pins.copy_of().is_some() {
+            Box::pin(self.0.confirm_copy()).await;
+        }
+    }
+}
+
 impl Scrubber {
     /// Restores the diverged flag from the journal, so that a restart doesn't put a diverged state back in service.
     /// Blocks.
     pub(super) fn recall_divergence(&self) {
         self.status
             .set_diverged(self.journal.diverged() == Some(self.state_name()));
-    }
-
-    /// Returns once this member's state should be replaced.
-    pub(super) async fn divergence(&self) -> String {
-        let (mut pause, mut due, mut may_have_copy) = (ALARM_CHECK_INTERVAL, Instant::now(), true);
-        let mut state = self.state_name();
-        loop {
-            self.consensus.ticker().tick(ALARM_CHECK_INTERVAL).await;
-            let (alarms, me) = (self.consensus.store().load().alarms(), self.links.me().node);
-            let is_named = alarms
-                .iter()
-                .any(|it| it.kind == AlarmKind::Corrupt && it.member == me);
-            let is_replaced = std::mem::replace(&mut state, self.state_name()) != state;
-            // Clear the diverged flag once the alarm is gone or the state has been replaced. Also clear it on a sole
-            // voter, which must serve requests so that an operator can disarm the alarm.
-            if !is_named || is_replaced || self.consensus.status().voters == [me] {
-                self.set_diverged(None).await;
-            }
-            if !is_named {
-                (pause, due) = (ALARM_CHECK_INTERVAL, Instant::now());
-                if std::mem::take(&mut may_have_copy) {
-                    let (disk, aside) = (
-                        self.disk.clone(),
-                        self.data_dir.member_dir.join(Layout::Diverged),
-                    );
-                    // Ignore errors, because the directory usually doesn't exist.
-                    self.worker
-                        .run(move || disk.remove_dir_all(&aside).ok())
-                        .await
-                        .ok();
-                }
-            } else if due <= Instant::now() && self.can_be_outvoted() {
-                let donors = match self.progress.repair_pause() {
-                    None => self.donors().await,
-                    Some(_) => BTreeSet::new(),
-                };
-                if donors.is_empty() && self.status.has_diverged() {
-                    continue;
-                }
-                let begun = Instant::now();
-                if let Some(majority) = self.differing_majority().await {
-                    self.set_diverged(Some(state.clone())).await;
-                    if !majority.is_disjoint(&donors) {
-                        self.progress.set_majority(majority);
-                        return DAMAGE.to_owned();
-                    }
-                }
-                due = Instant::now() + pause.max(10 * begun.elapsed());
-                pause = PAUSE_MAX.min(2 * pause);
-            }
-        }
     }
 
     fn state_name(&self) -> String {
@@ -125,14 +165,12 @@ impl Scrubber {
         against(&hashes.await.ok()?)
     }
 
-    /// Checks a state that this member has copied against other members' states. Runs until it is dropped.
-    ///
-    /// Until the check succeeds, the copy and its source count as one vote when members compare hashes.
-    pub(super) async fn confirm_copy(&self) {
-        let (mut pause, mut seen) = (ALARM_CHECK_INTERVAL, None);
-        loop {
+    /// Until this returns, the copy and its source count as one vote when members compare hashes.
+    async fn confirm_copy(&self) {
+        let copy = || (self.pins.copy_of(), self.consensus.snapshots_installed());
+        let (mut pause, mut seen) = (ALARM_CHECK_INTERVAL, Some(copy()));
+        while self.pins.copy_of().is_some() {
             sleep(pause).await;
-            let copy = || (self.pins.copy_of(), self.consensus.snapshots_installed());
             // Continue only if `copy()` hasn't changed since the last iteration. A snapshot's source is recorded just
             // before the snapshot is installed, so the store may still be the old one.
             if seen.replace(copy()) != Some(copy()) || self.pins.copy_of().is_none() {

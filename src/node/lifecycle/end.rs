@@ -53,13 +53,13 @@ impl End {
         links: &Links,
         mut halted: mpsc::Receiver<FatalError>,
         mut stop: watch::Receiver<bool>,
-        loss: impl Future<Output = Loss>,
+        mut losses: mpsc::Receiver<Loss>,
         superseded: impl Future<Output = ()>,
     ) -> Self {
         let outdated = async {
             tokio::select! {
                 biased;
-                loss = loss => Self::Lost(loss),
+                Some(loss) = losses.recv() => Self::Lost(loss),
                 () = superseded => Self::Superseded,
             }
         };

@@ -1,7 +1,10 @@
 //! A cluster that has permanently lost its majority is unavailable until an operator chooses how to recover. The
 //! surviving members log the options, because the logs are where operators look first.
 
+use crate::Deployment;
+use crate::schedule::{Check, Facts};
 use futures_util::future::join_all;
+use quorate_base::config::Config;
 use quorate_base::shell::{self, Target};
 use quorate_proto::peer;
 use quorate_raft::{Consensus, Links, ask};
@@ -13,21 +16,33 @@ const ELECTIONS_MAX: u32 = 100;
 /// How often the message is repeated.
 const LOG_EVERY: Duration = Duration::from_secs(300);
 
-/// Runs until it is dropped. `own` is this member's admin socket, for the commands in the message.
-pub(super) async fn log_when_lost(consensus: Consensus, links: Links, own: Target, is_pod: bool) {
-    let election = consensus.timers().election;
-    let mut leader_heard = Instant::now();
-    loop {
-        consensus.ticker().tick(election).await;
-        if consensus.status().leader.is_some() {
-            leader_heard = Instant::now();
+pub(crate) struct LostQuorum<'a> {
+    consensus: &'a Consensus,
+    links: &'a Links,
+    config: &'a Config,
+    leader_heard: Instant,
+}
+
+impl<'a> LostQuorum<'a> {
+    pub(crate) fn new(consensus: &'a Consensus, links: &'a Links, config: &'a Config) -> Self {
+        Self {
+            consensus,
+            links,
+            config,
+            leader_heard: Instant::now(),
         }
-        if leader_heard.elapsed() < election * ELECTIONS_MAX {
-            continue;
+    }
+}
+
+impl Check for LostQuorum<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        if facts.status.leader.is_some() {
+            self.leader_heard = Instant::now();
         }
         // Say nothing if histories conflict. The other members aren't gone then, and the conflict has its own message.
-        if links.conflict().is_none()
-            && let Some(text) = loss(&consensus, &links, &own, is_pod).await
+        if self.leader_heard.elapsed() >= self.config.election_timeout * ELECTIONS_MAX
+            && self.links.conflict().is_none()
+            && let Some(text) = loss(self.consensus, self.links, self.config).await
         {
             tracing::error!("{text}");
             sleep(LOG_EVERY).await;
@@ -36,7 +51,7 @@ pub(super) async fn log_when_lost(consensus: Consensus, links: Links, own: Targe
 }
 
 /// The message to log, if less than a majority of the voters respond.
-async fn loss(consensus: &Consensus, links: &Links, own: &Target, is_pod: bool) -> Option<String> {
+async fn loss(consensus: &Consensus, links: &Links, config: &Config) -> Option<String> {
     let me = links.me().node;
     let status = consensus.status();
     let time_limit = consensus.election_timeout() * 2;
@@ -60,8 +75,10 @@ async fn loss(consensus: &Consensus, links: &Links, own: &Target, is_pod: bool) 
     // Sort by name, as operators list them. The order of the ids is arbitrary.
     silent.sort();
     let voters = status.voters.len();
+    let own = Target::admin_socket(&config.data_dir);
+    let is_pod = Deployment::of(config).stateful_set().is_some();
     // A member that is joining knows no voters yet.
-    (voters > 0 && voters - silent.len() <= voters / 2).then(|| text(voters, &silent, own, is_pod))
+    (voters > 0 && voters - silent.len() <= voters / 2).then(|| text(voters, &silent, &own, is_pod))
 }
 
 fn text(voters: usize, silent: &[String], own: &Target, is_pod: bool) -> String {

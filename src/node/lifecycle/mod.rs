@@ -10,6 +10,7 @@
 //! | [`first_calls`] | what those three share |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`new_address`] | whether a member has moved, or is a clone |
+//! | [`chores`] | what the table of checks needs for the data directory |
 //! | [`dir_watch`] [`evacuation`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
 //! | [`repair_time`] [`recovery`] | when a running member stops for a repair; what follows a failure |
@@ -26,6 +27,7 @@
 //! | [`lost_quorum`] | logs the recovery options when the majority is gone |
 
 mod bootstrap;
+mod chores;
 mod damage;
 mod dir_watch;
 mod divergence;
@@ -54,10 +56,14 @@ mod start_mode;
 mod state;
 
 pub use bootstrap::ClusterExists;
+pub(crate) use chores::Chores;
 pub use damage::disk_advice;
+pub(crate) use divergence::{CopyCheck, Divergence};
 pub use end::Ended;
 pub use join::Joining;
+pub(crate) use lost_quorum::LostQuorum;
 pub(crate) use newer_data::ArchiveCheck;
 pub use progress::Progress;
 pub use run::{Running, run};
+pub(crate) use scrub::RepairCheck;
 pub use start_mode::{PodCheck, StartMode, Startup};

@@ -5,13 +5,14 @@
 //! once, even if there is a leader. That is because two members that `--force-new-cluster` removed could come back and
 //! elect a leader between them.
 
+use crate::schedule::PULSE;
 use futures_util::StreamExt;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{Consensus, LAPSED, Links, Rejection, Seen, survey};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 /// Pause before asking a member again that has not responded since the start.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
@@ -56,7 +57,11 @@ pub(super) async fn wait_for_dismissal(consensus: &Consensus, links: &Links) -> 
             }
         }
         let prompt = consensus.membership_doubts().notified();
-        is_prompted = timeout(consensus.timers().election, prompt).await.is_ok();
+        let until = match asks_all {
+            true => Instant::now() + consensus.timers().election,
+            false => consensus.ticker().next(2 * PULSE),
+        };
+        is_prompted = timeout_at(until, prompt).await.is_ok();
     }
 }
 

@@ -1,6 +1,7 @@
 //! A member's lifecycle, in order: open the directory and the state, check that it can vote, start
 //! consensus, run until stopped, and close.
 
+use super::chores::{Chores, CommitNotes};
 use super::damage::{self, Damaged, Journal};
 use super::dir_watch::DirWatch;
 use super::end::{End, Ended};
@@ -12,21 +13,18 @@ use super::repair::Repair;
 use super::scrub::Scrubber;
 use super::start_mode::{StartMode, Startup};
 use super::state::{State, state_dir};
-use super::{evacuation, file_system, force_new_cluster, initial_check, lost_quorum, new_address};
-use crate::Deployment;
+use super::{evacuation, file_system, force_new_cluster, initial_check, new_address};
 use crate::availability::Relayed;
 use crate::compactor::Compactor;
 use crate::disk_budget::DiskBudget;
 use crate::membership::{Admission, PeerCalls, Reconfigurer, Rules, SpareCheck};
 use crate::replica::MemberIdentity;
-use crate::upkeep::{Housekeeping, LogLimits};
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::tasks::TaskSet;
 use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::layout::Layout;
 use quorate_base::memory::{Budget, Memory};
-use quorate_base::shell::Target;
 use quorate_base::types::Position;
 use quorate_directory::data_dir::DataDir;
 use quorate_directory::upgrade_notes::UpgradeNotes;
@@ -83,6 +81,7 @@ pub struct Running {
     /// Becomes true after the last entry is applied, if the archive should upload the rest. The log and the state stay
     /// open until all subscribers have dropped their receivers.
     pub(crate) last_call: watch::Sender<bool>,
+    pub(crate) chores: Chores,
     pub(crate) archive_check: ArchiveCheck,
     pub(crate) relayed: watch::Sender<Relayed>,
     pub(crate) upgrade_notes: Arc<UpgradeNotes>,
@@ -343,23 +342,22 @@ impl OpenMember {
         let committed = commit_mark::read(self.env.disk.as_ref(), &mark)
             .filter(|_| must_force || !self.progress.lacks_copy());
         let consensus = self.start_consensus(state, committed, hub.clone()).await?;
-        self.keep_notes(&mut tasks, data_dir, &consensus);
+        let commit_notes = self.commit_notes(data_dir, &consensus);
         self.mark_bootstrapped(data_dir, &consensus).await?;
         let reconfigurer = self.reconfigurer(&mut tasks, &consensus, &peers);
-        let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers)?;
-        tasks.spawn(scrubber.run(self.config.scrub_interval, halt.clone()));
-        let compactor = self.start_tasks(
-            &mut tasks,
-            &consensus,
-            &reconfigurer,
-            &snapshots,
-            &peers,
-            halt,
-        )?;
+        let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers, halt)?;
+        let compactor = self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots)?;
         let report_links = self.peers.links.separate();
         tasks.spawn(probe(consensus.clone(), report_links.clone(), locator));
         let watch = self.watch_directory(data_dir, &consensus);
+        let (lost, losses) = mpsc::channel(1);
         let member = Running {
+            chores: Chores {
+                scrubber,
+                commit_notes,
+                directory: watch.clone(),
+                lost,
+            },
             identity: MemberIdentity {
                 cluster_id: self.me.cluster,
                 member_id: self.me.node,
@@ -374,7 +372,7 @@ impl OpenMember {
             peers,
             compactor,
             reconfigurer,
-            snapshots: snapshots.clone(),
+            snapshots,
             over: over.subscribe(),
             last_call: self.last_call.clone(),
             archive_check: lookout.archive.clone(),
@@ -383,10 +381,9 @@ impl OpenMember {
         // Sending fails if the start was canceled meanwhile. That can be ignored, because `stop` reports it too.
         running.send(member).ok();
 
-        let loss = DirWatch::until_loss(watch.as_ref(), &snapshots, &self.closer);
         let superseded = Box::pin(lookout.until_superseded(&consensus, &self.progress));
         let (links, stop) = (&self.peers.links, self.stop.clone());
-        let end = End::wait(&consensus, links, halted, stop, loss, superseded).await;
+        let end = End::wait(&consensus, links, halted, stop, losses, superseded).await;
         end.prepare(&self.config, data_dir, &consensus, links).await;
         hub.close();
         let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
@@ -395,21 +392,15 @@ impl OpenMember {
         end.outcome(closed)
     }
 
-    /// Keeps the files up to date that tell the next start what was committed.
-    fn keep_notes(&self, tasks: &mut TaskSet<()>, data_dir: &DataDir, consensus: &Consensus) {
-        let (disk, dir) = (&self.env.disk, &data_dir.member_dir);
-        tasks.spawn(commit_mark::keep(
-            consensus.clone(),
-            disk.clone(),
-            dir.join(Layout::Committed),
-            self.closer.clone(),
-        ));
-        tasks.spawn(own_history::keep(
-            consensus.clone(),
-            disk.clone(),
-            dir.clone(),
-            self.closer.clone(),
-        ));
+    fn commit_notes(&self, data_dir: &DataDir, consensus: &Consensus) -> CommitNotes {
+        CommitNotes {
+            consensus: consensus.clone(),
+            disk: self.env.disk.clone(),
+            member_dir: data_dir.member_dir.clone(),
+            worker: self.closer.clone(),
+            marked: consensus.store().load().applied(),
+            written: None,
+        }
     }
 
     /// Reads the notes, and lets the other members ask for them.
@@ -455,6 +446,7 @@ impl OpenMember {
         consensus: &Consensus,
         snapshots: &Snapshots,
         service: &PeerService,
+        halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<Scrubber> {
         let scrubber = Scrubber {
             consensus: consensus.clone(),
@@ -468,6 +460,7 @@ impl OpenMember {
             progress: self.progress.clone(),
             archive: self.startup.archive.clone(),
             worker: self.env.threads.worker("scrub")?,
+            halt,
         };
         scrubber.recall_divergence();
         Ok(scrubber)
@@ -696,32 +689,9 @@ impl OpenMember {
         consensus: &Consensus,
         reconfigurer: &Reconfigurer,
         snapshots: &Snapshots,
-        peers: &PeerService,
-        halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<Compactor> {
         tasks.spawn(reconfigurer.clone().promote_when_ready());
         tasks.spawn(SpareCheck::new(reconfigurer.clone(), self.config.replace_after).run());
-        let snapshot_entries = self.config.snapshot_count;
-        let capacity = self.env.disk.capacity_bytes(&self.config.data_dir);
-        let log_limits = LogLimits::on_disk_of(capacity.unwrap_or(u64::MAX));
-        let housekeeping = Housekeeping::new(
-            consensus.clone(),
-            snapshots.clone(),
-            snapshot_entries,
-            log_limits,
-            halt,
-            peers.donor().status.clone(),
-        );
-        tasks.spawn(housekeeping.run());
-        let is_pod = Deployment::of(&self.config).stateful_set().is_some();
-        let links = self.peers.links.clone();
-        let own = Target::admin_socket(&self.config.data_dir);
-        tasks.spawn(lost_quorum::log_when_lost(
-            consensus.clone(),
-            links,
-            own,
-            is_pod,
-        ));
         tasks.spawn(self.peers.links.clone().keep_open());
         tasks.spawn(consensus.clone().sign_terms());
         let worker = self.env.threads.worker("compactor")?;
@@ -729,14 +699,12 @@ impl OpenMember {
             self.env.disk.clone(),
             &self.config.data_dir,
         ));
-        let compactor = Compactor::new(
+        Ok(Compactor::new(
             consensus.store().clone(),
             snapshots.clone(),
             worker,
             disk_budget,
-        );
-        tasks.spawn(compactor.clone().run());
-        Ok(compactor)
+        ))
     }
 
     /// Ends the tasks and consensus, lets the archive upload the rest, and flushes the state.

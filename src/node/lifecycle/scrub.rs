@@ -3,6 +3,7 @@
 use super::damage::Journal;
 use super::progress::Progress;
 use super::repair_time::{self, Quorum, Remedy};
+use crate::schedule::{Check, Facts};
 use quorate_base::disk_space::Purpose;
 use quorate_base::env::{Disk, Worker};
 use quorate_base::layout::Layout;
@@ -31,7 +32,6 @@ const PIECE_BYTES: usize = 128 << 10;
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// The minimum pause between two passes, so that the disk gets idle time however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
-const DAMAGE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How many times in a row a running member can fail to copy a peer's state before it stops for a repair anyway. The
 /// repair has longer timeouts, so it can succeed on a slow link.
 ///
@@ -43,7 +43,7 @@ const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
-pub(super) struct Scrubber {
+pub(crate) struct Scrubber {
     pub(super) consensus: Consensus,
     pub(super) snapshots: Snapshots,
     pub(super) data_dir: DataDir,
@@ -55,72 +55,94 @@ pub(super) struct Scrubber {
     pub(super) progress: Progress,
     pub(super) archive: Option<ArchiveSource>,
     pub(super) worker: Worker,
+    pub(crate) halt: mpsc::Sender<FatalError>,
 }
 
-impl Scrubber {
-    /// Runs until it is dropped, or has asked for a repair through `halt`.
-    pub(super) async fn run(self, interval: Option<Duration>, halt: mpsc::Sender<FatalError>) {
-        tokio::select! {
-            damage = self.repairable_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
-            damage = self.archived_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
-            damage = self.divergence() => drop(halt.try_send(FatalError::Damaged(damage))),
-            _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly(), self.confirm_copy()) } => {}
+/// Stops this member for a repair, whether the scrubber, a call or a transfer found the damage. A damaged state needs an
+/// intact copy. A damaged log doesn't: the stop flushes the state, which makes the older part of the log unnecessary.
+pub(crate) struct RepairCheck<'a> {
+    scrubber: &'a Scrubber,
+    /// The damage for which replaying the log has been considered.
+    examined: String,
+    failures: u32,
+}
+
+impl<'a> RepairCheck<'a> {
+    pub(crate) fn new(scrubber: &'a Scrubber) -> Self {
+        // If a repair has already given up on the current damage, a replay can't fix it.
+        let examined = match scrubber.progress.lacks_copy() {
+            true => scrubber.status.lock().state_damage.clone(),
+            false => String::new(),
+        };
+        Self {
+            scrubber,
+            examined,
+            failures: 0,
         }
     }
 
-    /// Returns once this member should stop for a repair, whether the scrubber, a call or a transfer found the damage.
-    /// A damaged state needs an intact copy. A damaged log doesn't: the stop flushes the state, which makes the older
-    /// part of the log unnecessary.
-    async fn repairable_damage(&self) -> String {
-        // `examined` is the damage for which replaying the log has been considered. If a repair has already given up on
-        // the current damage, a replay can't fix it, so count it as examined.
-        let mut examined = match self.progress.lacks_copy() {
-            true => self.status.lock().state_damage.clone(),
-            false => String::new(),
-        };
-        let mut failures = 0;
-        loop {
-            self.consensus.ticker().tick(DAMAGE_CHECK_INTERVAL).await;
-            let report = self.status.lock().clone();
-            let (log, state) = (report.log_damage, report.state_damage);
-            if !self.is_met() && self.progress.repair_pause().is_some() {
-                continue;
-            }
-            if state.is_empty() {
-                if !log.is_empty() && self.is_due(Remedy::Known).await {
-                    return log;
-                }
-                continue;
-            }
-            if self.is_due(Remedy::Known).await {
-                if let Some(is_copied) = self.copy_ahead().await {
-                    failures = if is_copied { 0 } else { failures + 1 };
-                    // Another member may have failed during the copy.
-                    let may_stop = failures == 0 || failures >= COPY_FAILURES_MAX;
-                    if may_stop && self.is_due(Remedy::Known).await {
-                        return state;
-                    }
-                } else {
-                    let is_new = std::mem::replace(&mut examined, state.clone()) != state;
-                    let remedy = if is_new && log.is_empty() && self.can_replay().await {
-                        Remedy::Known
-                    } else if self.progress.lacks_copy() {
-                        Remedy::Missing
-                    } else {
-                        Remedy::Untried
-                    };
-                    if self.is_due(remedy).await {
-                        return state;
-                    }
-                    if remedy == Remedy::Known {
-                        // Replaying the log would repair the state, but the quorum can't spare this member yet. Forget
-                        // that the damage was examined, so that the next iteration considers a replay again.
-                        examined.clear();
-                    }
-                }
-            }
-            sleep(DONOR_CHECK_INTERVAL).await;
+    /// Whether to stop now for this damage to the state.
+    async fn is_due(&mut self, damage: &str, is_log_intact: bool) -> bool {
+        let scrubber = self.scrubber;
+        if !scrubber.is_due(Remedy::Known).await {
+            return false;
         }
+        if let Some(is_copied) = scrubber.copy_ahead().await {
+            self.failures = if is_copied { 0 } else { self.failures + 1 };
+            // Another member may have failed during the copy.
+            let may_stop = self.failures == 0 || self.failures >= COPY_FAILURES_MAX;
+            return may_stop && scrubber.is_due(Remedy::Known).await;
+        }
+        let remedy = if self.examined != damage && is_log_intact && scrubber.can_replay().await {
+            Remedy::Known
+        } else if scrubber.progress.lacks_copy() {
+            Remedy::Missing
+        } else {
+            Remedy::Untried
+        };
+        // If replaying the log would repair the state, but the quorum can't spare this member yet, the next check must
+        // consider a replay again.
+        self.examined = match remedy {
+            Remedy::Known => String::new(),
+            _ => damage.to_owned(),
+        };
+        scrubber.is_due(remedy).await
+    }
+}
+
+impl Check for RepairCheck<'_> {
+    async fn check(&mut self, _: &Facts) {
+        let scrubber = self.scrubber;
+        let report = scrubber.status.lock().clone();
+        let (log, state) = (report.log_damage, report.state_damage);
+        if scrubber.progress.repair_pause().is_some() && !scrubber.is_met() {
+            return;
+        }
+        if !state.is_empty() {
+            match Box::pin(self.is_due(&state, log.is_empty())).await {
+                true => scrubber.stop_for_repair(state).await,
+                false => sleep(DONOR_CHECK_INTERVAL).await,
+            }
+        } else if !log.is_empty() && Box::pin(scrubber.is_due(Remedy::Known)).await {
+            scrubber.stop_for_repair(log).await;
+        }
+    }
+}
+
+impl Scrubber {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(&self, interval: Option<Duration>) {
+        tokio::select! {
+            damage = self.archived_damage() => self.stop_for_repair(damage).await,
+            _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly()) } => {}
+        }
+    }
+
+    /// Never returns.
+    pub(super) async fn stop_for_repair(&self, damage: String) {
+        // The channel has one slot. If it is full, the member is already stopping.
+        self.halt.try_send(FatalError::Damaged(damage)).ok();
+        pending::<()>().await;
     }
 
     /// Whether something other than the scrubber has failed because of damage to the state.

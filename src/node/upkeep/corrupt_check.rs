@@ -10,6 +10,7 @@
 //! (`lifecycle/divergence`), and an operator disarms the alarm.
 
 use crate::majority::{Agreement, HASH_TIMEOUT, Opinions, agreement};
+use crate::schedule::{Check, Facts};
 use crate::{Node, NodeError};
 use futures_util::future::join_all;
 use quorate_base::mark::reached;
@@ -21,48 +22,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Time between two comparisons of the members' digest samples.
-const MARKS_INTERVAL: Duration = Duration::from_secs(60);
 /// How long to wait before raising an alarm if the members' hashes differ and none has a majority. A member that is
 /// offline or slightly behind may still break the tie.
 const SPLIT_MAX: Duration = Duration::from_secs(10);
 /// Pause before a member that is behind is asked again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Runs until the node has stopped, or it is dropped. `every` is how often all rows are compared, and `None` means
-/// never. `time_limit` applies to each call to another member, except for hashing.
-pub(super) async fn run(node: &Node, every: Option<Duration>, time_limit: Duration) {
-    let check = Check { node, time_limit };
-    let marks = async {
-        let interval = every.map_or(MARKS_INTERVAL, |every| every.min(MARKS_INTERVAL));
-        let mut split_timer = SplitTimer::default();
-        loop {
-            sleep(interval).await;
-            if node.replica.is_leader() {
-                let found = split_timer.settle(check.compare_marks().await, Instant::now());
-                let why = "its change history differs from the other members'";
-                check.raise_alarms(found, why).await;
-            }
+#[derive(Clone, Copy)]
+pub(super) enum Compared {
+    Marks,
+    Rows,
+}
+
+pub(super) struct CorruptCheck<'a> {
+    node: &'a Node,
+    compared: Compared,
+    /// Applies to each call to another member, except for hashing.
+    time_limit: Duration,
+    split_timer: SplitTimer,
+}
+
+impl Check for CorruptCheck<'_> {
+    async fn check(&mut self, _: &Facts) {
+        if !self.node.replica.is_leader() {
+            return;
         }
-    };
-    let rows = async {
-        let Some(every) = every else { return };
-        let mut split_timer = SplitTimer::default();
-        loop {
-            sleep(every).await;
-            if node.replica.is_leader() {
-                match check.compare_rows().await {
-                    Ok(found) => {
-                        let found = split_timer.settle(found, Instant::now());
-                        let why = "its data differs from the other members'";
-                        check.raise_alarms(found, why).await;
-                    }
-                    Err(error) => tracing::warn!(%error, "cannot compare data across members"),
-                }
-            }
-        }
-    };
-    tokio::join!(marks, rows);
+        let (found, why) = match self.compared {
+            Compared::Marks => (
+                self.compare_marks().await,
+                "its change history differs from the other members'",
+            ),
+            Compared::Rows => match self.compare_rows().await {
+                Ok(found) => (found, "its data differs from the other members'"),
+                Err(error) => return tracing::warn!(%error, "cannot compare data across members"),
+            },
+        };
+        let found = self.split_timer.settle(found, Instant::now());
+        self.raise_alarms(found, why).await;
+    }
 }
 
 /// Tracks how long the members have disagreed without a majority.
@@ -87,12 +84,16 @@ impl SplitTimer {
     }
 }
 
-struct Check<'a> {
-    node: &'a Node,
-    time_limit: Duration,
-}
+impl<'a> CorruptCheck<'a> {
+    pub(super) fn new(node: &'a Node, compared: Compared, time_limit: Duration) -> Self {
+        Self {
+            node,
+            compared,
+            time_limit,
+            split_timer: SplitTimer::default(),
+        }
+    }
 
-impl Check<'_> {
     fn voters(&self) -> BTreeSet<NodeId> {
         let members = self.node.replica.members().into_iter();
         let voters = members.filter(|member| !member.is_learner);

@@ -32,25 +32,28 @@ struct Raised {
 }
 
 impl<'n> DiskAlarm<'n> {
-    pub(super) async fn load(
+    pub(super) fn new(
         node: &'n Node,
         disk: Arc<dyn Disk>,
         worker: Worker,
         data_dir: &Path,
-    ) -> Result<Self, NodeError> {
-        let mut alarm = Self {
+    ) -> Self {
+        Self {
             node,
             disk,
             worker,
             member_dir: data_dir.join(Layout::Member),
             raised: None,
-        };
-        let exists = alarm.on_disk(|disk, dir| disk.exists(&dir.join(FILE)));
-        alarm.raised = (exists.await? == Some(true)).then_some(Raised {
+        }
+    }
+
+    pub(super) async fn load(&mut self) -> Result<(), NodeError> {
+        let exists = self.on_disk(|disk, dir| disk.exists(&dir.join(FILE)));
+        self.raised = (exists.await? == Some(true)).then_some(Raised {
             was_seen: true,
             quota_attempts: 0,
         });
-        Ok(alarm)
+        Ok(())
     }
 
     pub(super) fn is_raised(&self) -> bool {

@@ -16,20 +16,21 @@ use super::disk_alarm::DiskAlarm;
 use super::disk_check::DiskCheck;
 use crate::disk_budget::disk_reserve::{Load, Space};
 use crate::membership::hand_over;
+use crate::schedule::{Check, Facts};
 use crate::{Node, NodeError};
-use quorate_base::env::Worker;
+use quorate_base::config::Config;
+use quorate_base::env::{Disk, Worker};
 use quorate_base::mark::reached;
 use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Role};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 
 /// Time between checks. It shrinks as free space nears the reserve, so that even the fastest load can't use much of the
 /// reserve between two checks.
-const INTERVAL: Duration = Duration::from_millis(250);
+pub(super) const INTERVAL: Duration = Duration::from_millis(250);
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
-/// The time between checks while nothing is written and the reserve is far away.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 /// The alarm isn't raised for offline members until they have been offline this long, however little space is left.
 /// This is needed because all other members appear to be offline just after a start.
@@ -43,103 +44,117 @@ const FALSE_ALARM_MAX: Duration = Duration::from_millis(1500);
 /// The time limit for asking full peers again. It is short because writes keep using up the reserve meanwhile.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Monitors the disk that holds the data directory.
-pub(super) struct DiskWatch {
-    pub(super) reserve: DiskCheck,
+/// Monitors the disk that holds the data directory. An alarm that is disarmed too early is raised again.
+pub(super) struct DiskWatch<'n> {
+    node: &'n Node,
+    reserve: DiskCheck,
     /// Disk queries run on this worker, because they can block indefinitely.
-    pub(super) worker: Worker,
-    pub(super) time_limit: Duration,
+    worker: &'n Worker,
+    time_limit: Duration,
+    alarm: DiskAlarm<'n>,
+    streaks: Streaks,
+    /// The last measurement.
+    space: Option<Space>,
+    is_readable: bool,
 }
 
-impl DiskWatch {
-    /// Runs until the node has stopped, or it is dropped. An alarm that is disarmed too early is raised again.
-    pub(super) async fn run(self, node: &Node) {
-        let (disk, worker) = (self.reserve.disk.clone(), self.worker.clone());
-        let Ok(mut alarm) = DiskAlarm::load(node, disk, worker, &self.reserve.data_dir).await
-        else {
+impl Check for DiskWatch<'_> {
+    async fn check(&mut self, _: &Facts) {
+        if self.space.is_none() && self.alarm.load().await.is_err() {
             return;
-        };
-        let mut is_readable = true;
-        let mut streaks = Streaks::default();
-        let mut before = None;
-        loop {
-            let (reserve, store) = (self.reserve.clone(), node.replica.store());
-            let queued = node.writes.queued_bytes() as u64;
-            let consensus = &node.replica.consensus;
-            let mut progress = consensus.applied();
-            let applied = *progress.borrow_and_update();
-            let unapplied = match consensus.disk_space() {
-                // Don't reserve space for unapplied entries. A deposed leader's last entries are never applied, and are
-                // removed only after standby has ended.
-                DiskSpace::Standby => 0,
-                DiskSpace::Enough | DiskSpace::LowButNeeded => consensus.log().bytes_after(applied),
-            };
-            let budget = node.compactor.disk_budget.clone();
-            let log = consensus.log().stats().bytes_kept;
-            let blocks_quorum = consensus.disk_space() == DiskSpace::LowButNeeded
-                && (consensus.refuses_entries()
-                    || node.compactor.snapshots.free_bytes_wanted() > 0)
-                && Others::of(node).offline > 0;
-            let check = move || {
-                let claimed = budget.claimed();
-                reserve.check(
-                    &store,
-                    Load {
-                        queued,
-                        unapplied,
-                        claimed,
-                        log,
-                        blocks_quorum,
-                    },
-                    before,
-                )
-            };
-            let mut interval = INTERVAL;
-            match self.worker.run(check).await {
-                Err(_) => return,
-                Ok(Ok(space)) => {
-                    is_readable = true;
-                    before = Some(space);
-                    if let Some(spare) = space.free.checked_sub(space.wanted) {
-                        interval = (Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
-                            .clamp(INTERVAL_MIN, IDLE_INTERVAL);
-                    }
-                    if space.free != u64::MAX {
-                        node.replica.meters.free_bytes.set(space.free);
-                    }
-                    let adjusted = self.adjust(node, space, &mut streaks, &mut alarm);
-                    if adjusted.await.is_err() {
-                        return;
-                    }
-                }
-                Ok(Err(error)) => {
-                    if std::mem::replace(&mut is_readable, false) {
-                        tracing::warn!(%error, "cannot determine free disk space");
-                    }
-                }
-            }
-            if interval < INTERVAL {
-                sleep(interval).await;
-                continue;
-            }
-            let ticker = consensus.ticker();
-            if interval == IDLE_INTERVAL && consensus.disk_space() == DiskSpace::Enough {
-                let latest = ticker.next(IDLE_INTERVAL);
-                if timeout_at(latest, progress.changed()).await.is_err() {
-                    continue;
-                }
-            }
-            ticker.tick(INTERVAL).await;
+        }
+        while Box::pin(self.measure()).await.is_ok()
+            && let Some(time) = self.time_to_fill().filter(|it| *it < INTERVAL)
+        {
+            sleep(time.max(INTERVAL_MIN)).await;
         }
     }
 
-    async fn adjust(
-        &self,
-        node: &Node,
-        space: Space,
-        streaks: &mut Streaks,
-        alarm: &mut DiskAlarm<'_>,
-    ) -> Result<(), NodeError> {
+    fn patience(&self) -> Duration {
+        let is_enough = self.node.replica.consensus.disk_space() == DiskSpace::Enough;
+        let time = self.time_to_fill();
+        time.filter(|_| is_enough && !self.alarm.is_raised())
+            .unwrap_or_default()
+    }
+}
+
+impl<'n> DiskWatch<'n> {
+    pub(super) fn new(
+        node: &'n Node,
+        disk: &Arc<dyn Disk>,
+        worker: &'n Worker,
+        config: &Config,
+    ) -> Self {
+        Self {
+            node,
+            reserve: DiskCheck {
+                disk: disk.clone(),
+                data_dir: config.data_dir.clone(),
+                compactor: node.compactor.clone(),
+            },
+            worker,
+            time_limit: config.request_timeout(),
+            alarm: DiskAlarm::new(node, disk.clone(), worker.clone(), &config.data_dir),
+            streaks: Streaks::default(),
+            space: None,
+            is_readable: true,
+        }
+    }
+
+    /// How soon the fastest load could reach the reserve. `None` if it has been reached, or the free space is unknown.
+    fn time_to_fill(&self) -> Option<Duration> {
+        let space = self.space.filter(|_| self.is_readable)?;
+        let spare = space.free.checked_sub(space.wanted)?;
+        Some(Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
+    }
+
+    async fn measure(&mut self) -> Result<(), NodeError> {
+        let (node, before) = (self.node, self.space);
+        let (reserve, store) = (self.reserve.clone(), node.replica.store());
+        let queued = node.writes.queued_bytes() as u64;
+        let consensus = &node.replica.consensus;
+        let applied = *consensus.applied().borrow();
+        let unapplied = match consensus.disk_space() {
+            // Don't reserve space for unapplied entries. A deposed leader's last entries are never applied, and are
+            // removed only after standby has ended.
+            DiskSpace::Standby => 0,
+            DiskSpace::Enough | DiskSpace::LowButNeeded => consensus.log().bytes_after(applied),
+        };
+        let log = consensus.log().stats().bytes_kept;
+        let blocks_quorum = consensus.disk_space() == DiskSpace::LowButNeeded
+            && (consensus.refuses_entries() || node.compactor.snapshots.free_bytes_wanted() > 0)
+            && Others::of(node).offline > 0;
+        let check = move || {
+            let claimed = reserve.compactor.disk_budget.claimed();
+            let load = Load {
+                queued,
+                unapplied,
+                claimed,
+                log,
+                blocks_quorum,
+            };
+            reserve.check(&store, load, before)
+        };
+        let checked = self.worker.run(check).await;
+        match checked.map_err(|_| NodeError::Stopped)? {
+            Ok(space) => {
+                (self.space, self.is_readable) = (Some(space), true);
+                if space.free != u64::MAX {
+                    node.replica.meters.free_bytes.set(space.free);
+                }
+                self.adjust(space).await
+            }
+            Err(error) => {
+                if std::mem::take(&mut self.is_readable) {
+                    tracing::warn!(%error, "cannot determine free disk space");
+                }
+                Ok(())
+            }
+        }
+    }
+
+    async fn adjust(&mut self, space: Space) -> Result<(), NodeError> {
+        let (node, alarm) = (self.node, &mut self.alarm);
         let consensus = &node.replica.consensus;
         alarm.forget_if_disarmed().await?;
         let (before, others) = (consensus.disk_space(), Others::confirmed(node, space).await);
@@ -160,8 +175,8 @@ impl DiskWatch {
             Plan::Continue => 0,
             _ => space.wanted_for_recovery().saturating_sub(space.free),
         });
-        let step = streaks.step(space, plan, &others, Instant::now());
-        // Clearing the alarm blocks this loop, and so delays the end of standby. The quorum may need this member at any
+        let step = self.streaks.step(space, plan, &others, Instant::now());
+        // Clearing the alarm blocks this check, and so delays the end of standby. The quorum may need this member at any
         // moment. So on standby, use a short time limit, and postpone the clearing if standby is about to end.
         let (is_on_standby, is_resuming) = (before == DiskSpace::Standby, plan != Plan::StandBy);
         if step == AlarmStep::Clear && alarm.is_raised() && !(is_on_standby && is_resuming) {
@@ -215,23 +230,18 @@ impl DiskWatch {
             hand_over(consensus).await;
         }
         if step == AlarmStep::Raise {
-            self.raise(node, space, alarm).await?;
+            self.raise(space).await?;
         }
         Ok(())
     }
 
     /// Raises the alarm, but gives up if space returns first. Without a leader the proposal can wait for seconds, and
     /// it must not block writes in a cluster that has recovered by then.
-    async fn raise(
-        &self,
-        node: &Node,
-        space: Space,
-        alarm: &mut DiskAlarm<'_>,
-    ) -> Result<(), NodeError> {
+    async fn raise(&mut self, space: Space) -> Result<(), NodeError> {
         let raised = tokio::select! {
             biased;
-            raised = alarm.raise(Instant::now() + self.time_limit) => raised,
-            () = self.recovers(node, space) => Ok(()),
+            raised = self.alarm.raise(Instant::now() + self.time_limit) => raised,
+            () = Self::recovers(self.node, &self.reserve, self.worker, space) => Ok(()),
         };
         match raised {
             Ok(()) | Err(NodeError::Stopped) => raised,
@@ -243,12 +253,12 @@ impl DiskWatch {
     }
 
     /// Returns once this member or a majority has space again.
-    async fn recovers(&self, node: &Node, mut space: Space) {
+    async fn recovers(node: &Node, reserve: &DiskCheck, worker: &Worker, mut space: Space) {
         loop {
             sleep(INTERVAL).await;
             let disk = node.compactor.disk_budget.disk.clone();
-            let dir = self.reserve.data_dir.clone();
-            if let Ok(Ok(free)) = self.worker.run(move || disk.free_bytes(&dir)).await {
+            let dir = reserve.data_dir.clone();
+            if let Ok(Ok(free)) = worker.run(move || disk.free_bytes(&dir)).await {
                 space.free = free;
             }
             let plan = space.plan(DiskSpace::LowButNeeded, &Others::of(node));

@@ -1,15 +1,14 @@
-//! Checks that run ten times a second on Raft's runtime: snapshots, log purging, a stalled leader, a slow or damaged
-//! state, and when to count the keys.
+//! Snapshots, log purging, a slow or damaged state, and when to count the keys.
 
 use super::log_purge::{LogLimits, LogPurge};
-use super::preferred_leader::PreferredLeader;
-use super::stalled_leader::StalledLeader;
+use crate::Node;
 use crate::membership::hand_over_to_intact;
-use quorate_raft::{Consensus, FatalError, RepairStatus, Snapshots, Status};
+use crate::schedule::{Check, Facts};
+use quorate_base::config::Config;
+use quorate_raft::{Consensus, FatalError, Snapshots, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-const TICK: Duration = Duration::from_millis(100);
 /// The store counts as slow once this many memtables are waiting to be flushed.
 const IMMUTABLE_MEMTABLES_SLOW: u64 = 2;
 /// A member counts as caught up after it has been at most this many entries behind for `PACE_TICKS` consecutive ticks.
@@ -19,19 +18,16 @@ const PACE_TICKS: u32 = 20;
 /// A member that never catches up counts its keys anyway after this many ticks, which is ten minutes.
 const PACE_TIMEOUT_TICKS: u32 = 6_000;
 
-pub(crate) struct Housekeeping {
-    consensus: Consensus,
-    snapshots: Snapshots,
+pub(super) struct Housekeeping<'a> {
+    consensus: &'a Consensus,
+    snapshots: &'a Snapshots,
     snapshot_entries: u64,
     log_limits: LogLimits,
     last_snapshot: Progress,
     log_purge: LogPurge,
-    stalled_leader: StalledLeader,
-    preferred_leader: PreferredLeader,
     catch_up: CatchUp,
-    halt: mpsc::Sender<FatalError>,
-    /// Unreadable rows are reported here, and the scrubber decides when to repair them.
-    repairs: RepairStatus,
+    /// Whether the keys are still to be counted, or the store is slow.
+    is_waiting: bool,
 }
 
 /// The log's position when the last snapshot was requested.
@@ -40,105 +36,79 @@ struct Progress {
     log_bytes: u64,
 }
 
-impl Housekeeping {
-    /// Fatal errors are sent to `halt`, which stops the process.
-    pub(crate) fn new(
-        consensus: Consensus,
-        snapshots: Snapshots,
-        snapshot_entries: u64,
-        log_limits: LogLimits,
-        halt: mpsc::Sender<FatalError>,
-        repairs: RepairStatus,
-    ) -> Self {
-        let status = consensus.status();
-        let index = status.snapshot.map_or(0, |at| at.index);
-        let last_snapshot = Progress {
-            index,
-            log_bytes: consensus.log().stats().bytes_written,
-        };
-        let snapshot_entries = snapshot_entries.max(1);
+impl Check for Housekeeping<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        let status = &facts.status;
+        // These fail only while consensus stops.
+        self.snapshot_if_due(status).await.ok();
+        let sends = self.snapshots.transfers();
+        self.log_purge
+            .purge(self.consensus, sends, status)
+            .await
+            .ok();
+        let is_slow = self.watch_store();
+        self.is_waiting = !self.count_keys_when_caught_up(status) || is_slow;
+    }
+
+    fn patience(&self) -> Duration {
+        match self.is_waiting {
+            true => Duration::ZERO,
+            false => Duration::MAX,
+        }
+    }
+}
+
+impl<'a> Housekeeping<'a> {
+    pub(super) fn new(node: &'a Node, config: &Config) -> Self {
+        let consensus = &node.replica.consensus;
+        let capacity = node
+            .compactor
+            .disk_budget
+            .disk
+            .capacity_bytes(&config.data_dir);
+        let log_limits = LogLimits::on_disk_of(capacity.unwrap_or(u64::MAX));
+        let snapshot_entries = config.snapshot_count.max(1);
         Self {
             consensus,
-            snapshots,
+            snapshots: &node.compactor.snapshots,
             snapshot_entries,
             log_limits,
-            last_snapshot,
+            last_snapshot: Progress {
+                index: consensus.status().snapshot.map_or(0, |at| at.index),
+                log_bytes: consensus.log().stats().bytes_written,
+            },
             log_purge: LogPurge::new(snapshot_entries, log_limits),
-            stalled_leader: StalledLeader::new(TICK),
-            preferred_leader: PreferredLeader::new(TICK),
             catch_up: CatchUp::default(),
-            halt,
-            repairs,
+            is_waiting: true,
         }
-    }
-
-    /// Runs until it is dropped.
-    pub(crate) async fn run(mut self) {
-        loop {
-            if let Err(error) = self.tick().await {
-                // Consensus is stopping, which ends the process.
-                tracing::debug!(%error, "housekeeping stopped");
-                return;
-            }
-            self.consensus.ticker().tick(TICK).await;
-        }
-    }
-
-    async fn tick(&mut self) -> std::io::Result<()> {
-        let status = self.consensus.status();
-        self.stalled_leader.check(&self.consensus, &status).await?;
-        self.preferred_leader
-            .check(&self.consensus, &status)
-            .await?;
-        self.snapshot_if_due(&status).await?;
-        self.log_purge
-            .purge(&self.consensus, self.snapshots.transfers(), &status)
-            .await?;
-        self.watch_store();
-        if self.consensus.is_stuck() || self.repairs.has_diverged() {
-            hand_over_to_intact(&self.consensus).await;
-        }
-        self.count_keys_when_caught_up(&status);
-        Ok(())
     }
 
     /// Counts the keys of a newly opened or installed state, but only after this member has caught up and has had time
     /// to report that it is serving. Counting earlier would slow both down by competing for the disk and the CPU.
-    fn count_keys_when_caught_up(&mut self, status: &Status) {
+    fn count_keys_when_caught_up(&mut self, status: &Status) -> bool {
         let applied = status.applied.map_or(0, |at| at.index);
         // `None` if this member has had no contact with the cluster since it started.
         let behind = status
             .cluster_committed
             .map(|at| at.index.saturating_sub(applied));
         let installs = self.consensus.snapshots_installed();
-        if self.catch_up.is_over(installs, behind) {
+        let is_over = self.catch_up.is_over(installs, behind);
+        if is_over {
             self.consensus.count_keys();
         }
+        is_over
     }
 
     /// Reports the store as slow well before RocksDB would block writers, at four memtables waiting to be flushed.
     /// Entries are then no longer applied on Raft's thread.
-    ///
-    /// Also reports damage. If rows contradict each other, this stops the member at once, because any of its responses
-    /// could be wrong.
-    fn watch_store(&self) {
-        let store = self.consensus.store().load();
-        let damage = store.damage().map(str::to_owned);
-        if let Some(damage) = damage.or_else(|| self.snapshots.transfers().damage()) {
-            let mut report = self.repairs.lock();
-            if store.is_inconsistent() {
-                // The channel has one slot. If it is full, the process is already stopping.
-                self.halt.try_send(FatalError::Damaged(damage)).ok();
-            } else if report.state_damage.is_empty() {
-                report.state_damage = damage;
-            }
-        }
-        let sizes = store.sizes();
+    fn watch_store(&self) -> bool {
+        let sizes = self.consensus.store().load().sizes();
         // Treat the store as slow if its properties cannot be read.
         let slow = sizes.map_or(true, |sizes| {
             sizes.stalled || sizes.immutable_memtables >= IMMUTABLE_MEMTABLES_SLOW
         });
         self.consensus.set_store_is_slow(slow);
+        slow
     }
 
     async fn snapshot_if_due(&mut self, status: &Status) -> std::io::Result<()> {
@@ -161,6 +131,35 @@ impl Housekeeping {
             self.consensus.trigger_snapshot().await?;
         }
         Ok(())
+    }
+}
+
+/// Reports damage to the state, and [`RepairCheck`](crate::lifecycle::RepairCheck) decides when to repair it. If rows
+/// contradict each other, this stops the member at once, because any of its responses could be wrong.
+pub(super) struct DamageWatch<'a> {
+    pub(super) node: &'a Node,
+    pub(super) halt: &'a mpsc::Sender<FatalError>,
+}
+
+impl Check for DamageWatch<'_> {
+    async fn check(&mut self, _: &Facts) {
+        let (replica, sends) = (
+            &self.node.replica,
+            self.node.compactor.snapshots.transfers(),
+        );
+        let damage = replica.store().damage().map(str::to_owned);
+        if let Some(damage) = damage.or_else(|| sends.damage()) {
+            let mut report = replica.repairs.lock();
+            if replica.store().is_inconsistent() {
+                // The channel has one slot. If it is full, the process is already stopping.
+                self.halt.try_send(FatalError::Damaged(damage)).ok();
+            } else if report.state_damage.is_empty() {
+                report.state_damage = damage;
+            }
+        }
+        if replica.is_stuck() || replica.has_diverged() {
+            Box::pin(hand_over_to_intact(&replica.consensus)).await;
+        }
     }
 }
 

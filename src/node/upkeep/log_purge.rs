@@ -30,7 +30,7 @@ const SHARED_DISK_BYTES_MIN: u64 = 256 << 20;
 
 /// Limits on the log's size, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct LogLimits {
+pub(super) struct LogLimits {
     /// See [`SNAPSHOT_BYTES`], [`CATCH_UP_BYTES_MAX`] and [`LOG_BYTES_MAX`].
     pub(super) until_snapshot: u64,
     catch_up: u64,
@@ -39,7 +39,7 @@ pub(crate) struct LogLimits {
 
 impl LogLimits {
     /// On a small disk, the limits are fractions of its capacity.
-    pub(crate) fn on_disk_of(capacity_bytes: u64) -> Self {
+    pub(super) fn on_disk_of(capacity_bytes: u64) -> Self {
         Self {
             until_snapshot: SNAPSHOT_BYTES.min(capacity_bytes / 8),
             catch_up: CATCH_UP_BYTES_MAX.min(capacity_bytes / 16),

@@ -4,6 +4,7 @@
 //! Only a member itself knows that it has restarted, so each one looks for the waiters of its earlier runs. The leader looks
 //! for those of silent and removed members, and for rows that no longer count.
 
+use crate::schedule::{Check, Facts};
 use crate::{Node, NodeError};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -17,7 +18,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(super) const PERIOD: Duration = Duration::from_secs(1);
 /// A member is given up after it has been silent at this many checks in a row. A pause of this process adds no checks.
 const SILENT_CHECKS: u32 = 5;
 /// How many waiters are removed at once.
@@ -106,8 +106,10 @@ impl<'n> LostWaiters<'n> {
             searched: None,
         }
     }
+}
 
-    pub(super) async fn check(&mut self) {
+impl Check for LostWaiters<'_> {
+    async fn check(&mut self, _: &Facts) {
         let applied = *self.node.replica.consensus.applied().borrow();
         let basis = (applied, self.hosts());
         if self.searched.as_ref() != Some(&basis) {
@@ -117,7 +119,9 @@ impl<'n> LostWaiters<'n> {
             }
         }
     }
+}
 
+impl LostWaiters<'_> {
     fn hosts(&mut self) -> Hosts {
         let (replica, before) = (&self.node.replica, std::mem::take(&mut self.silent));
         let present = replica.is_leader().then(|| {

@@ -1,24 +1,42 @@
 //! Follows the cgroup's memory limit, because Kubernetes resizes pods in place.
 
 use crate::replica::Replica;
+use crate::schedule::{Check, Facts};
 use quorate_base::env::{Worker, allocator, cgroup};
 use quorate_base::memory::Budget;
 use quorate_raft::log::LogOptions;
+use quorate_store::mvcc::Store;
 use quorate_store::state_machine::StateOptions;
-use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-const INTERVAL: Duration = Duration::from_secs(1);
+pub(super) struct CgroupLimit<'a> {
+    replica: &'a Replica,
+    worker: &'a Worker,
+    resized: Weak<Store>,
+}
 
-/// Runs until it is dropped, or until the worker has failed.
-pub(super) async fn follow(replica: &Replica, worker: Worker) -> io::Result<()> {
-    let mut resized = Weak::new();
-    loop {
+impl<'a> CgroupLimit<'a> {
+    pub(super) fn new(replica: &'a Replica, worker: &'a Worker) -> Self {
+        Self {
+            replica,
+            worker,
+            resized: Weak::new(),
+        }
+    }
+}
+
+impl Check for CgroupLimit<'_> {
+    async fn check(&mut self, _: &Facts) {
+        let replica = self.replica;
         let earlier = replica.memory.budget().limit.map(|it| it as u64);
-        let limit = worker
+        let Ok(limit) = self
+            .worker
             .run(move || cgroup::memory_limit_after(earlier))
-            .await?;
+            .await
+        else {
+            return;
+        };
         let budget = Budget {
             limit: limit.and_then(|it| usize::try_from(it).ok()),
         };
@@ -29,16 +47,21 @@ pub(super) async fn follow(replica: &Replica, worker: Worker) -> io::Result<()> 
         // Also resize a new store. Installing a snapshot replaces the store, and the new one has the sizes from
         // startup.
         let store = Arc::downgrade(&replica.store());
-        if has_changed || !store.ptr_eq(&resized) {
-            resized = store.clone();
+        if has_changed || !store.ptr_eq(&self.resized) {
+            self.resized = store.clone();
             let mut options = StateOptions::default().within(budget);
             options.engine.stagger_flushes(replica.identity.member_id);
             let resize = move || store.upgrade().map(|it| it.resize(&options));
-            if let Some(Err(error)) = worker.run(resize).await? {
+            if let Ok(Some(Err(error))) = self.worker.run(resize).await {
                 tracing::warn!(%error, "cannot save the new size of the memtables");
             }
         }
-        replica.consensus.ticker().tick(INTERVAL).await;
+    }
+
+    /// Reads need memory too, so a member that has a limit follows it even while nothing is written.
+    fn patience(&self) -> Duration {
+        let limit = self.replica.memory.budget().limit;
+        limit.map_or(Duration::MAX, |_| Duration::ZERO)
     }
 }
 

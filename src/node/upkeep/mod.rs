@@ -15,6 +15,7 @@
 //! | [`corrupt_check`] | the leader compares the members' data |
 //! | [`lost_waiters`] | the waiters of a member that is gone leave their lock queues |
 //! | [`memory_limit`] | the member follows changes of its cgroup's limit |
+//! | [`pauses`] | how long the process was paused |
 
 mod auto_compaction;
 mod corrupt_check;
@@ -25,13 +26,12 @@ mod housekeeping;
 mod log_purge;
 mod lost_waiters;
 mod memory_limit;
+mod pauses;
 mod preferred_leader;
 mod stalled_leader;
 mod table;
 mod undo_retention;
 mod undo_space;
 
-pub(super) use housekeeping::Housekeeping;
-pub(super) use log_purge::LogLimits;
-pub use table::BackgroundTasks;
+pub use table::Upkeep;
 pub use undo_space::wait_for_room;

@@ -4,9 +4,10 @@
 //! healthy for longer each time, so leadership doesn't flap. Every member counts those losses, because any of them may lead next.
 
 use crate::membership::successor;
+use crate::schedule::{Check, Facts, SECOND};
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_proto::peer::MemberReport;
-use quorate_raft::{Consensus, Role, Status, Stopwatch};
+use quorate_raft::{Consensus, Role, Stopwatch};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -19,28 +20,18 @@ const LOSSES_FORGOTTEN_AFTER: Duration = Duration::from_hours(2);
 /// A member counts as caught up if it has applied what was committed this long ago.
 const LAG_MAX: Duration = Duration::from_secs(2);
 
-pub(super) struct PreferredLeader {
+pub(super) struct PreferredLeader<'a> {
+    consensus: &'a Consensus,
+    /// Counts idle waits in full, so that losses are forgotten in time.
     stopwatch: Stopwatch,
     probation: Probation,
     /// The commit index at each recent check, oldest first. Empty unless a voter is preferred to this leader.
     commits: VecDeque<(Duration, u64)>,
 }
 
-impl PreferredLeader {
-    /// The caller checks once per `interval`.
-    pub(super) fn new(interval: Duration) -> Self {
-        Self {
-            stopwatch: Stopwatch::start(interval),
-            probation: Probation::default(),
-            commits: VecDeque::new(),
-        }
-    }
-
-    pub(super) async fn check(
-        &mut self,
-        consensus: &Consensus,
-        status: &Status,
-    ) -> std::io::Result<()> {
+impl Check for PreferredLeader<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        let (consensus, status) = (self.consensus, &*facts.status);
         self.probation.advance(self.stopwatch.lap(), status.leader);
         let leads = status.role == Role::Leader && status.leader == Some(status.id);
         let others = status.voters.iter().filter(|it| leads && **it != status.id);
@@ -52,7 +43,7 @@ impl PreferredLeader {
         if !reports.values().any(is_preferred) {
             self.commits.clear();
             self.probation.choose(&[]);
-            return Ok(());
+            return;
         }
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         self.note_commit(index(status.committed));
@@ -84,9 +75,26 @@ impl PreferredLeader {
         if let Some(to) = successor(status, consensus, |it| chosen.contains(&it) && is_close(it)) {
             tracing::info!(to = %HexId(to), name = consensus.name_of(to), "handing over leadership to a member with a higher priority");
             self.probation.offer(to);
-            consensus.transfer_leadership(to).await?;
+            // This fails only while consensus stops.
+            consensus.transfer_leadership(to).await.ok();
         }
-        Ok(())
+    }
+
+    fn patience(&self) -> Duration {
+        self.commits
+            .back()
+            .map_or(Duration::MAX, |_| Duration::ZERO)
+    }
+}
+
+impl<'a> PreferredLeader<'a> {
+    pub(super) fn new(consensus: &'a Consensus) -> Self {
+        Self {
+            consensus,
+            stopwatch: Stopwatch::start(SECOND),
+            probation: Probation::default(),
+            commits: VecDeque::new(),
+        }
     }
 
     fn note_commit(&mut self, index: u64) {

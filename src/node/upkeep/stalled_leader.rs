@@ -5,11 +5,12 @@
 //! stop writes altogether.
 
 use crate::membership::successor;
+use crate::schedule::{Check, Facts};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::mark::reached;
 use quorate_base::types::{HexId, NodeId, Position};
 use quorate_proto::peer::MemberReport;
-use quorate_raft::{Consensus, Role, Status, Stopwatch};
+use quorate_raft::{Consensus, Role, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,8 +29,8 @@ const RECONNECTION_ROUND_TRIPS: u32 = 12;
 /// expire.
 const RECONNECTION_MAX: Duration = Duration::from_secs(3);
 
-pub(super) struct StalledLeader {
-    stopwatch: Stopwatch,
+pub(super) struct StalledLeader<'a> {
+    consensus: &'a Consensus,
     last_handover: Option<Instant>,
     unapplied: Standstill,
     uncommitted: Standstill,
@@ -45,25 +46,9 @@ struct Voters<'a> {
     reports: BTreeMap<NodeId, MemberReport>,
 }
 
-impl StalledLeader {
-    /// The caller checks once per `interval`.
-    pub(super) fn new(interval: Duration) -> Self {
-        Self {
-            stopwatch: Stopwatch::start(interval),
-            last_handover: None,
-            unapplied: Standstill::default(),
-            uncommitted: Standstill::default(),
-            unreachable: Duration::ZERO,
-            lossy: LossyLinks::default(),
-        }
-    }
-
-    pub(super) async fn check(
-        &mut self,
-        consensus: &Consensus,
-        status: &Status,
-    ) -> std::io::Result<()> {
-        let passed = self.stopwatch.lap();
+impl Check for StalledLeader<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        let (consensus, status, passed) = (self.consensus, &*facts.status, facts.passed);
         // A deposed leader keeps its role until its disk has saved the new vote.
         let is_deposed = status.leader.is_some_and(|it| it != status.id);
         if status.role != Role::Leader || is_deposed {
@@ -74,10 +59,10 @@ impl StalledLeader {
                 self.lossy,
             ) = Default::default();
             refresh_write_delay(consensus, status);
-            return Ok(());
+            return;
         }
         let Some((stalled, better)) = self.diagnose(consensus, status, passed) else {
-            return Ok(());
+            return;
         };
         let pause = consensus.election_duration() * 4;
         let is_better = |node| better.contains(&node);
@@ -92,9 +77,29 @@ impl StalledLeader {
             );
             reached("stalled-leader-hands-over");
             self.last_handover = Some(Instant::now());
-            consensus.transfer_leadership(successor).await?;
+            // This fails only while consensus stops.
+            consensus.transfer_leadership(successor).await.ok();
         }
-        Ok(())
+    }
+
+    fn patience(&self) -> Duration {
+        match self.unreachable {
+            Duration::ZERO => Duration::MAX,
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+impl<'a> StalledLeader<'a> {
+    pub(super) fn new(consensus: &'a Consensus) -> Self {
+        Self {
+            consensus,
+            last_handover: None,
+            unapplied: Standstill::default(),
+            uncommitted: Standstill::default(),
+            unreachable: Duration::ZERO,
+            lossy: LossyLinks::default(),
+        }
     }
 
     /// If this leader is stalled, returns the name of the stalled component and the members that are healthier.

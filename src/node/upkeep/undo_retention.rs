@@ -11,7 +11,8 @@
 //!
 //! [`undo_space`](super::undo_space) drops history earlier if space is short.
 
-use crate::{Node, NodeError};
+use crate::Node;
+use crate::schedule::{Check, Facts};
 use quorate_base::mark::reached;
 use quorate_base::types::Revision;
 use quorate_store::mvcc::UndoRetention;
@@ -19,8 +20,6 @@ use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time between checks.
-const TICK: Duration = Duration::from_secs(1);
 /// The start of the retained history advances this many times per retention period, and at least every `STEP_MAX`. Each
 /// step costs every member a flush.
 const STEPS_PER_PERIOD: u32 = 12;
@@ -31,20 +30,39 @@ const CLOCK_SETTLES: Duration = Duration::from_secs(3600);
 /// The clock has jumped if it gains more than this between two checks.
 const JUMP_MIN: Duration = Duration::from_secs(1);
 
-/// Runs until the node has stopped, or it is dropped. Each attempt may take `time_limit`.
-pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Duration) {
-    let replica = &node.replica;
-    let mut planner = Planner::new(wanted);
-    let mut clock = CautiousClock::new(Instant::now(), replica.unix_ms());
-    loop {
-        replica.ticker().tick(TICK).await;
-        let now = Instant::now();
-        clock.read(now, replica.unix_ms());
-        let store = replica.store();
-        if !replica.is_leader() {
-            planner.leads_since = None;
-            continue;
+pub(super) struct Retention<'a> {
+    node: &'a Node,
+    time_limit: Duration,
+    planner: Planner,
+    clock: CautiousClock,
+}
+
+impl<'a> Retention<'a> {
+    pub(super) fn new(node: &'a Node, wanted: Option<Duration>, time_limit: Duration) -> Self {
+        Self {
+            node,
+            time_limit,
+            planner: Planner::new(wanted),
+            clock: CautiousClock::new(Instant::now(), node.replica.unix_ms()),
         }
+    }
+}
+
+impl Check for Retention<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        let Self {
+            node,
+            time_limit,
+            planner,
+            clock,
+        } = self;
+        let now = Instant::now();
+        clock.read(now, node.replica.unix_ms());
+        if facts.status.leader != Some(facts.status.id) {
+            planner.leads_since = None;
+            return;
+        }
+        let store = node.replica.store();
         let history = History {
             past: store.past(),
             compacted: store.compact_revision(),
@@ -56,7 +74,7 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
                 .map_or(0, |then| node.times.newest_at(then))
         };
         let Some((since, retention)) = planner.step(now, &history, newest) else {
-            continue;
+            return;
         };
         let command = Command::SetUndoRetention {
             since,
@@ -64,7 +82,7 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
         };
         match node
             .writes
-            .propose(&Caller::Member, command, now + time_limit)
+            .propose(&Caller::Member, command, now + *time_limit)
             .await
         {
             Ok(reply) => match reply.result {
@@ -78,7 +96,6 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
                 Ok(_) => tracing::debug!(since, "moved the start of retained history forward"),
                 Err(error) => tracing::debug!(%error, "cannot update retained history"),
             },
-            Err(NodeError::Stopped) => return,
             Err(error) => tracing::debug!(%error, "cannot update retained history"),
         }
     }
@@ -191,6 +208,7 @@ impl Planner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schedule::SECOND;
 
     const HOUR: Duration = Duration::from_secs(3600);
     const DAY: Duration = Duration::from_secs(86_400);
@@ -219,7 +237,7 @@ mod tests {
         let mut planner = Planner::new(Some(DAY));
         let (mut now, mut kept, mut steps) = (start, None, Vec::new());
         while now < start + DAY + HOUR {
-            now += TICK;
+            now += SECOND;
             // Kubernetes compacts to the revision from five minutes ago.
             let compacted = i64::try_from((now - start).as_secs()).unwrap() - 300;
             let history = history(kept, compacted.max(-1));
@@ -228,8 +246,8 @@ mod tests {
                 kept = past(since, retention);
             }
         }
-        assert_eq!(steps[0], (TICK, -1));
-        assert_eq!(steps[1], (DAY + TICK, 1));
+        assert_eq!(steps[0], (SECOND, -1));
+        assert_eq!(steps[1], (DAY + SECOND, 1));
         assert_eq!(steps.len(), 1 + 12, "{steps:?}");
         let last = steps.last().unwrap();
         let second = i64::try_from((last.0 - DAY).as_secs()).unwrap();
@@ -242,7 +260,7 @@ mod tests {
         let wall = |passed: Duration| today + in_ms(passed);
         let year = 365 * DAY;
         let mut booted_wrong = CautiousClock::new(start, wall(year));
-        booted_wrong.read(start + 40 * TICK, wall(year + 40 * TICK));
+        booted_wrong.read(start + 40 * SECOND, wall(year + 40 * SECOND));
         assert_eq!(booted_wrong.before(DAY), None);
         booted_wrong.read(start + HOUR, wall(HOUR));
         assert_eq!(booted_wrong.before(DAY), Some(wall(HOUR) - in_ms(DAY)));

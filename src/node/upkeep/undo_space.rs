@@ -2,6 +2,7 @@
 //! The leader decides, and every member logs the result.
 
 use crate::inspection::PendingInspections;
+use crate::schedule::{Check, Facts, SECOND};
 use crate::{Node, NodeError};
 use anyhow::Context;
 use quorate_base::env::Worker;
@@ -10,7 +11,6 @@ use quorate_store::state_machine::{Caller, Command};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-const TICK: Duration = Duration::from_secs(1);
 /// No history is dropped for an alarm that lasts less than this. It is also the pause after history was dropped, so
 /// that members can delete the freed files before more is dropped.
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
@@ -18,36 +18,49 @@ const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// may read all events.
 const SEARCH_PAUSES: u32 = 10;
 
-pub(super) struct UndoSpace {
-    pub(super) worker: Worker,
-    pub(super) time_limit: Duration,
+pub(super) struct UndoSpace<'a> {
+    node: &'a Node,
+    worker: &'a Worker,
+    time_limit: Duration,
+    logged: Option<UndoRetention>,
+    disk_due: Option<Instant>,
+    alarmed_since: Option<Instant>,
 }
 
-impl UndoSpace {
-    /// Runs until the node has stopped, or it is dropped.
-    pub(super) async fn run(self, node: &Node) {
-        let mut logged = node.replica.store().past();
-        let mut disk_due = None;
-        let mut alarmed_since = None;
-        loop {
-            node.replica.ticker().tick(TICK).await;
-            alarmed_since = has_alarm(node).then(|| alarmed_since.unwrap_or_else(Instant::now));
-            if alarmed_since.is_some_and(|it| it.elapsed() > DISK_PATIENCE / 2) {
-                self.protect_history(node).await;
-            }
-            let past = node.replica.store().past();
-            log_drop(std::mem::replace(&mut logged, past), past);
-            let Some(past) = past.filter(|_| node.replica.is_leader()) else {
-                disk_due = None;
-                continue;
-            };
-            match self.relieve(node, past, &mut disk_due).await {
-                Ok(()) => {}
-                Err(error) if matches!(error.downcast_ref(), Some(NodeError::Stopped)) => return,
-                Err(error) => {
-                    tracing::warn!(error = format!("{error:#}"), "cannot drop undo history");
-                }
-            }
+impl Check for UndoSpace<'_> {
+    async fn check(&mut self, facts: &Facts) {
+        let node = self.node;
+        self.alarmed_since =
+            has_alarm(node).then(|| self.alarmed_since.unwrap_or_else(Instant::now));
+        if self
+            .alarmed_since
+            .is_some_and(|it| it.elapsed() > DISK_PATIENCE / 2)
+        {
+            self.protect_history(node).await;
+        }
+        let past = node.replica.store().past();
+        log_drop(std::mem::replace(&mut self.logged, past), past);
+        let Some(past) = past.filter(|_| facts.status.leader == Some(facts.status.id)) else {
+            self.disk_due = None;
+            return;
+        };
+        if let Err(error) = Box::pin(self.relieve(node, past)).await
+            && !matches!(error.downcast_ref(), Some(NodeError::Stopped))
+        {
+            tracing::warn!(error = format!("{error:#}"), "cannot drop undo history");
+        }
+    }
+}
+
+impl<'a> UndoSpace<'a> {
+    pub(super) fn new(node: &'a Node, worker: &'a Worker, time_limit: Duration) -> Self {
+        Self {
+            node,
+            worker,
+            time_limit,
+            logged: node.replica.store().past(),
+            disk_due: None,
+            alarmed_since: None,
         }
     }
 
@@ -61,14 +74,9 @@ impl UndoSpace {
             .ok();
     }
 
-    async fn relieve(
-        &self,
-        node: &Node,
-        past: UndoRetention,
-        disk_due: &mut Option<Instant>,
-    ) -> anyhow::Result<()> {
+    async fn relieve(&mut self, node: &Node, past: UndoRetention) -> anyhow::Result<()> {
         let (store, now) = (node.replica.store(), Instant::now());
-        *disk_due = has_alarm(node).then(|| disk_due.unwrap_or(now + DISK_PATIENCE));
+        self.disk_due = has_alarm(node).then(|| self.disk_due.unwrap_or(now + DISK_PATIENCE));
         if let Some(bytes) = over_quota(node) {
             let cut = self
                 .worker
@@ -76,7 +84,7 @@ impl UndoSpace {
                 .await??;
             return self.propose(node, cut, false).await;
         }
-        if disk_due.is_none_or(|due| now < due) || past.since == store.compact_revision() {
+        if self.disk_due.is_none_or(|due| now < due) || past.since == store.compact_revision() {
             return Ok(());
         }
         let Some(bytes) = missing_on_disks(node).await else {
@@ -91,7 +99,7 @@ impl UndoSpace {
             store.cut_for_disk(bytes)
         };
         let cut = self.worker.run(search).await?;
-        *disk_due = Some(Instant::now() + DISK_PATIENCE.max(begun.elapsed() * SEARCH_PAUSES));
+        self.disk_due = Some(Instant::now() + DISK_PATIENCE.max(begun.elapsed() * SEARCH_PAUSES));
         match cut? {
             Some(cut) => self.propose(node, cut, true).await,
             None => {
@@ -133,7 +141,7 @@ pub async fn wait_for_room(node: &Node, compacted: i64) {
         node.replica.store().compact_revision() >= compacted && over_quota(node).is_none()
     };
     // Ignore a timeout, because the compaction itself has succeeded.
-    timeout(3 * TICK, applied.wait_for(has_room)).await.ok();
+    timeout(3 * SECOND, applied.wait_for(has_room)).await.ok();
 }
 
 fn log_drop(before: Option<UndoRetention>, now: Option<UndoRetention>) {
@@ -180,7 +188,7 @@ fn excess(quota: u64, in_use: u64, retained: u64) -> Option<u64> {
 async fn missing_on_disks(node: &Node) -> Option<u64> {
     let voters = node.replica.consensus.status().voters;
     let mut pending = PendingInspections::default();
-    let mut seen = node.inspector.ask_others(&mut pending, TICK).await;
+    let mut seen = node.inspector.ask_others(&mut pending, SECOND).await;
     seen.push(node.inspector.observe_self());
     let of_voters = seen.into_iter().filter(|it| voters.contains(&it.member));
     let missing = of_voters.filter_map(|it| it.response?.missing_bytes);
